@@ -18,6 +18,7 @@ mod headers;
 mod hedge;
 mod http2;
 mod job;
+mod linger;
 mod mirror;
 mod overload;
 mod own;

@@ -75,6 +75,10 @@ impl Listened {
         (listened, signs)
     }
 
+    pub(crate) fn into_stream(self) -> Stream {
+        self.stream
+    }
+
     fn note<T>(&self, written: Poll<T>) -> Poll<T> {
         self.signs.held_back.set(written.is_pending());
         written
@@ -125,6 +129,11 @@ impl AsyncWrite for Listened {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // Afterwards nobody could tell when all is sent: the end of TCP is left to who lingers, or closes.
+        if self.stream.has_unsent() {
+            self.stream.say_end();
+            return self.poll_flush(cx);
+        }
         let ended = Pin::new(&mut self.stream).poll_shutdown(cx);
         self.note(ended)
     }

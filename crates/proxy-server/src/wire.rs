@@ -21,6 +21,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 mod stream;
 mod tls;
 mod unix;
+mod unsent;
 
 pub(crate) use stream::{Alpn, Stream};
 pub(crate) use tls::HandshakeFault;
@@ -319,6 +320,23 @@ impl Writer {
     pub(crate) fn say_end(&self) {
         if let WriteHalf::Tls(tls) = &self.half {
             tls.borrow_mut().say_end();
+        }
+    }
+
+    /// Whether some of what was written waits for the other side to make room.
+    pub(crate) fn has_unsent(&self) -> bool {
+        self.with_socket(unsent::has_unsent)
+    }
+
+    /// Waits until that is not so any more. Only for the end: it slows later writes.
+    pub(crate) async fn sent(&self) {
+        poll_fn(|cx| self.with_socket(|socket| unsent::poll_sent(socket, cx))).await;
+    }
+
+    fn with_socket<T>(&self, ask: impl FnOnce(&TcpStream) -> T) -> T {
+        match &self.half {
+            WriteHalf::Tcp(half) => ask(half.as_ref()),
+            WriteHalf::Tls(tls) => ask(tls.borrow().socket()),
         }
     }
 

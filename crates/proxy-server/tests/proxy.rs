@@ -19,8 +19,8 @@ mod conditions;
 mod connections;
 #[path = "proxy/downstream2.rs"]
 mod downstream2;
-#[path = "proxy/endings2.rs"]
-mod endings2;
+#[path = "proxy/endings.rs"]
+mod endings;
 #[path = "proxy/errors2.rs"]
 mod errors2;
 #[path = "proxy/examples.rs"]

@@ -378,7 +378,8 @@ impl Downstream {
             record.blame(flag, details);
         }
         let next = match outcome {
-            Outcome::Answered => ending::after(&record, received),
+            // Of a drain the client knew nothing when it sent further requests.
+            Outcome::Answered => ending::after(&record, !received || slot.is_draining()),
             Outcome::Gone => Next::Close,
             Outcome::Answer(reason) => self.answer(reason, received, &mut record).await,
             Outcome::Own => self.answer_own(received, &mut record).await,

@@ -15,7 +15,7 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,12 +23,12 @@ use h2::server::{Builder, Connection};
 use h2::{Reason, RecvStream};
 use http::Request;
 use proxy_config::compiled::Defaults;
-use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::Instant;
 
 use self::streams::Streams;
 use super::connection::{DRAIN_IDLE, LINGER};
-use crate::deadline::{Elapsed, Progress, Timer, earlier};
+use super::linger::linger;
+use crate::deadline::{Elapsed, Timer, earlier};
 use crate::keepalive::{Listened, Signs, silence};
 use crate::listener::Slot;
 use crate::proxy_protocol::Ends;
@@ -66,8 +66,7 @@ const HEAD_ROOM: u32 = 2;
 const RESETS_MIN: u32 = 500;
 /// A stream that is reset within this time was opened for nothing.
 const SOON: Duration = Duration::from_secs(1);
-/// When a connection ended here, a client that still reads, and says so by its windows, has so long (nginx's
-/// `lingering_time`); one that is silent has [`LINGER`].
+/// When a connection ended here, a client that still has to read has so long (nginx's `lingering_time`).
 const LINGER_MAX: Duration = Duration::from_secs(30);
 
 /// What a client speaks, by the first bytes that it sent.
@@ -302,7 +301,7 @@ pub(super) async fn serve(peer: Rc<Peer>, io: Stream, timer: &mut Timer) {
     });
     let _ = timer.until(|| Some(limit), rest).await;
     if lingers {
-        linger(&peer, io, timer).await;
+        linger(io.into_stream().split(), LINGER_MAX, &peer.slot, timer).await;
     }
 }
 
@@ -427,25 +426,4 @@ async fn finish(
     let _ = timer.until(|| Some(limit), closed).await;
     // Otherwise its place is needed, or it deserves no patience.
     end.is_err()
-}
-
-/// Reads on until the client ends the connection, too. A socket that is closed before that answers what still
-/// comes, as each WINDOW_UPDATE, with a reset, and the client loses what it has not received yet.
-async fn linger(peer: &Peer, mut io: Listened, timer: &mut Timer) {
-    let began = Instant::now();
-    let heard = Progress::new(began);
-    let ended = poll_fn(|cx| {
-        let mut scratch = [0; 4096];
-        loop {
-            let mut last_words = ReadBuf::new(&mut scratch);
-            let read = ready!(Pin::new(&mut io).poll_read(cx, &mut last_words));
-            if read.is_err() || last_words.filled().is_empty() {
-                return Poll::Ready(());
-            }
-            heard.mark();
-        }
-    });
-    let last = || earlier(Some(began + LINGER_MAX), peer.slot.cut_at());
-    let limit = || earlier(last(), Some(heard.limit(LINGER)));
-    let _ = timer.until(limit, ended).await;
 }

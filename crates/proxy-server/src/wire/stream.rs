@@ -100,6 +100,21 @@ impl Stream {
         self.session().is_some()
     }
 
+    /// As [`Writer::say_end`].
+    pub(crate) fn say_end(&mut self) {
+        if let Transport::Tls(tls) = &mut self.transport {
+            tls.say_end();
+        }
+    }
+
+    /// As [`Writer::has_unsent`].
+    pub(crate) fn has_unsent(&self) -> bool {
+        super::unsent::has_unsent(match &self.transport {
+            Transport::Tcp(tcp) => tcp,
+            Transport::Tls(tls) => tls.socket(),
+        })
+    }
+
     /// Ready when something arrives, or the connection ends; at times without either.
     pub(crate) fn poll_stirs(&self, cx: &mut Context<'_>) -> Poll<()> {
         let socket = match &self.transport {

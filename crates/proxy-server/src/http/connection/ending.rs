@@ -10,14 +10,19 @@ use super::{Downstream, LINGER, Next};
 use crate::flags::Flag;
 use crate::http::headers::ConnectionOption;
 use crate::http::http2::{self, Peer};
+use crate::http::linger::linger;
 use crate::http::record::Record;
 use crate::proxy_protocol::Ends;
-use crate::wire::{Amount, reset, whole};
+use crate::wire::{reset, whole};
 
 impl Downstream {
     /// Ends the connection so that the client gets what was sent last.
     pub(super) async fn end(mut self, last: Next, accepted: Instant) {
         match last {
+            // It only seems idle: it has yet to read an answer, and may ask for the next one meanwhile.
+            Next::Close if self.slot.is_draining() && self.writer.has_unsent() => {
+                self.linger().await;
+            }
             // Without a word, what was sent last could have been cut short on the way.
             Next::Request | Next::Rest(_) | Next::Close if self.writer.says_its_end() => {
                 let limit = Instant::now() + LINGER;
@@ -37,27 +42,19 @@ impl Downstream {
                 http2::serve(Rc::new(peer), io, &mut self.timer).await;
             }
             Next::Reset => reset(self.reader, self.writer),
-            Next::Linger => {
-                // Closing with unread bytes resets the connection, and the client would lose the
-                // answer; so what still comes is read, for a while.
-                let limit = Instant::now() + LINGER;
-                let reader = &mut self.reader;
-                let writer = &mut self.writer;
-                let drain = async {
-                    if writer.finish().await.is_ok() {
-                        while let Ok(1..) = reader.fill(Amount::Little).await {
-                            reader.buffer.clear();
-                        }
-                    }
-                };
-                let _ = self.timer.until(|| Some(limit), drain).await;
-            }
+            Next::Linger => self.linger().await,
         }
+    }
+
+    async fn linger(mut self) {
+        let wire = (self.reader, self.writer);
+        linger(wire, LINGER, &self.slot, &mut self.timer).await;
     }
 }
 
-/// What comes after a response that was relayed.
-pub(super) fn after(record: &Record<'_>, received: bool) -> Next {
+/// What comes after a response that was relayed. `may_send`: more may come from the client, though the answer
+/// tells of an end.
+pub(super) fn after(record: &Record<'_>, may_send: bool) -> Next {
     if record.broken_off {
         return if record.flag == Some(Flag::DownstreamTermination) {
             Next::Close
@@ -66,8 +63,8 @@ pub(super) fn after(record: &Record<'_>, received: bool) -> Next {
         };
     }
     match record.connection {
-        ConnectionOption::Close if received => Next::Close,
-        ConnectionOption::Close => Next::Linger,
+        ConnectionOption::Close if may_send => Next::Linger,
+        ConnectionOption::Close => Next::Close,
         ConnectionOption::Kept | ConnectionOption::KeptOld => Next::Request,
     }
 }

@@ -1,4 +1,4 @@
-//! How connections of HTTP/2 end: a client gets all that was sent last, however slowly it reads.
+//! How clients' connections end: a client gets all that was sent last, however slowly it reads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,13 +10,16 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::certificates::{Authority, try_connect};
-use crate::rig::{Backend, PATIENCE, Rig, config, held_back, ok, read_head};
+use crate::rig::{Backend, Client, PATIENCE, Rig, config, held_back, ok, read_head};
 use crate::streams::{ACK, DATA, Frame, GET, GOAWAY, PING, RST_STREAM, Raw, WINDOW_UPDATE};
 
 /// A config without listeners.
 const NOTHING: &str = "kind: Defaults\nname: default\n";
 /// The kernel holds so much for a client that does not read, most of it on the proxy's side.
 const LARGE: usize = 512 * 1024;
+/// Longer than one that is idle has in a drain, and then to take the last word.
+const SILENCE: Duration = Duration::from_millis(3500);
+const REQUEST: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 /// SETTINGS_INITIAL_WINDOW_SIZE: nothing waits for a window.
 const WIDE: [u8; 6] = [0, 4, 0x40, 0, 0, 0];
 
@@ -86,16 +89,22 @@ async fn a_slow_client_gets_the_end_of_its_last_answer_behind_the_end_of_the_con
     drain(rig, raw, &answers).await;
 }
 
-#[tokio::test]
-async fn over_tls_it_does_so_too() {
-    let (backend, answers) = much().await;
+/// A proxy that speaks TLS, and a connection to it.
+async fn secured(backend: &Backend) -> (Rig, impl AsyncRead + AsyncWrite + Unpin) {
     let ca = Authority::new();
     let pair = ca.issue("a", &["a"]);
     let tls = format!("protocol: http\ntls:\n  certificates: [{}]", pair.yaml());
     let yaml = config("", "", &[backend.address]).replace("protocol: http", &tls);
     let rig = Rig::start(&yaml).await;
     let stream = try_connect(ca.client(None), rig.address("edge"), "a").await;
-    let raw = open(stream.unwrap()).await;
+    (rig, stream.unwrap())
+}
+
+#[tokio::test]
+async fn over_tls_it_does_so_too() {
+    let (backend, answers) = much().await;
+    let (rig, stream) = secured(&backend).await;
+    let raw = open(stream).await;
     drain(rig, raw, &answers).await;
 }
 
@@ -147,7 +156,72 @@ async fn it_does_so_too_where_only_a_frame_is_left_of_the_last_stream() {
     raw.send(&[Frame::new(RST_STREAM, 0, 1, &[0; 4])]).await;
     rig.counts("http_downstream_rq_active", "", 0.0).await;
     rig.apply(NOTHING).await;
-    // Longer than one that is idle has in a drain, and then to take the last word.
-    sleep(Duration::from_millis(3500)).await;
+    sleep(SILENCE).await;
     assert!(raw.until(GOAWAY).await.is_some(), "cut off");
+}
+
+/// Waits until the proxy has given the whole answer to its kernel.
+async fn answered(rig: &Rig, answers: &Semaphore) {
+    answers.add_permits(1);
+    rig.counts("cluster_upstream_rq_total", "", 1.0).await;
+    rig.counts("http_downstream_rq_active", "", 0.0).await;
+}
+
+#[tokio::test]
+async fn a_client_of_http2_may_pause_while_the_kernel_holds_its_answer() {
+    let (backend, answers) = much().await;
+    let mut rig = Rig::start(&config("", "", &[backend.address])).await;
+    let mut raw = open(rig.connect().await.stream).await;
+    raw.get(1, &GET).await;
+    answered(&rig, &answers).await;
+    rig.apply(NOTHING).await;
+    sleep(SILENCE).await;
+    assert_eq!(read(&mut raw, Duration::ZERO).await, LARGE);
+}
+
+/// After a pause it sends a second request, and only then reads the first answer.
+async fn ask_ahead<S: AsyncRead + AsyncWrite + Unpin>(mut client: Client<S>) {
+    sleep(SILENCE).await;
+    client.send(REQUEST).await;
+    assert_eq!(client.response().await.body.len(), LARGE);
+    assert!(client.ends_whole().await);
+}
+
+#[tokio::test]
+async fn a_pipelined_request_does_not_cut_an_answer_from_during_a_drain() {
+    let (backend, answers) = much().await;
+    let mut rig = Rig::start(&config("", "", &[backend.address])).await;
+    let mut client = rig.connect().await;
+    client.send(REQUEST).await;
+    rig.counts("cluster_upstream_rq_total", "", 1.0).await;
+    rig.apply(NOTHING).await;
+    answers.add_permits(1);
+    ask_ahead(client).await;
+}
+
+#[tokio::test]
+async fn a_pipelined_request_does_not_cut_an_answer_from_before_a_drain() {
+    let (backend, answers) = much().await;
+    let (mut rig, stream) = secured(&backend).await;
+    let mut client = Client::on(stream);
+    client.send(REQUEST).await;
+    answered(&rig, &answers).await;
+    rig.apply(NOTHING).await;
+    ask_ahead(client).await;
+}
+
+#[tokio::test]
+async fn a_client_that_has_its_answer_cannot_hold_a_drain_by_sending() {
+    let backend = Backend::saying("ok").await;
+    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let mut client = rig.connect().await;
+    client.send("nonsense\r\n\r\n").await;
+    assert_eq!(client.response().await.status, 400);
+    tokio::spawn(async move {
+        while client.stream.write_all(b"more").await.is_ok() {
+            sleep(Duration::from_millis(50)).await;
+        }
+    });
+    let drained = timeout(PATIENCE, rig.proxy.drain(Duration::from_secs(3600)));
+    drained.await.expect("an end without the client's");
 }
