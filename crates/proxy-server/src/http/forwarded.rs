@@ -17,23 +17,18 @@ pub(super) const X_FORWARDED_CLIENT_CERT: &str = "x-forwarded-client-cert";
 const REQUEST_ID_BYTES_MAX: usize = 128;
 
 /// The client's address: that of the peer or, with `trusted_hops` proxies before us, the one which
-/// the outermost of them saw. A list too short or malformed is not believed.
+/// the outermost of them saw. Where the list is too short, or has no address there, it is the peer's.
 pub(super) fn client_address(headers: &HeaderMap, peer: IpAddr, trusted_hops: u32) -> IpAddr {
     if trusted_hops == 0 {
         return peer;
     }
-    let lists = headers.get_all(X_FORWARDED_FOR);
-    if lists.iter().any(|list| list.to_str().is_err()) {
-        return peer;
-    }
-    // From the end: the last one is what the hop nearest to us saw.
-    let mut claimed = lists.iter().rev().flat_map(|list| {
-        let list = list.to_str().unwrap_or_default();
-        list.rsplit(',').map(str::trim)
-    });
+    // From the end: the last one is what the hop nearest to us saw. What stands before the trusted ones is the
+    // client's own, and must make no difference, not even by being no text.
+    let lists = headers.get_all(X_FORWARDED_FOR).iter().rev();
+    let mut claimed = lists.flat_map(|list| list.as_bytes().rsplit(|byte| *byte == b','));
     claimed
         .nth(trusted_hops as usize - 1)
-        .and_then(|claimed| claimed.parse().ok())
+        .and_then(|claimed| str::from_utf8(claimed.trim_ascii()).ok()?.parse().ok())
         .unwrap_or(peer)
 }
 
@@ -111,6 +106,9 @@ mod tests {
         assert_eq!(of(&["1.1.1.1", "2.2.2.2"], 2), "1.1.1.1");
         assert_eq!(of(&["1.1.1.1, 2.2.2.2"], 3), "9.9.9.9");
         assert_eq!(of(&["evil, 2.2.2.2"], 2), "9.9.9.9");
+        // Else a client could pass for the proxy that it came through.
+        assert_eq!(of(&["é, 2.2.2.2"], 1), "2.2.2.2");
+        assert_eq!(of(&["é", "2.2.2.2"], 1), "2.2.2.2");
         assert_eq!(of(&[], 1), "9.9.9.9");
     }
 
