@@ -10,6 +10,10 @@ use proxy_config::compiled::{Action, HeaderChange, Respond};
 use super::fields::{Fields, changed};
 use super::headers::ConnectionOption;
 
+/// Tells an error that the config asks for from one of an upstream (RFC 9209).
+const CONFIGURED_ERROR: &[u8] =
+    b"skein; error=proxy_internal_response; details=\"the route answers so\"";
+
 /// What a client is told instead of an upstream's answer.
 #[derive(Debug)]
 pub(super) enum Own<'a> {
@@ -48,6 +52,9 @@ impl Own<'_> {
         if !matches!(self.status(), 204 | 304) {
             let length = self.body().len().to_string();
             out.add("content-length", length.as_bytes());
+        }
+        if self.status() >= 400 {
+            out.add("proxy-status", CONFIGURED_ERROR);
         }
         out.add("x-request-id", request_id.as_bytes());
         out.add("date", date.as_bytes());

@@ -113,6 +113,11 @@ async fn answers_from_the_config_are_whole_and_keep_the_connection() {
     client.send("GET /json HTTP/1.1\r\nhost: h\r\n\r\n").await;
     let response = client.response().await;
     assert_eq!((response.status, response.text()), (418, "{}"));
+    assert!(
+        response
+            .head
+            .contains("proxy-status: skein; error=proxy_internal_response")
+    );
     assert_eq!(response.header("content-type"), ["application/json"]);
     assert_eq!(response.header("x-a"), ["b c"]);
     client.send("GET /none HTTP/1.1\r\nhost: h\r\n\r\n").await;
