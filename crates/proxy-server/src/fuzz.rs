@@ -7,12 +7,13 @@ use http::{HeaderMap, Method, Version};
 use proxy_config::EscapedSlashes;
 
 use crate::client_hello::HelloReader;
-use crate::http::{answers, reads_again, requests};
+use crate::http::{answers, is_known_by, reads_again, requests};
 use crate::http1::{
     BodyDecoder, BodyFault, Framing, HeadLimits, LineEnds, RequestHead, ResponseHead, Step,
     parse_request, parse_response, request_framing, response_framing, take_head, write_chunk_end,
     write_chunk_start, write_trailers,
 };
+use crate::probe::reads_status;
 use crate::proxy_protocol::{Beginning, beginning};
 
 type Feed = fn(&[u8]);
@@ -26,6 +27,8 @@ pub const TARGETS: &[(&str, Feed)] = &[
     ("http2_answers", answers),
     ("proxy_protocol", introduction),
     ("client_hello", hello),
+    ("client_identity", is_known_by),
+    ("probe_answer", reads_status),
 ];
 
 const HEAD_BYTES_MAX: usize = 4096;

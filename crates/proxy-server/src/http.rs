@@ -35,4 +35,6 @@ pub(crate) use affinity::address_key;
 pub(crate) use connection::serve;
 pub(crate) use overload::Told;
 #[cfg(any(test, fuzzing))]
-pub(crate) use {http2::fuzz::answers, http2::fuzz::requests, target::reads_again};
+pub(crate) use {
+    affinity::is_known_by, http2::fuzz::answers, http2::fuzz::requests, target::reads_again,
+};

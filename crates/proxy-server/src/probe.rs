@@ -29,6 +29,8 @@ mod callers;
 mod observe;
 
 pub use observe::ProbeFault;
+#[cfg(any(test, fuzzing))]
+pub(crate) use observe::reads_status;
 
 use callers::Callers;
 

@@ -159,5 +159,31 @@ pub(crate) fn address_key(address: IpAddr) -> u64 {
     hash(&text.get_ref()[..length], 0)
 }
 
+/// What a client says of itself is only ever cut out of its own words, and cannot change what a trusted proxy
+/// adds: claims for `fuzz/`.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn is_known_by(bytes: &[u8]) {
+    use super::forwarded::X_FORWARDED_FOR;
+
+    let mut headers = HeaderMap::new();
+    let lines = bytes.split(|byte| *byte == b'\n');
+    for value in lines.filter_map(|line| HeaderValue::from_bytes(line).ok()) {
+        headers.append(header::COOKIE, value.clone());
+        headers.append(X_FORWARDED_FOR, value);
+    }
+    headers.append(X_FORWARDED_FOR, HeaderValue::from_static("192.0.2.7"));
+    let subject = Subject {
+        headers: &headers,
+        query: &String::from_utf8_lossy(bytes),
+        peer: "10.0.0.1",
+        trusted_hops: 2,
+    };
+    assert!(subject.cookie("id").is_none_or(|it| !it.contains(&b';')));
+    assert!(subject.query_parameter("id").is_none() || subject.query.contains("id"));
+    assert!(subject.source_ip().is_some());
+    let seen = client_address(&headers, [10, 0, 0, 1].into(), 1);
+    assert_eq!(seen, IpAddr::from([192, 0, 2, 7]));
+}
+
 #[cfg(test)]
 mod tests;

@@ -191,6 +191,16 @@ fn status(head: &[u8]) -> Option<u16> {
     }
 }
 
+/// A status is the one that its head spells, whatever follows that: a claim for `fuzz/`.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn reads_status(answer: &[u8]) {
+    let Some(end) = head_end(answer) else { return };
+    assert_eq!(status(answer), status(&answer[..end]));
+    if let Some(status) = status(answer) {
+        assert_eq!(&answer[8..12], format!(" {status:03}").as_bytes());
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
