@@ -182,6 +182,8 @@ async fn malformed_answers_become_502() {
         assert_eq!(response.status, 502, "{answer:?}");
         assert!(response.header("proxy-status")[0].contains("error=http_protocol_error"));
         assert!(!response.text().contains("127.0.0.1"), "internals");
+        rig.counts("http_downstream_rq_flags_total", "\"UPE\"", 1.0)
+            .await;
     }
 }
 

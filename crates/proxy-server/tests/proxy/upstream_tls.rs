@@ -8,6 +8,7 @@ use mesh_health::{EndpointKey, Verdict};
 use proxy_server::ProxyOptions;
 use proxy_server::probe::Prober;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::mpsc;
 use tokio_rustls::rustls::HandshakeKind;
 use tokio_rustls::rustls::server::Acceptor;
@@ -576,6 +577,27 @@ async fn an_endpoint_that_says_nothing_to_a_made_up_host_is_not_harmed() {
     asked.recv().await.unwrap();
     let ejected = "cluster_outlier_detection_ejections_enforced_total";
     assert_eq!(rig.metric(ejected, ""), 0.0);
+}
+
+#[tokio::test]
+async fn a_machine_that_is_gone_is_blamed_whatever_name_was_asked_for() {
+    // The kernel does not answer for a socket whose queue is full.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let gone = socket.listen(0).unwrap();
+    let address = gone.local_addr().unwrap();
+    let _queued = TcpStream::connect(address).await.unwrap();
+    let ca = Authority::new();
+    let cluster = format!(
+        "connect_timeout: 100ms\ntls: {{ {}, auto_sni: true }}\noutlier: {{ consecutive_5xx: 1 }}",
+        trusting(&ca)
+    );
+    let rig = Rig::start(&config("retry: { times: 0 }", &cluster, &[address])).await;
+    let response = rig.get("/").await;
+    assert_eq!(response.status, 503);
+    assert!(response.header("proxy-status")[0].contains("error=connection_timeout"));
+    let ejected = "cluster_outlier_detection_ejections_enforced_total";
+    rig.counts(ejected, "", 1.0).await;
 }
 
 /// Who has a connection by another name is sound.
