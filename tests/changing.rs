@@ -108,7 +108,7 @@ fn nothing_is_lost_while_everything_changes() {
 /// Who asks for a long run wants it as it is promised, and has a machine for it.
 fn least_changes(asked: Option<u64>) -> u64 {
     asked.map_or(10, |seconds| {
-        seconds * u64::from(CHANGES_PER_SECOND) * 9 / 10
+        seconds * u64::from(CHANGES_PER_SECOND) * 99 / 100
     })
 }
 
@@ -220,7 +220,7 @@ impl World {
             "routes": [
                 {"match": {"path": "/socket"}, "to": "far", "upgrades": ["websocket"]},
                 {"match": {"path_prefix": "/far"}, "to": "far", "timeout": "0s"},
-                {"to": to, "timeout": timeout}
+                {"to": to, "timeout": timeout, "retry": {"times": 0}}
             ]
         })
     }
