@@ -11,12 +11,11 @@ import socket
 import subprocess
 import time
 
-from .process import BenchError, apart, cpu_seconds, family, pin, resident_mb, undisturbed, wait_for
-from .proxies import Job, Lineup
+from .process import BenchError, apart, busy_seconds, cpu_seconds, family, pin, resident_mb, undisturbed, wait_for
+from .proxies import IDLE, Job, Lineup
 from .table import OURS, Figure, Section, medians
 
 PEERS = ["nginx", "HAProxy", "Envoy"]
-IDLE = 9_000
 SETTLE = 15
 # Bytes of a large body.
 LARGE = 100_000_000
@@ -131,7 +130,10 @@ def measure_workers(run):
     found = _by_turns(run, {f"workers-{count}": Job(workers=count, names=(OURS,)) for count in (1, 2)})
     one, two = (_cpu(one, f"{count} of them: CPU per request") for count, one in enumerate(found, 1))
     two.reach("≤ 1.1 × one", 1.1 * one.values[OURS])
-    rates = [Figure(f"{count} of them: requests", "1/s", _values(one, "per_second"))
+    shown = (("requests", "1/s", "per_second"), ("the proxy takes", "cores", "own_cores"),
+             ("with load and upstream", "cores", "cores"))
+    rates = [Figure(f"{count} of them: {words}", unit, _values(one, field))
+             for words, unit, field in shown
              for count, one in enumerate(found, 1)]
     return Section("workers", [], [one, two, *rates])
 
@@ -156,8 +158,7 @@ def measure_bytes(run):
 
 
 def measure_connections(run):
-    """Connections that asked once and are idle. A process may have 20,000 files on many machines, and
-    a proxy counts two for each connection."""
+    """Connections that asked once and are idle."""
     with run.stage() as stage:
         lineup = Lineup(run, stage, "connections", Job())
         found = {name: [_idle(run, name, *where)] for name, where in lineup.proxies.items()}
@@ -213,9 +214,12 @@ def _with_cpu(process, load, seconds):
     """One run of a load against one proxy, after a short one that warms up."""
     load(1)
     before = cpu_seconds([process]) if process else 0
+    began, busy = time.monotonic(), busy_seconds()
     found = load(seconds)
     if process:
+        found["cores"] = (busy_seconds() - busy) / (time.monotonic() - began)
         found["cpu"] = (cpu_seconds([process]) - before) / found["requests"] * 1e6
+        found["own_cores"] = found["cpu"] / 1e6 * found["requests"] / (time.monotonic() - began)
         found["resident"] = resident_mb(process)
     return found
 

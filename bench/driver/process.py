@@ -107,9 +107,20 @@ def undisturbed(measure, say):
 
 def _processor_time():
     """What the host took so far for others ("steal"), and all time."""
+    ticks = _ticks()
+    return ticks["steal"], sum(ticks.values())
+
+
+def busy_seconds():
+    """How long all cores of the machine have worked so far."""
+    busy = (count for kind, count in _ticks().items() if kind not in ("idle", "iowait", "steal"))
+    return sum(busy) / TICKS
+
+
+def _ticks():
     with open("/proc/stat") as stat:
-        fields = [int(field) for field in stat.readline().split()[1:9]]
-    return fields[7], sum(fields)
+        counts = map(int, stat.readline().split()[1:])
+    return dict(zip("user nice system idle iowait irq softirq steal".split(), counts))
 
 
 def resident_mb(process):

@@ -4,6 +4,7 @@ Owns the peers' configs: one worker each, connections to the upstream kept. Meas
 """
 
 import dataclasses
+import resource
 import subprocess
 import urllib.error
 import urllib.request
@@ -13,6 +14,8 @@ from .process import free_port, wait_for
 from .table import OURS
 
 ANSWER = "skein bench: forty-eight bytes make this answer.\\n"
+# So many idle connections are measured. HAProxy and Skein reserve two files for each, and some for themselves.
+IDLE = min(10_000, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 2 - 300)
 
 
 @dataclasses.dataclass
@@ -197,7 +200,7 @@ def haproxy(job, folder, port, upstream):
     return f"""
 global
   nbthread 1
-  maxconn 9800
+  maxconn {IDLE + 100}
 defaults
   mode {"tcp" if job.tcp else "http"}
   timeout connect 5s
