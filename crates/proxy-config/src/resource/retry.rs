@@ -9,7 +9,7 @@ use crate::units::Time;
 
 /// When and how often to try again. A request is repeated only where that is safe, and within the
 /// cluster's retry budget: nothing of it was sent, or its method is idempotent, and its body of at
-/// most 64 KiB was kept.
+/// most 64 KiB was kept. `non_idempotent` and the conditions of gRPC allow other methods.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RetrySpec {

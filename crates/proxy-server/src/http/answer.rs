@@ -1,8 +1,8 @@
 //! The answers that Skein makes itself.
 //!
-//! Owns their statuses and reasons. 503 means that the request was surely not sent, 502 that it was
-//! and that its fate is unknown, 504 that time ran out. Never tells an address or another internal:
-//! the reason is for the client, the rest is in the access log.
+//! Owns their statuses and reasons. 503 means that the request was surely not sent, unless a drain's deadline
+//! cut it; 502 that it was and that its fate is unknown, 504 that time ran out. Never tells an address or another
+//! internal: the reason is for the client, the rest is in the access log.
 
 use http::{Method, StatusCode};
 use proxy_config::compiled::HeaderChange;
