@@ -2,16 +2,21 @@
 //!
 //! Owns made-up values; nothing here is compiled into the product.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use lifecycle::ShutdownTrigger;
-use model::{MeshId, NodeId};
+use lifecycle::{Shutdown, ShutdownTrigger};
+use model::{MeshId, NodeId, Version};
+use store_disk::DataDir;
 use store_mvcc::{Command, Image, Machine, Op, Proposal, PutOp, TxnOp};
-use store_raft::{Leader, RaftStatus, Recovery, Role, Source, Uncompacted};
+use store_raft::{
+    Leader, Member, RaftStatus, Recovery, Role, Source, Store, StoreConfig, Uncompacted,
+};
 use tokio::sync::watch;
 
 use crate::watch::WatchHub;
+use crate::{Admission, Judgement, Limits, Liveness, Refusal, StoreServer};
 
 /// Node 1 leads mesh 9 in term 3, with a log of 1000 entries and no members yet.
 pub(crate) fn leading_status() -> RaftStatus {
@@ -86,4 +91,45 @@ pub(crate) fn others_run(mut work: impl FnMut() + Send + 'static) -> usize {
         runs.load(Ordering::Relaxed)
     });
     runtime.block_on(working).unwrap()
+}
+
+/// The only member of a mesh, without ports.
+pub(crate) async fn alone(dir: &Path, shutdown: Shutdown) -> (Store, StoreServer) {
+    let config = StoreConfig::new(DataDir::open(dir).unwrap());
+    let store = Store::start(config).await.unwrap();
+    let member = Member {
+        id: store.id(),
+        name: "alone".to_owned(),
+        peer_addr: "127.0.0.1:1".to_owned(),
+        client_addr: "127.0.0.1:2".to_owned(),
+    };
+    store.initialize(vec![member], MeshId(9)).await.unwrap();
+    let mut status = store.status_watch();
+    status.wait_for(|now| now.leader.is_some()).await.unwrap();
+    let (node, limits) = (Arc::new(Indifferent), Limits::default());
+    let server = StoreServer::new(store.clone(), node.clone(), node, limits, shutdown);
+    (store, server)
+}
+
+/// A node that admits everything, and knows nothing of others.
+struct Indifferent;
+
+impl Admission for Indifferent {
+    fn admit(&self, _: &Image, command: Command) -> Result<Command, Refusal> {
+        Ok(command)
+    }
+
+    fn conceal(&self, command: Command) -> Command {
+        command
+    }
+}
+
+impl Liveness for Indifferent {
+    fn judge(&self, _: NodeId) -> Judgement {
+        Judgement::Unknown
+    }
+
+    fn version(&self, _: NodeId) -> Option<Version> {
+        None
+    }
 }

@@ -268,12 +268,27 @@ fn pause(ttls: &[i64]) -> Duration {
 mod tests {
     use std::future::pending;
 
+    use lifecycle::ShutdownTrigger;
     use model::NodeId;
     use store_mvcc::{GrantOp, Machine, Proposal, TickOp};
     use store_raft::Leader;
 
     use super::*;
-    use crate::fixture::leading_status;
+    use crate::fixture::{alone, leading_status};
+
+    #[tokio::test]
+    async fn who_finds_a_round_full_is_in_the_next_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let (_stop, shutdown) = ShutdownTrigger::new();
+        let (store, server) = alone(dir.path(), shutdown).await;
+        let renewals = Renewals::new(server.writes(), Limits::default());
+        // On this one thread both ask before the round's task runs.
+        let most = vec![7; KEEP_ALIVES_MAX];
+        let (first, second) = tokio::join!(renewals.keep_alive(&most), renewals.keep_alive(&[8]));
+        assert_eq!(first.unwrap().round.ttls.len(), KEEP_ALIVES_MAX);
+        assert_eq!(second.unwrap().round.ttls, [0]);
+        store.shutdown().await;
+    }
 
     #[tokio::test]
     async fn nobody_waits_for_one_that_leads_no_longer() {
