@@ -96,6 +96,9 @@ def measure_pace(run):
         top = _wrk(run, lineup.job.url(lineup.proxies["nginx"][1]), run.seconds)["per_second"]
         rate = round(top / 2, -2)
         lineup.origin.stop()
+        # How far one proxy is from itself tells what a difference is worth on this machine.
+        if "HAProxy" in lineup.proxies:
+            lineup.proxies["HAProxy again"] = lineup.proxies["HAProxy"]
 
         def one(_process, port):
             return run.tools.load("requests", "--endpoint", f"127.0.0.1:{port}", "--rate", rate,
@@ -107,7 +110,7 @@ def measure_pace(run):
                (("p50", "p50_ms"), ("p99", "p99_ms"), ("p99.9", "p999_ms"))]
     for figure in figures[1:]:
         figure.reach("≤ HAProxy", 1, of="HAProxy")
-    return Section(f"HTTP/1.1, {rate:,.0f} requests/s", ["nginx", "HAProxy"], figures)
+    return Section(f"HTTP/1.1, {rate:,.0f} requests/s", ["nginx", "HAProxy", "HAProxy again"], figures)
 
 
 def measure_routes(run):
