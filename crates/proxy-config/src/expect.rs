@@ -9,7 +9,7 @@ use crate::compiled::{Action, Asked, Split};
 use crate::host::{Authority, Domain};
 use crate::path::{EscapedSlashes, RequestPath};
 use crate::resource::{Expectation, VirtualHostSpec};
-use crate::router::{RequestView, VirtualHost};
+use crate::router::{HeaderList, RequestView, VirtualHost};
 
 /// What a request is answered that no route takes.
 const NO_ROUTE: u16 = 404;
@@ -36,13 +36,10 @@ fn check(expectation: &Expectation, namespace: &Arc<str>, host: &VirtualHost) ->
         .method
         .as_ref()
         .map_or("GET", |method| method.as_str());
-    let header = |name: &str| {
-        let found = expectation
-            .headers
-            .iter()
-            .find(|(known, _)| known.as_str() == name);
-        found.map(|(_, value)| value.as_str().into())
-    };
+    let headers = expectation.headers.iter();
+    let headers: HeaderList = headers
+        .map(|(name, value)| (name.as_str(), value))
+        .collect();
     let any_host = any_host(host.domains());
     let asked = Asked {
         scheme: "http",
@@ -55,7 +52,7 @@ fn check(expectation: &Expectation, namespace: &Arc<str>, host: &VirtualHost) ->
         path: &path.normal,
         query,
         method,
-        header: &header,
+        headers: &headers,
     };
     let chosen = host.route(&request);
     let found = match chosen {

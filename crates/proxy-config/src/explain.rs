@@ -21,7 +21,7 @@ use crate::compiled::{
 };
 use crate::host::normalize_host;
 use crate::path::RequestPath;
-use crate::router::{RequestView, VirtualHost};
+use crate::router::{HeaderList, RequestView, VirtualHost};
 use crate::units::Time;
 
 pub use ask::{Ask, AskFault};
@@ -201,18 +201,13 @@ impl Explanation {
         let path = RequestPath::new(path, http.clients.escaped_slashes(&config.defaults))
             .map_err(|fault| format!("400: the path: {fault}"))?;
         self.path = path.normal.to_string();
-        let header = |wanted: &str| {
-            let named = ask.headers.iter();
-            let named = named.filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
-            let values: Vec<_> = named.map(|(_, value)| value.as_str()).collect();
-            (!values.is_empty()).then(|| values.join(", ").into())
-        };
+        let headers: HeaderList = ask.headers.iter().cloned().collect();
         let request = RequestView {
             host: &host,
             path: &path.normal,
             query,
             method: &ask.method,
-            header: &header,
+            headers: &headers,
         };
         // A Host header leaves out the usual port.
         let (scheme, usual_port) = if ask.https {

@@ -139,17 +139,13 @@ fn asks(config: &CompiledConfig) {
 
 fn finds_what_a_scan_finds(virtual_host: &VirtualHost, ask: &Ask) {
     let (path, query) = ask.path.split_once('?').unwrap_or((&ask.path, ""));
-    let header = |name: &str| {
-        let mut headers = ask.headers.iter();
-        let found = headers.find(|(known, _)| known == name);
-        found.map(|(_, value)| value.as_str().into())
-    };
+    let headers: HeaderList = ask.headers.iter().cloned().collect();
     let request = RequestView {
         host: &ask.host,
         path,
         query,
         method: &ask.method,
-        header: &header,
+        headers: &headers,
     };
     let mut routes = virtual_host.routes();
     let linear = routes.position(|(conditions, _)| conditions.check(&request).is_ok());

@@ -67,8 +67,8 @@ pub use registration::{REGISTRATION_BYTES_MAX, Registration, Registry, check_reg
 pub use resource::{Kind, ParseKindError, RESOURCE_BYTES_MAX, Resource, ResourceId};
 pub use rewrite::{RewriteFault, SearchPattern, TemplateText};
 pub use router::{
-    Conditions, HeaderCondition, Mismatch, PathCondition, QueryCondition, RequestView, RouteMatch,
-    Router, ValueCondition, VirtualHost,
+    Conditions, HeaderCondition, HeaderList, Headers, Mismatch, PathCondition, QueryCondition,
+    RequestView, RouteMatch, Router, ValueCondition, VirtualHost,
 };
 pub use schema::json_schema;
 pub use set::{Change, ConfigSet};

@@ -1,7 +1,8 @@
 //! Regular expressions and path templates, as config writes them.
 //!
 //! Owns their limits, and what is known of every path that one takes: the literal segments that it
-//! begins with. Never takes more time than a multiple of the length of what it is asked about.
+//! begins with, and the pieces that it has in it. Never takes more time than a multiple of the
+//! length of what it is asked about.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -9,7 +10,7 @@ use std::str::FromStr;
 
 use regex::bytes::{Regex, RegexBuilder};
 use regex_syntax::ParserBuilder;
-use regex_syntax::hir::{Hir, HirKind};
+use regex_syntax::hir::{Class, ClassBytes, Hir, HirKind};
 
 use crate::words::{PathText, WordFault, text_form};
 
@@ -133,15 +134,15 @@ text_form!(
     "^.{1,1024}$"
 );
 
+fn parsed(text: &str) -> Option<Hir> {
+    let mut parser = ParserBuilder::new().unicode(false).utf8(false).build();
+    parser.parse(text).ok()
+}
+
 /// See [`Pattern::head`].
 fn head(text: &str) -> Option<Box<str>> {
-    let parsed = ParserBuilder::new()
-        .unicode(false)
-        .utf8(false)
-        .build()
-        .parse(text);
     let mut literal = Vec::new();
-    literal_start(&parsed.ok()?, &mut literal);
+    literal_start(&parsed(text)?, &mut literal);
     let literal = String::from_utf8(literal).ok()?;
     let end = literal.rfind('/')?;
     literal.starts_with('/').then(|| literal[..end].into())
@@ -159,6 +160,43 @@ fn literal_start(hir: &Hir, out: &mut Vec<u8>) -> bool {
         HirKind::Concat(parts) => parts.iter().all(|part| literal_start(part, out)),
         _ => false,
     }
+}
+
+/// Pieces that everything has in it which this expression matches, in whatever case of ASCII; in lower case.
+pub(crate) fn literals(text: &str) -> Vec<Vec<u8>> {
+    let mut pieces = vec![Vec::new()];
+    if let Some(hir) = parsed(text) {
+        collect_literals(&hir, &mut pieces);
+    }
+    let pieces = pieces.iter().filter(|piece| !piece.is_empty());
+    pieces.map(|piece| piece.to_ascii_lowercase()).collect()
+}
+
+/// Goes on with the last piece, and begins another behind all that is not sure.
+fn collect_literals(hir: &Hir, pieces: &mut Vec<Vec<u8>>) {
+    let last = pieces.last_mut().expect("none is ever taken");
+    match hir.kind() {
+        HirKind::Empty | HirKind::Look(_) => {}
+        HirKind::Literal(literal) => last.extend_from_slice(&literal.0),
+        HirKind::Class(Class::Bytes(class)) if let Some(letter) = letter(class) => {
+            last.push(letter)
+        }
+        HirKind::Capture(capture) => collect_literals(&capture.sub, pieces),
+        HirKind::Concat(parts) => parts.iter().for_each(|part| collect_literals(part, pieces)),
+        HirKind::Repetition(repetition) if repetition.min > 0 => {
+            collect_literals(&repetition.sub, pieces);
+            pieces.push(Vec::new());
+        }
+        _ => pieces.push(Vec::new()),
+    }
+}
+
+/// The letter of which a class has both cases and nothing else, as `(?i)` makes them.
+fn letter(class: &ClassBytes) -> Option<u8> {
+    let mut bytes = class.iter().flat_map(|range| range.start()..=range.end());
+    let first = bytes.next()?;
+    let is_letter = bytes.all(|other| other.eq_ignore_ascii_case(&first));
+    is_letter.then_some(first)
 }
 
 /// A path with variables: `/users/{id}/files/{*rest}`.

@@ -1,11 +1,13 @@
 //! Finds the route of a request: first the virtual host by host, then its first matching route.
 //!
 //! Owns the order of precedence. Look-up cost depends on the request, not on how many hosts and
-//! routes there are; but among many regular expressions a new kind of text costs more than a known one, and
-//! routes that only say what a header is not are tried one by one. Never normalises a path: the caller gives the result of `normalize_path`.
+//! routes there are, but for what no index tells apart: routes that a request fails only by what it
+//! must *not* have (`bucket`), and expressions without a literal of their own (`patterns`). Never
+//! normalises a path: the caller gives the result of `normalize_path`.
 
 mod bucket;
 mod conditions;
+mod headers;
 mod patterns;
 mod table;
 #[cfg(test)]
@@ -13,7 +15,6 @@ mod tests;
 mod value;
 mod values;
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -22,6 +23,7 @@ use crate::compiled::{ResourceName, Route};
 use crate::host::{Authority, Domain, split_host};
 
 pub use conditions::{Conditions, Mismatch, PathCondition};
+pub use headers::{HeaderList, Headers};
 use table::RouteTable;
 pub use value::{HeaderCondition, QueryCondition, ValueCondition};
 
@@ -47,9 +49,8 @@ pub struct RequestView<'a> {
     pub query: &'a str,
     /// The method, in capitals.
     pub method: &'a str,
-    /// The value of a header by its lower-case name. Several are one list, joined by `, ` (RFC 9110,
-    /// 5.3): whoever saw only one of them could be shown another than the upstream reads.
-    pub header: &'a dyn Fn(&str) -> Option<Cow<'a, str>>,
+    /// The headers that routes may see.
+    pub headers: &'a dyn Headers,
 }
 
 /// The route that a request takes.

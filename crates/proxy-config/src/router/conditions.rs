@@ -78,8 +78,9 @@ impl Conditions {
         if self.grpc && !is_grpc(request) {
             return Err(Mismatch::Grpc);
         }
-        let fails =
-            |header: &&HeaderCondition| !header.holds((request.header)(&header.name).as_deref());
+        let fails = |header: &&HeaderCondition| {
+            !header.holds(request.headers.value(&header.name).as_deref())
+        };
         if let Some(header) = self.headers.iter().find(fails) {
             return Err(Mismatch::Header(header));
         }
@@ -116,7 +117,7 @@ impl Conditions {
 
 /// By the content type, as Envoy: `application/grpc`, alone or with `+proto`, `;...`.
 fn is_grpc(request: &RequestView<'_>) -> bool {
-    (request.header)("content-type").is_some_and(|value| {
+    request.headers.value("content-type").is_some_and(|value| {
         let rest = value.strip_prefix("application/grpc");
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['+', ';']))
     })

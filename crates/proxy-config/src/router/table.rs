@@ -4,15 +4,15 @@
 //! segment, and per step only the routes with that very path, of which many are found by what they
 //! demand (`bucket`). At a template's variable the tree is followed two ways, and
 //! no template has many. Regular expressions wait where the segments that they surely begin with end;
-//! where they are many, one pass over the path finds all that match. Never decides what a condition
+//! where they are many, few of them are tried (`patterns`). Never decides what a condition
 //! means.
 
-use std::borrow::Cow;
+use std::collections::BTreeMap;
 
-use super::bucket::Bucket;
-use super::patterns::{Patterns, Which};
+use super::bucket::{Bucket, Search, Which, Within};
+use super::patterns::Patterns;
 use super::value::encoded;
-use super::{Conditions, HashMap, PathCondition, RequestView};
+use super::{Conditions, HashMap, HeaderList, PathCondition, RequestView};
 use crate::pattern::{Segment, split_segment};
 
 /// What the routes of one virtual host match, and the index over it. Where they lead is not in it.
@@ -52,17 +52,18 @@ impl RouteTable {
             loose: Patterns::default(),
             nodes: vec![Node::default()],
         };
+        let mut expressions = BTreeMap::<_, Bucket>::new();
         for (index, conditions) in table.conditions.iter().enumerate() {
             let at = u32::try_from(index).expect("a document cannot hold 2^32 routes");
             match &conditions.path {
-                PathCondition::Any => table.any.push(at, conditions),
+                PathCondition::Any => table.any.push(at),
                 PathCondition::Prefix(prefix) => {
                     let node = grow(&mut table.nodes, prefix.trim_end_matches('/'));
-                    node.prefix.get_or_insert_default().push(at, conditions);
+                    node.prefix.get_or_insert_default().push(at);
                 }
                 PathCondition::Exact(path) => {
                     let node = grow(&mut table.nodes, path);
-                    node.exact.get_or_insert_default().push(at, conditions);
+                    node.exact.get_or_insert_default().push(at);
                 }
                 PathCondition::Template(template) => {
                     let (node, is_rest) = grow_template(&mut table.nodes, template.segments());
@@ -71,23 +72,32 @@ impl RouteTable {
                     } else {
                         &mut node.exact
                     };
-                    bucket.get_or_insert_default().push(at, conditions);
+                    bucket.get_or_insert_default().push(at);
                 }
                 PathCondition::Regex(pattern) => {
-                    let regexes = match pattern.head() {
-                        Some(head) => grow(&mut table.nodes, head).regexes.get_or_insert_default(),
-                        None => &mut table.loose,
-                    };
-                    regexes.push(at, pattern.whole());
+                    let same = expressions.entry((pattern.head(), pattern.whole()));
+                    same.or_default().push(at);
                 }
             }
         }
+        let within = Within {
+            conditions: &table.conditions,
+            known: &[],
+        };
+        for ((head, text), mut bucket) in expressions {
+            bucket.complete(within);
+            let place = match head {
+                Some(head) => grow(&mut table.nodes, head).regexes.get_or_insert_default(),
+                None => &mut table.loose,
+            };
+            place.push(text, bucket);
+        }
         table.loose.complete();
-        table.any.complete(&table.conditions);
+        table.any.complete(within);
         for node in &mut table.nodes {
             let buckets = [&mut node.prefix, &mut node.exact, &mut node.rest];
             for bucket in buckets.into_iter().flatten() {
-                bucket.complete(&table.conditions);
+                bucket.complete(within);
             }
             if let Some(regexes) = &mut node.regexes {
                 regexes.complete();
@@ -106,17 +116,8 @@ impl RouteTable {
 
     /// The index of the first route whose conditions hold.
     pub(super) fn find(&self, request: &RequestView<'_>) -> Option<usize> {
-        let mut best = u32::MAX;
-        self.visit(request, Which::Matching, &mut |list| {
-            let earlier = list.iter().take_while(|index| **index < best);
-            let found = earlier.copied().find(|index| {
-                self.conditions[*index as usize]
-                    .check_beyond_path(request)
-                    .is_ok()
-            });
-            best = found.unwrap_or(best);
-        });
-        (best != u32::MAX).then_some(best as usize)
+        let takes = |route: &Conditions| route.check_beyond_path(request).is_ok();
+        self.first(request, Which::Matching, self.conditions.len(), takes)
     }
 
     /// See [`super::VirtualHost::unreachable`]. A route that covers another one matches the plainest
@@ -124,15 +125,12 @@ impl RouteTable {
     pub(super) fn unreachable(&self) -> Vec<(usize, usize)> {
         let mut found = Vec::new();
         for (index, conditions) in self.conditions.iter().enumerate() {
-            let header = |name: &str| {
-                let all = conditions
-                    .headers
-                    .iter()
-                    .filter(|header| *header.name == *name);
-                all.map(|header| header.exact().unwrap_or_default())
-                    .max()
-                    .map(Cow::Borrowed)
-            };
+            let mut headers = BTreeMap::<&str, &str>::new();
+            for header in &conditions.headers {
+                let value = headers.entry(&header.name).or_default();
+                *value = header.exact().unwrap_or_default().max(value);
+            }
+            let headers: HeaderList = headers.into_iter().collect();
             let path = match &conditions.path {
                 PathCondition::Any => "*".to_owned(),
                 PathCondition::Prefix(path) | PathCondition::Exact(path) => path.to_string(),
@@ -157,74 +155,74 @@ impl RouteTable {
                 path: &path,
                 query: &query,
                 method,
-                header: &header,
+                headers: &headers,
             };
-            let mut by = None;
-            self.visit(&request, Which::Placed, &mut |list| {
-                let earlier = list
-                    .iter()
-                    .map(|at| *at as usize)
-                    .take_while(|at| *at < index);
-                let cover = earlier
-                    .into_iter()
-                    .find(|at| self.conditions[*at].covers(conditions));
-                by = [by, cover].into_iter().flatten().min();
-            });
+            let by = self.first(&request, Which::Placed, index, |by| by.covers(conditions));
             found.extend(by.map(|by| (index, by)));
         }
         found
     }
 
-    /// Calls `visit` with every list of routes whose path condition holds.
-    fn visit<'a>(
-        &'a self,
+    /// Of the routes before `end` whose path condition holds, the first one that `takes` the request.
+    fn first(
+        &self,
         request: &RequestView<'_>,
         which: Which,
-        visit: &mut dyn FnMut(&'a [u32]),
-    ) {
-        self.any.candidates(request, which, visit);
-        let asked = (request.path, which);
-        let matches = |route: u32| self.conditions[route as usize].path.matches(request.path);
-        self.loose.candidates(asked, matches, visit);
+        end: usize,
+        mut takes: impl FnMut(&Conditions) -> bool,
+    ) -> Option<usize> {
+        let search = &mut Search {
+            request,
+            which,
+            takes: &mut |route| takes(&self.conditions[route as usize]),
+            before: u32::try_from(end).expect("a document cannot hold 2^32 routes"),
+        };
+        self.any.search(search);
+        self.search_regexes(&self.loose, search);
         if let Some(rest) = request.path.strip_prefix('/') {
-            self.descend(0, Some(rest), request, which, visit);
+            self.descend(0, Some(rest), search);
         }
+        Some(search.before as usize).filter(|found| *found < end)
     }
 
-    /// Visits what lies at a node and below it on the way of the path of which `rest` is left.
+    fn search_regexes(&self, regexes: &Patterns, search: &mut Search<'_>) {
+        if search.which == Which::Placed {
+            return regexes.all().for_each(|bucket| bucket.search(search));
+        }
+        let path = search.request.path;
+        let matches = |route: u32| self.conditions[route as usize].path.matches(path);
+        regexes.candidates(path, |bucket| {
+            if bucket.first_for(search).is_some_and(matches) {
+                bucket.search(search);
+            }
+        });
+    }
+
+    /// Tries what lies at a node and below it on the way of the path of which `rest` is left.
     /// Calls itself once for each variable on the way, of which no template has many.
-    fn descend<'a>(
-        &'a self,
-        at: u32,
-        mut rest: Option<&str>,
-        request: &RequestView<'_>,
-        which: Which,
-        visit: &mut dyn FnMut(&'a [u32]),
-    ) {
+    fn descend(&self, at: u32, mut rest: Option<&str>, search: &mut Search<'_>) {
         let mut node = &self.nodes[at as usize];
         loop {
             if let Some(bucket) = &node.prefix {
-                bucket.candidates(request, which, visit);
+                bucket.search(search);
             }
             if let Some(regexes) = &node.regexes {
-                let matches =
-                    |route: u32| self.conditions[route as usize].path.matches(request.path);
-                regexes.candidates((request.path, which), matches, visit);
+                self.search_regexes(regexes, search);
             }
             let Some(left) = rest else {
                 if let Some(bucket) = &node.exact {
-                    bucket.candidates(request, which, visit);
+                    bucket.search(search);
                 }
                 return;
             };
             if let Some(bucket) = node.rest.as_ref().filter(|_| !left.is_empty()) {
-                bucket.candidates(request, which, visit);
+                bucket.search(search);
             }
             let (segment, after) = split_segment(left);
             if let Some(variable) = node.variable
                 && !segment.is_empty()
             {
-                self.descend(variable, after, request, which, visit);
+                self.descend(variable, after, search);
             }
             let Some(child) = node.children.get(segment) else {
                 return;
@@ -237,11 +235,12 @@ impl RouteTable {
     /// How many routes a look-up takes a look at.
     #[cfg(test)]
     pub(super) fn looked_at(&self, request: &RequestView<'_>) -> usize {
-        let mut candidates = 0;
-        self.visit(request, Which::Matching, &mut |list| {
-            candidates += list.len()
+        let mut count = 0;
+        self.first(request, Which::Matching, self.conditions.len(), |route| {
+            count += 1;
+            route.check_beyond_path(request).is_ok()
         });
-        candidates
+        count
     }
 }
 

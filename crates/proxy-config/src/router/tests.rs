@@ -1,5 +1,7 @@
 //! The index against a linear scan, and the order of precedence.
 
+mod cost;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -54,18 +56,13 @@ fn with_view<T>(
     run: impl FnOnce(&RequestView<'_>) -> T,
 ) -> T {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let header = |wanted: &str| {
-        headers
-            .iter()
-            .find(|(name, _)| name == wanted)
-            .map(|(_, value)| value.as_str().into())
-    };
+    let headers: HeaderList = headers.iter().cloned().collect();
     run(&RequestView {
         host: "a.test",
         path,
         query,
         method,
-        header: &header,
+        headers: &headers,
     })
 }
 
@@ -246,28 +243,6 @@ fn a_long_path_costs_no_more_than_its_known_segments() {
     assert_eq!(find(&table, &"/".repeat(100_000)), None);
 }
 
-/// How many routes a look-up takes a look at.
-fn looked_at(host: &VirtualHost, path: &str) -> usize {
-    with_view(path, "GET", &Headers::default(), |view| {
-        host.table.looked_at(view)
-    })
-}
-
-#[test]
-fn a_lookup_among_many_routes_looks_at_as_many_as_among_few() {
-    let routes = |count: usize| {
-        let conditions = (0..count).map(|at| exact(&format!("/r/{at}")));
-        host("shop", &["*"], conditions.collect())
-    };
-    let (few, many) = (routes(1), routes(10_000));
-    assert_eq!(find(&many, "/r/9999"), Some(9999));
-    assert_eq!(
-        (looked_at(&few, "/r/0"), looked_at(&many, "/r/9999")),
-        (1, 1)
-    );
-    assert_eq!(looked_at(&many, "/r/none"), 0);
-}
-
 #[test]
 fn templates_and_expressions_take_their_turn() {
     let table = host(
@@ -347,110 +322,6 @@ fn queries_and_grpc_narrow_a_route() {
     assert_eq!(table.unreachable(), [(4, 1), (5, 3)]);
 }
 
-#[test]
-fn many_templates_expressions_and_queries_are_not_tried_one_by_one() {
-    let conditions = |at: usize| {
-        let query = Conditions {
-            query: Box::new([QueryCondition {
-                name: "v".into(),
-                value: ValueCondition::Exact(at.to_string().into()),
-            }]),
-            ..exact("/q")
-        };
-        [
-            template(&format!("/t/{{id}}/{at}")),
-            regex(&format!("/r/{at}/[a-z]+")),
-            regex(&format!(r"/s/.*-{at}")),
-            query,
-        ]
-    };
-    let table = host("h", &["*"], (0..500).flat_map(conditions).collect());
-    for (target, index) in [
-        ("/t/x/499", 1996),
-        ("/r/499/x", 1997),
-        ("/s/x-499", 1998),
-        ("/q?v=499", 1999),
-    ] {
-        assert_eq!(find(&table, target), Some(index), "{target}");
-        assert_eq!(looked_at(&table, target), 1, "{target}");
-    }
-}
-
-#[test]
-fn routes_of_one_path_are_found_by_what_few_of_them_demand() {
-    let header = |name: &str, value: String| HeaderCondition {
-        name: name.into(),
-        value: ValueCondition::Exact(value.into()),
-        invert: false,
-    };
-    let conditions = |at: usize| Conditions {
-        methods: Box::new([["GET", "PUT"][at % 2].into()]),
-        headers: Box::new([
-            header("x-env", "prod".to_owned()),
-            header("x-tenant", (at / 2).to_string()),
-        ]),
-        ..exact("/q")
-    };
-    let table = host("h", &["*"], (0..1000).map(conditions).collect());
-    let asked = [("x-env", "prod"), ("x-tenant", "499")];
-    let asked = asked.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    for (method, route) in [("GET", 998), ("PUT", 999)] {
-        with_view("/q", method, &asked.to_vec(), |view| {
-            assert_eq!(table.route(view).map(|route| route.index), Some(route));
-            assert_eq!(table.table.looked_at(view), 2, "both of the tenant");
-        });
-    }
-    // Also where it is not the whole value that they demand.
-    let part = |name: &str, value: ValueCondition| HeaderCondition {
-        name: name.into(),
-        value,
-        invert: false,
-    };
-    let regex = |at: usize| format!("[a-z]{at}x").parse().unwrap();
-    let kinds: [&dyn Fn(usize) -> ValueCondition; 4] = [
-        &|at| ValueCondition::Prefix(format!("p{at}-").into()),
-        &|at| ValueCondition::Suffix(format!("-{at}s").into()),
-        &|at| ValueCondition::Contains(format!("-{at}-").into()),
-        &|at| ValueCondition::Regex(regex(at)),
-    ];
-    for (kind, asked) in kinds.iter().zip(["p499-a", "a-499s", "a-499-b", "a499x"]) {
-        let headers = |at: usize| Conditions {
-            headers: Box::new([part("x-tenant", kind(at))]),
-            ..exact("/q")
-        };
-        let query = |at: usize| Conditions {
-            query: Box::new([QueryCondition {
-                name: "tenant".into(),
-                value: kind(at),
-            }]),
-            ..exact("/q")
-        };
-        let conditions = (0..500).flat_map(|at| [headers(at), query(at)]);
-        let table = host("h", &["*"], conditions.collect());
-        let header = vec![("x-tenant".to_owned(), asked.to_owned())];
-        for (target, headers, route) in [
-            ("/q", header, 998),
-            (&*format!("/q?tenant={asked}"), vec![], 999),
-        ] {
-            with_view(target, "GET", &headers, |view| {
-                assert_eq!(table.route(view).map(|route| route.index), Some(route));
-                assert_eq!(table.table.looked_at(view), 1, "{asked}");
-            });
-        }
-    }
-    // Where methods are all that tells them apart.
-    let only = |method: &str| Conditions {
-        methods: Box::new([method.into()]),
-        ..exact("/q")
-    };
-    let methods = ["GET", "PUT", "POST", "PATCH", "DELETE"];
-    let table = host("h", &["*"], methods.into_iter().map(only).collect());
-    with_view("/q", "DELETE", &Headers::default(), |view| {
-        assert_eq!(table.table.looked_at(view), 1);
-        assert_eq!(table.route(view).map(|route| route.index), Some(4));
-    });
-}
-
 fn segment() -> impl Strategy<Value = &'static str> {
     prop_oneof![Just("a"), Just("b"), Just("aa"), Just("")]
 }
@@ -466,14 +337,20 @@ fn target() -> impl Strategy<Value = String> {
         1 => Just("?x=2&y=1"),
         1 => Just("?y=12&%78=%31"),
         1 => Just("?x&y=2&x=1"),
+        1 => Just("?u=1&v=2&w=1&w=2"),
     ];
     let path = prop_oneof![12 => path(), 1 => Just("*".to_owned())];
     (path, query).prop_map(|(path, query)| path + query)
 }
 
+/// Enough of them that a look-up may go by those of the request.
+fn name_of_value() -> impl Strategy<Value = &'static str> {
+    prop::sample::select(&["x", "x", "x", "y", "y", "u", "v", "w"][..])
+}
+
 fn headers() -> impl Strategy<Value = Headers> {
     let one = (
-        prop_oneof![Just("x"), Just("y"), Just("content-type")],
+        prop_oneof![2 => name_of_value(), 1 => Just("content-type")],
         prop_oneof![
             Just("1"),
             Just("2"),
@@ -545,7 +422,7 @@ fn conditions() -> impl Strategy<Value = Conditions> {
         1 => Just(vec!["GET"]),
         1 => Just(vec!["GET", "POST"]),
     ];
-    let name = || prop_oneof![Just("x"), Just("y")].prop_map(Into::into);
+    let name = || name_of_value().prop_map(Into::into);
     let header = (name(), value(), prop::bool::weighted(0.2));
     let header = header.prop_map(|(name, value, invert)| HeaderCondition {
         name,
@@ -570,7 +447,7 @@ proptest! {
 
     #[test]
     fn the_index_finds_what_a_linear_scan_finds(
-        mut table in prop::collection::vec(conditions(), 0..24),
+        mut table in prop::collection::vec(conditions(), 0..48),
         is_one_path in any::<bool>(),
         requests in prop::collection::vec(
             (target(), prop_oneof![Just("GET"), Just("POST"), Just("PUT")], headers()),
@@ -580,6 +457,8 @@ proptest! {
         if is_one_path {
             // All routes come into one place then.
             table.iter_mut().for_each(|one| one.path = PathCondition::Any);
+            // And none of them hides all behind it.
+            table.retain(|one| !one.is_path_only());
         }
         let covering = |at: usize| (0..at).find(|by| table[*by].covers(&table[at]));
         let covered = (0..table.len()).filter_map(|at| Some((at, covering(at)?)));

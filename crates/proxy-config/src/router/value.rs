@@ -118,15 +118,19 @@ impl QueryCondition {
 
 /// The first value of a parameter, decoded; empty where it has no `=`.
 pub(super) fn query_value<'a>(query: &'a str, name: &str) -> Option<Cow<'a, str>> {
-    query.split('&').find_map(|pair| {
-        let (known, value) = pair.split_once('=').unwrap_or((pair, ""));
-        (!pair.is_empty() && decoded(known) == name).then(|| decoded(value))
-    })
+    query_pairs(query).find_map(|(known, value)| (known == name).then(|| decoded(value)))
+}
+
+/// All names, decoded, with their values as they were sent.
+pub(super) fn query_pairs(query: &str) -> impl Iterator<Item = (Cow<'_, str>, &str)> {
+    let pairs = query.split('&').filter(|pair| !pair.is_empty());
+    let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.map(|(name, value)| (decoded(name), value))
 }
 
 /// A text without percent-encoding and with `+` as a space, as forms write it. A `%` without two
 /// digits stays.
-fn decoded(text: &str) -> Cow<'_, str> {
+pub(super) fn decoded(text: &str) -> Cow<'_, str> {
     if !text.contains(['%', '+']) {
         return Cow::Borrowed(text);
     }

@@ -4,19 +4,18 @@
 //! means.
 
 use super::HashMap;
-use super::patterns::{Patterns, Which};
+use super::bucket::{Bucket, Search, Which};
+use super::patterns::Patterns;
 use super::value::ValueCondition;
 
 /// Routes by a text that they demand.
-type ByText = HashMap<Box<str>, Vec<u32>>;
+type ByText = HashMap<Box<str>, Bucket>;
 
-/// All lists of routes ascend.
+/// A bucket for each demand.
 #[derive(Debug, Default)]
 pub(super) struct ByValue {
     exact: ByText,
-    /// All others. Where no value is at hand, any of them may match.
-    loose: Vec<u32>,
-    present: Vec<u32>,
+    present: Bucket,
     prefix: ByPart,
     suffix: ByPart,
     /// Regular expressions, and texts that may be anywhere.
@@ -32,41 +31,31 @@ struct ByPart {
 }
 
 impl ByPart {
-    fn push(&mut self, text: &str, route: u32) {
+    fn insert(&mut self, text: &str, bucket: Bucket) {
         if let Err(at) = self.lengths.binary_search(&text.len()) {
             self.lengths.insert(at, text.len());
         }
-        self.routes.entry(text.into()).or_default().push(route);
+        self.routes.insert(text.into(), bucket);
     }
 
     /// `part` gives that many bytes of the value.
-    fn candidates<'a, 'v>(
-        &'a self,
-        part: impl Fn(usize) -> Option<&'v str>,
-        visit: &mut dyn FnMut(&'a [u32]),
-    ) {
-        for length in &self.lengths {
-            if let Some(list) = part(*length).and_then(|part| self.routes.get(part)) {
-                visit(list);
-            }
-        }
+    fn search<'v>(&self, part: impl Fn(usize) -> Option<&'v str>, search: &mut Search<'_>) {
+        let parts = self.lengths.iter().filter_map(|length| part(*length));
+        let buckets = parts.filter_map(|part| self.routes.get(part));
+        buckets.for_each(|bucket| bucket.search(search));
     }
 }
 
 impl ByValue {
-    pub(super) fn push(&mut self, demand: &ValueCondition, route: u32) {
-        if !matches!(demand, ValueCondition::Exact(_)) {
-            self.loose.push(route);
-        }
+    /// Takes all routes that are found by this demand.
+    pub(super) fn insert(&mut self, demand: &ValueCondition, bucket: Bucket) {
         match demand {
-            ValueCondition::Exact(text) => {
-                self.exact.entry(text.clone()).or_default().push(route);
-            }
-            ValueCondition::Present => self.present.push(route),
-            ValueCondition::Prefix(text) => self.prefix.push(text, route),
-            ValueCondition::Suffix(text) => self.suffix.push(text, route),
-            ValueCondition::Contains(text) => self.patterns.push(route, regex::escape(text)),
-            ValueCondition::Regex(pattern) => self.patterns.push(route, pattern.whole()),
+            ValueCondition::Exact(text) => drop(self.exact.insert(text.clone(), bucket)),
+            ValueCondition::Present => self.present = bucket,
+            ValueCondition::Prefix(text) => self.prefix.insert(text, bucket),
+            ValueCondition::Suffix(text) => self.suffix.insert(text, bucket),
+            ValueCondition::Contains(text) => self.patterns.push(regex::escape(text), bucket),
+            ValueCondition::Regex(pattern) => self.patterns.push(pattern.whole(), bucket),
         }
     }
 
@@ -75,24 +64,21 @@ impl ByValue {
         self.patterns.complete();
     }
 
-    /// Calls `visit` with lists of the routes that may take a request with this value.
-    pub(super) fn candidates<'a>(
-        &'a self,
-        value: &str,
-        which: Which,
-        visit: &mut dyn FnMut(&'a [u32]),
-    ) {
-        if let Some(list) = self.exact.get(value) {
-            visit(list);
+    /// Tries the routes that may take a request with this value.
+    pub(super) fn search(&self, value: &str, search: &mut Search<'_>) {
+        if let Some(bucket) = self.exact.get(value) {
+            bucket.search(search);
         }
-        if which == Which::Placed {
-            return visit(&self.loose);
+        self.present.search(search);
+        if search.which == Which::Placed {
+            let parts = [&self.prefix, &self.suffix].map(|part| part.routes.values());
+            let loose = parts.into_iter().flatten().chain(self.patterns.all());
+            return loose.for_each(|bucket| bucket.search(search));
         }
-        visit(&self.present);
-        self.prefix.candidates(|length| value.get(..length), visit);
+        self.prefix.search(|length| value.get(..length), search);
         let behind = |length| value.get(value.len().checked_sub(length)?..);
-        self.suffix.candidates(behind, visit);
-        let asked = (value, Which::Matching);
-        self.patterns.candidates(asked, |_| true, visit);
+        self.suffix.search(behind, search);
+        self.patterns
+            .candidates(value, |bucket| bucket.search(search));
     }
 }

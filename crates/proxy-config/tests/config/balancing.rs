@@ -70,13 +70,12 @@ const HASHED: &str = "
 fn hash_policies_keep_their_order() {
     let compiled = compiled(&with(&set(BASE), HASHED));
     let listener = compiled.config.listeners.values().next().unwrap();
-    let header = |_: &str| None;
     let request = proxy_config::RequestView {
         host: "shop.test",
         path: "/",
         query: "",
         method: "GET",
-        header: &header,
+        headers: &proxy_config::HeaderList::default(),
     };
     let found = listener.router().unwrap().route(&request).unwrap();
     let policy = |on, terminal| HashPolicy { on, terminal };

@@ -88,13 +88,12 @@ fn routed(compiled: &Compiled, host: &str, path: &str) -> Option<String> {
         .listeners
         .values()
         .find(|l| l.router().is_some())?;
-    let header = |_: &str| None;
     let request = proxy_config::RequestView {
         host,
         path,
         query: "",
         method: "GET",
-        header: &header,
+        headers: &proxy_config::HeaderList::default(),
     };
     let found = listener.router()?.route(&request)?;
     Some(found.route.action.to()?.choose(0).cluster.name.to_string())

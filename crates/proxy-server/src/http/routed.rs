@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use proxy_config::compiled::{
     Action, Asked, HostChange, HttpListener, Rewrite, RewriteFault, Route, Split,
 };
-use proxy_config::{RequestPath, RequestView};
+use proxy_config::{Headers, RequestPath, RequestView};
 
 use super::answer::Reason;
 use super::exchange::Scene;
@@ -27,18 +27,37 @@ pub(super) fn route<'a>(
     target: &Target<'_>,
     vouched: Vouched<'_>,
 ) -> Option<&'a Arc<Route>> {
-    let header = |name: &str| match vouched.hides(name) {
-        true => None,
-        false => listed(&head.headers, name),
-    };
+    let headers = &head.headers;
     let found = http.router.route(&RequestView {
         host: target.host,
         path: &target.path.normal,
         query: target.query.strip_prefix('?').unwrap_or_default(),
         method: head.method.as_str(),
-        header: &header,
+        headers: &Believed { headers, vouched },
     });
     found.map(|found| found.route)
+}
+
+/// The headers of a request without those that nobody believes.
+struct Believed<'a> {
+    headers: &'a HeaderMap,
+    vouched: Vouched<'a>,
+}
+
+impl Headers for Believed<'_> {
+    fn value(&self, name: &str) -> Option<Cow<'_, str>> {
+        match self.vouched.hides(name) {
+            true => None,
+            false => listed(self.headers, name),
+        }
+    }
+
+    fn names(&self, visit: &mut dyn FnMut(&str)) {
+        let names = self.headers.keys().map(HeaderName::as_str);
+        names
+            .filter(|name| !self.vouched.hides(name))
+            .for_each(visit);
+    }
 }
 
 /// A header as routes see it: all its values, also those that are no text.

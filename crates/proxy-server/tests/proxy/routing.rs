@@ -1,6 +1,8 @@
 //! Which route takes a request, by all that a `match` can ask for.
 
-use crate::rig::{Backend, Rig};
+use std::sync::Arc;
+
+use crate::rig::{Backend, Rig, compiled};
 
 /// A listener for every host, whose routes are these.
 fn routes(yaml: &str, backend: &Backend) -> String {
@@ -122,4 +124,45 @@ async fn a_domain_with_a_port_takes_requests_for_that_port_alone() {
             .await;
         assert_eq!(client.response().await.text(), taken, "{host}");
     }
+}
+
+#[tokio::test]
+async fn among_routes_that_each_ask_about_another_header_those_of_the_request_decide() {
+    let backend = Backend::saying("ok").await;
+    let names = ["a", "b", "c", "d", "x-forwarded-client-cert"];
+    let route = |name| {
+        format!(
+            "- {{ respond: {{ status: 200, body: {name} }}, \
+                  match: {{ headers: [{{ name: {name}, suffix: v }}] }} }}\n"
+        )
+    };
+    let rig = Rig::start(&routes(&names.map(route).concat(), &backend)).await;
+    let mut client = rig.connect().await;
+    for (fields, taken) in [
+        ("D: v\r\nC: u\r\nC: v\r\n", Some("c")),
+        ("a: v\r\na: u\r\nd: v\r\n", Some("d")),
+        ("x-forwarded-client-cert: v\r\n", None),
+    ] {
+        let text = format!("GET / HTTP/1.1\r\nhost: a\r\n{fields}\r\n");
+        client.send(&text).await;
+        let answer = client.response().await;
+        assert_eq!((answer.status == 200).then(|| answer.text()), taken);
+    }
+}
+
+/// No config that was compiled as a whole has such a route, but a request may outlive its cluster.
+#[tokio::test]
+async fn a_route_whose_cluster_is_gone_says_so() {
+    let backend = Backend::saying("ok").await;
+    let yaml = routes("- to: web", &backend);
+    let rig = Rig::start(&yaml).await;
+    let yaml = yaml.replace("EDGE", &rig.address("edge").to_string());
+    let mut config = Arc::unwrap_or_clone(compiled(&yaml));
+    config.clusters = Default::default();
+    rig.proxy.apply(Arc::new(config)).await;
+    let answer = rig.get("/").await;
+    assert_eq!(answer.status, 503);
+    assert!(answer.header("proxy-status")[0].contains("destination_not_found"));
+    rig.counts("http_downstream_rq_flags_total", "\"NC\"", 1.0)
+        .await;
 }

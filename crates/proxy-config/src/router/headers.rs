@@ -1,0 +1,44 @@
+//! The headers of a request, as routing asks about them.
+//!
+//! Owns that several of one name are one list. Never says what a value must be.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+/// The headers of a request. Names are in lower case.
+pub trait Headers {
+    /// The value of a header. Several are one list, joined by `, ` (RFC 9110, 5.3): whoever saw only one of
+    /// them could be shown another than the upstream reads.
+    fn value(&self, name: &str) -> Option<Cow<'_, str>>;
+
+    /// Calls `visit` once with each name that has a value.
+    fn names(&self, visit: &mut dyn FnMut(&str));
+}
+
+/// The headers of a request that is only thought of. Collected from names, in any case, and values.
+#[derive(Debug, Clone, Default)]
+pub struct HeaderList(BTreeMap<String, String>);
+
+impl<N: AsRef<str>, V: AsRef<str>> FromIterator<(N, V)> for HeaderList {
+    fn from_iter<I: IntoIterator<Item = (N, V)>>(headers: I) -> Self {
+        let mut lists = BTreeMap::<_, String>::new();
+        for (name, value) in headers {
+            let value = value.as_ref();
+            lists
+                .entry(name.as_ref().to_ascii_lowercase())
+                .and_modify(|list| list.extend([", ", value]))
+                .or_insert_with(|| value.to_owned());
+        }
+        Self(lists)
+    }
+}
+
+impl Headers for HeaderList {
+    fn value(&self, name: &str) -> Option<Cow<'_, str>> {
+        self.0.get(name).map(Cow::from)
+    }
+
+    fn names(&self, visit: &mut dyn FnMut(&str)) {
+        self.0.keys().for_each(|name| visit(name));
+    }
+}

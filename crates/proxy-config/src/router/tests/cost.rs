@@ -1,0 +1,244 @@
+//! How many routes a look-up takes a look at, among many.
+
+use super::*;
+
+/// How many routes a look-up takes a look at.
+fn looked_at(host: &VirtualHost, path: &str) -> usize {
+    with_view(path, "GET", &Headers::default(), |view| {
+        host.table.looked_at(view)
+    })
+}
+
+#[test]
+fn a_lookup_among_many_routes_looks_at_as_many_as_among_few() {
+    let routes = |count: usize| {
+        let conditions = (0..count).map(|at| exact(&format!("/r/{at}")));
+        host("shop", &["*"], conditions.collect())
+    };
+    let (few, many) = (routes(1), routes(10_000));
+    assert_eq!(find(&many, "/r/9999"), Some(9999));
+    assert_eq!(
+        (looked_at(&few, "/r/0"), looked_at(&many, "/r/9999")),
+        (1, 1)
+    );
+    assert_eq!(looked_at(&many, "/r/none"), 0);
+}
+
+#[test]
+fn many_templates_expressions_and_queries_are_not_tried_one_by_one() {
+    let conditions = |at: usize| {
+        let query = Conditions {
+            query: Box::new([QueryCondition {
+                name: "v".into(),
+                value: ValueCondition::Exact(at.to_string().into()),
+            }]),
+            ..exact("/q")
+        };
+        [
+            template(&format!("/t/{{id}}/{at}")),
+            regex(&format!("/r/{at}/[a-z]+")),
+            regex(&format!(r"/s/.*-{at}")),
+            query,
+        ]
+    };
+    let table = host("h", &["*"], (0..500).flat_map(conditions).collect());
+    for (target, index) in [
+        ("/t/x/499", 1996),
+        ("/r/499/x", 1997),
+        ("/s/x-499", 1998),
+        ("/q?v=499", 1999),
+    ] {
+        assert_eq!(find(&table, target), Some(index), "{target}");
+        assert_eq!(looked_at(&table, target), 1, "{target}");
+    }
+}
+
+#[test]
+fn routes_of_one_path_are_found_by_what_few_of_them_demand() {
+    let header = |name: &str, value: String| HeaderCondition {
+        name: name.into(),
+        value: ValueCondition::Exact(value.into()),
+        invert: false,
+    };
+    let conditions = |at: usize| Conditions {
+        methods: Box::new([["GET", "PUT"][at % 2].into()]),
+        headers: Box::new([
+            header("x-env", "prod".to_owned()),
+            header("x-tenant", (at / 2).to_string()),
+        ]),
+        ..exact("/q")
+    };
+    let table = host("h", &["*"], (0..1000).map(conditions).collect());
+    let asked = [("x-env", "prod"), ("x-tenant", "499")];
+    let asked = asked.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    for (method, route) in [("GET", 998), ("PUT", 999)] {
+        with_view("/q", method, &asked.to_vec(), |view| {
+            assert_eq!(table.route(view).map(|route| route.index), Some(route));
+            assert!(table.table.looked_at(view) <= 2, "those of the tenant");
+        });
+    }
+    // Also where it is not the whole value that they demand.
+    let part = |name: &str, value: ValueCondition| HeaderCondition {
+        name: name.into(),
+        value,
+        invert: false,
+    };
+    let regex = |at: usize| format!("[a-z]{at}x").parse().unwrap();
+    let kinds: [&dyn Fn(usize) -> ValueCondition; 4] = [
+        &|at| ValueCondition::Prefix(format!("p{at}-").into()),
+        &|at| ValueCondition::Suffix(format!("-{at}s").into()),
+        &|at| ValueCondition::Contains(format!("-{at}-").into()),
+        &|at| ValueCondition::Regex(regex(at)),
+    ];
+    for (kind, asked) in kinds.iter().zip(["p499-a", "a-499s", "a-499-b", "a499x"]) {
+        let headers = |at: usize| Conditions {
+            headers: Box::new([part("x-tenant", kind(at))]),
+            ..exact("/q")
+        };
+        let query = |at: usize| Conditions {
+            query: Box::new([QueryCondition {
+                name: "tenant".into(),
+                value: kind(at),
+            }]),
+            ..exact("/q")
+        };
+        let conditions = (0..500).flat_map(|at| [headers(at), query(at)]);
+        let table = host("h", &["*"], conditions.collect());
+        let header = vec![("x-tenant".to_owned(), asked.to_owned())];
+        for (target, headers, route) in [
+            ("/q", header, 998),
+            (&*format!("/q?tenant={asked}"), vec![], 999),
+        ] {
+            with_view(target, "GET", &headers, |view| {
+                assert_eq!(table.route(view).map(|route| route.index), Some(route));
+                // `499x` has `99x` and `9x` in it.
+                assert!(table.table.looked_at(view) <= 3, "{asked}");
+            });
+        }
+    }
+    // Where methods are all that tells them apart.
+    let only = |method: &str| Conditions {
+        methods: Box::new([method.into()]),
+        ..exact("/q")
+    };
+    let methods = ["GET", "PUT", "POST", "PATCH", "DELETE"];
+    let table = host("h", &["*"], methods.into_iter().map(only).collect());
+    with_view("/q", "DELETE", &Headers::default(), |view| {
+        assert_eq!(table.table.looked_at(view), 1);
+        assert_eq!(table.route(view).map(|route| route.index), Some(4));
+    });
+}
+
+fn demand(name: &str, value: impl ToString, invert: bool) -> HeaderCondition {
+    HeaderCondition {
+        name: name.into(),
+        value: ValueCondition::Exact(value.to_string().into()),
+        invert,
+    }
+}
+
+fn demanding(headers: impl Into<Box<[HeaderCondition]>>) -> Conditions {
+    Conditions {
+        headers: headers.into(),
+        ..Conditions::default()
+    }
+}
+
+/// The route that a request takes among a thousand, and how many are looked at for it.
+fn among(
+    conditions: impl Fn(usize) -> Conditions,
+    target: &str,
+    headers: &[(&str, &str)],
+) -> (Option<usize>, usize) {
+    let table = host("h", &["*"], (0..1000).map(conditions).collect());
+    let own = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
+    with_view(target, "GET", &headers.iter().map(own).collect(), |view| {
+        (table.table.find(view), table.table.looked_at(view))
+    })
+}
+
+#[test]
+fn routes_that_each_demand_another_name_are_found_by_those_of_the_request() {
+    let by_header = |at| demanding([demand(&format!("x-{at}"), 1, false)]);
+    let asked = [("accept", "1"), ("x-3", "0"), ("x-900", "1")];
+    assert_eq!(among(by_header, "/", &asked), (Some(900), 1));
+    let by_query = |at| Conditions {
+        query: Box::new([QueryCondition {
+            name: format!("p{at}").into(),
+            value: ValueCondition::Exact("1".into()),
+        }]),
+        ..Conditions::default()
+    };
+    let target = "/?p3=0&p3=1&%70900=1&p900=1";
+    assert_eq!(among(by_query, target, &[]), (Some(900), 1));
+}
+
+#[test]
+fn names_that_a_request_does_not_have_are_not_asked_for() {
+    struct Nothing;
+    impl crate::Headers for Nothing {
+        fn value(&self, name: &str) -> Option<std::borrow::Cow<'_, str>> {
+            panic!("asked for {name}")
+        }
+
+        fn names(&self, _: &mut dyn FnMut(&str)) {}
+    }
+    let conditions = (0..100).map(|at| demanding([demand(&format!("x-{}", at / 10), at, false)]));
+    let table = host("h", &["*"], conditions.collect());
+    with_view("/", "GET", &vec![], |view| {
+        let headers = &Nothing;
+        assert!(table.route(&RequestView { headers, ..*view }).is_none());
+    });
+}
+
+#[test]
+fn routes_that_share_each_demand_with_many_are_found_by_all_together() {
+    let cube = |at| {
+        let digits = [("x", at / 100), ("y", at / 10 % 10), ("z", at % 10)];
+        demanding(digits.map(|(name, digit)| demand(name, digit, false)))
+    };
+    let asked = [("x", "9"), ("y", "8"), ("z", "9")];
+    assert_eq!(among(cube, "/", &asked), (Some(989), 1));
+}
+
+#[test]
+fn routes_of_one_expression_are_found_by_what_else_they_demand() {
+    let tenants = |at| Conditions {
+        headers: Box::new([demand("x-tenant", at, false)]),
+        ..regex("/[a-z]+")
+    };
+    let asked = [("x-tenant", "999")];
+    assert_eq!(among(tenants, "/shop", &asked), (Some(999), 1));
+    assert_eq!(among(tenants, "/7", &asked), (None, 0));
+}
+
+#[test]
+fn routes_that_refuse_a_value_are_looked_at_only_where_there_is_one() {
+    let not = |at| demanding([demand("x-tenant", at, true)]);
+    assert_eq!(among(not, "/", &[]), (None, 0));
+    assert_eq!(among(not, "/", &[("x-tenant", "0")]), (Some(1), 2));
+}
+
+#[test]
+fn a_long_value_is_tried_with_as_few_as_a_short_one() {
+    let cookie = |at| {
+        demanding([HeaderCondition {
+            name: "cookie".into(),
+            value: ValueCondition::Contains(format!("tenant={at};").into()),
+            invert: false,
+        }])
+    };
+    let long = format!("{}tenant=999; a=b", "other=1; ".repeat(500));
+    assert_eq!(among(cookie, "/", &[("cookie", &long)]), (Some(999), 1));
+}
+
+#[test]
+fn routes_that_share_very_many_demands_do_not_make_the_index_as_deep() {
+    let shared = |_| (0..5000).map(|at| demand(&format!("x-{at}"), 1, false));
+    let conditions = (0..4).map(|at| demanding(shared(at).collect::<Vec<_>>()));
+    let table = host("h", &["*"], conditions.collect());
+    let all = (0..5000).map(|at| (format!("x-{at}"), "1".to_owned()));
+    with_view("/", "GET", &all.collect(), |view| {
+        assert_eq!(table.table.find(view), Some(0));
+    });
+}
