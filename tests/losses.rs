@@ -336,3 +336,38 @@ fn whoever_recovers_is_asked_and_must_say_yes() {
         got.code == 0 && got.stdout == "1\n"
     });
 }
+
+#[test]
+fn rows_that_are_older_than_the_log_are_rebuilt_and_told() {
+    const TOLD: &str = "the rows are older than the log";
+    let mut mesh = Mesh::start(1);
+    fill(&mesh);
+    let (kept, aside) = (
+        mesh.nodes[0].data.join("rows"),
+        mesh.dir.path().join("aside"),
+    );
+    assert!(mesh.nodes[0].stop().success());
+    let mut copy = std::process::Command::new("cp");
+    assert!(
+        copy.arg("-R")
+            .args([&kept, &aside])
+            .status()
+            .unwrap()
+            .success()
+    );
+    mesh.nodes[0].start();
+    mesh.wait_formed();
+    assert!(!mesh.nodes[0].log().contains(TOLD));
+    mesh.skein(&["put", "late", "comer"]).ok();
+    let before = rows(&mesh.nodes[0]);
+
+    assert!(mesh.nodes[0].stop().success());
+    std::fs::remove_dir_all(&kept).unwrap();
+    std::fs::rename(&aside, &kept).unwrap();
+    mesh.nodes[0].start();
+    mesh.wait_formed();
+    assert_eq!(mesh.skein(&["get", "late"]).ok().stdout, "comer\n");
+    assert_eq!(rows(&mesh.nodes[0])["rows"], before["rows"]);
+    let log = mesh.nodes[0].log();
+    assert!(log.contains(TOLD), "{log}");
+}

@@ -179,7 +179,7 @@ impl LogStore {
 }
 
 /// The last entry that a log holds or held.
-fn reach(state: &WalState) -> u64 {
+pub(crate) fn reach(state: &WalState) -> u64 {
     let purged = state.purged.as_ref().map(|purged| purged.index);
     state.last.or(purged).unwrap_or(0)
 }

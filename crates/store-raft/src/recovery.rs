@@ -7,7 +7,7 @@ use std::io;
 
 use store_disk::{DataDir, Doubt, Rows, RowsError, SnapshotStore, Wal};
 
-use crate::log::cut_short;
+use crate::log::{cut_short, reach};
 use crate::machine::State;
 use crate::rows::{InRows, state_of};
 
@@ -131,6 +131,16 @@ pub(crate) fn recover(
     let is_spare = log.is_some_and(|log| reaches(snapshot_index, log).is_ok());
     let (rows, in_rows) = open_rows(data, is_spare, &mut damage)?;
     let rows_index = in_rows.as_ref().map_or(0, |it| it.state.applied_index());
+
+    let log_index = log.map_or(0, |log| reach(&log.state()));
+    // No damage: rows are written behind the log, so a crash leaves them older.
+    if in_rows.is_some() && rows_index < log_index {
+        tracing::info!(
+            rows = rows_index,
+            log = log_index,
+            "the rows are older than the log; rebuilding what they lack from snapshot and log"
+        );
+    }
 
     let (state, source, in_rows) = match (in_rows, snapshot) {
         (Some(in_rows), _) if rows_index >= snapshot_index => {
