@@ -61,6 +61,10 @@ impl Deque {
         }
     }
 
+    pub fn back_mut<'a, T>(&self, buf: &'a mut Buffer<T>) -> Option<&'a mut T> {
+        self.indices.map(move |idxs| &mut buf.slab[idxs.tail].value)
+    }
+
     pub fn push_front<T>(&mut self, buf: &mut Buffer<T>, value: T) {
         let key = buf.slab.insert(Slot { value, next: None });
 

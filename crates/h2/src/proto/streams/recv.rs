@@ -92,6 +92,8 @@ const PATH_LEN_MAX: usize = u16::MAX as usize - 1;
 pub(super) enum DataFrameAccounting {
     Charge,
     UseEmptyDataAllowance,
+    /// It was appended to a short frame of this length that nobody has read yet.
+    Joined(usize),
 }
 
 impl DataFrameAccounting {
@@ -710,6 +712,7 @@ impl Recv {
         &mut self,
         frame: frame::Data,
         stream: &mut store::Ptr,
+        joins: bool,
     ) -> Result<DataFrameAccounting, Error> {
         // could include padding
         let sz = frame.flow_controlled_len();
@@ -846,6 +849,17 @@ impl Recv {
         }
 
         let is_budgeted = !frame.is_end_stream();
+        let is_short = |payload: &Bytes| payload.len() < DEFAULT_DATA_FRAME_OVERHEAD_THRESHOLD;
+        if joins && is_budgeted && is_short(frame.payload()) {
+            if let Some(Event::Data(last)) = stream.pending_recv.back_mut(&mut self.buffer) {
+                if is_short(&last.payload) {
+                    let before = last.payload.len();
+                    last.payload = [&last.payload[..], frame.payload()].concat().into();
+                    stream.notify_recv();
+                    return Ok(DataFrameAccounting::Joined(before));
+                }
+            }
+        }
         let event = Event::Data(DataEvent {
             payload: frame.into_payload(),
             is_budgeted,

@@ -677,8 +677,15 @@ impl Inner {
             let payload_len = frame.payload().len();
             let res = actions
                 .recv
-                .recv_data(frame, stream)
+                .recv_data(frame, stream, !counts.peer().is_server())
                 .and_then(|accounting| {
+                    let (accounting, payload_len) = match accounting {
+                        DataFrameAccounting::Joined(before) => {
+                            counts.release_data_frame(before);
+                            (DataFrameAccounting::Charge, before + payload_len)
+                        }
+                        other => (other, payload_len),
+                    };
                     // Final DATA frames and empty frames using the stream's allowance
                     // are exempt from the connection-wide accounting.
                     if !is_end_stream && matches!(accounting, DataFrameAccounting::Charge) {
