@@ -156,6 +156,7 @@ async fn strike(fault: Fault, mesh: &mut Mesh, alone: bool) -> anyhow::Result<(S
             (what.into(), Remedy::Missed)
         }
         Fault::Replace(_)
+        | Fault::Promote(_)
         | Fault::Remove(_)
         | Fault::Resize
         | Fault::Damage { .. }
@@ -285,6 +286,7 @@ fn is_felt(fault: Fault, struck: &[usize], runs: &[bool]) -> bool {
         // These look for themselves, or are for all.
         Fault::Network(_)
         | Fault::Replace(_)
+        | Fault::Promote(_)
         | Fault::Remove(_)
         | Fault::Resize
         | Fault::MoveLeader { .. }
@@ -309,6 +311,7 @@ async fn struck(fault: Fault, mesh: &Mesh) -> Vec<usize> {
         Fault::Kill(target)
         | Fault::Pause(target)
         | Fault::Replace(target)
+        | Fault::Promote(target)
         | Fault::Remove(target)
         | Fault::Damage { target, .. }
         | Fault::Clock { target, .. }

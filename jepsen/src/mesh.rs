@@ -301,19 +301,22 @@ impl Mesh {
         std::fs::remove_dir_all(&node.data).context("cannot empty a disk")
     }
 
-    /// Flips bits in the log of a node that does not run. What it holds is lost with that, so the node will be a new one.
-    pub(crate) fn damage(&mut self, at: usize, seed: u64) -> anyhow::Result<()> {
+    /// Flips bits on the disk of a node that does not run, and tells in which folders. Where what it holds is lost
+    /// with that, the node will be a new one.
+    pub(crate) fn damage(&mut self, at: usize, seed: u64) -> anyhow::Result<String> {
         let node = &mut self.nodes[at];
         node.is_newer = self.builds.next.is_some();
-        for (path, bytes) in
-            damage::flip_bits(&node.data.join("wal"), seed).context("cannot damage a log")?
-        {
-            if let Some(disk) = &mut node.disk {
-                disk.rest().overwrite(&path, bytes)?;
+        let folders = damage::folders(seed);
+        for folder in folders {
+            let flipped = damage::flip_bits(&node.data.join(folder), seed);
+            for (path, bytes) in flipped.with_context(|| format!("cannot damage {folder}"))? {
+                if let Some(disk) = &mut node.disk {
+                    disk.rest().overwrite(&path, bytes)?;
+                }
             }
         }
-        node.damaged += 1;
-        Ok(())
+        node.damaged += usize::from(folders.contains(&damage::LOG));
+        Ok(folders.join(", "))
     }
 
     /// Takes the power from a node: of what was not synced, so much is lost.

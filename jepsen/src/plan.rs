@@ -34,7 +34,7 @@ pub(crate) enum Kind {
     Network,
     /// A disk replaced by an empty one, members removed and added, one more of them and one less, leadership moved
     Members,
-    /// Bits flipped in the log of one node, which returns by itself as a new member
+    /// Bits flipped in log, rows or snapshots of one node, which heals by itself
     Damage,
     /// History compacted all the time
     Compact,
@@ -78,6 +78,8 @@ pub(crate) enum Fault {
     Network(Weather),
     /// The disk is lost; an empty one takes its place.
     Replace(Target),
+    /// The same, and somebody promotes the learner that it becomes without waiting for the mesh to do so.
+    Promote(Target),
     /// Removed from the members, and added again with an empty disk.
     Remove(Target),
     /// One member more than founded the mesh, or as many again.
@@ -85,7 +87,7 @@ pub(crate) enum Fault {
     MoveLeader {
         to: usize,
     },
-    /// Bits of its log are flipped, as the seed says.
+    /// Bits of its log, rows or snapshots are flipped, as the seed says.
     Damage {
         target: Target,
         seed: u64,
@@ -220,10 +222,11 @@ fn draw(kind: Kind, nodes: usize, rng: &mut SmallRng) -> Fault {
             _ => Cut::Deaf(one),
         }),
         Kind::Network => Fault::Network(weather(rng)),
-        Kind::Members => match rng.random_range(0..4) {
+        Kind::Members => match rng.random_range(0..5) {
             0 => Fault::Replace(one),
             1 => Fault::Remove(one),
             2 => Fault::Resize,
+            3 => Fault::Promote(one),
             _ => Fault::MoveLeader { to: node },
         },
         Kind::Damage => Fault::Damage {

@@ -1,13 +1,23 @@
-//! Changes of the members: disks lost or damaged, members removed and added, leadership moved.
+//! Changes of the members: disks lost or damaged, members removed, added and promoted, leadership moved.
 //!
 //! Owns the order of the steps. Never loses more than one disk; the caller waits until all is whole.
 
-use store_api::etcdserverpb::{Member, MemberListRequest, MemberRemoveRequest, MoveLeaderRequest};
+use std::time::Duration;
+
+use store_api::etcdserverpb::{
+    Member, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest,
+};
 use store_client::{Client, ClientError};
+use tokio::time::{sleep, timeout};
 
 use super::Remedy;
 use crate::mesh::Mesh;
 use crate::plan::Fault;
+
+/// A node with an empty disk is a learner within so long, unless another fault keeps it from that.
+const LEARNS_WITHIN: Duration = Duration::from_secs(10);
+/// Often: the mesh promotes it by itself when it has caught up.
+const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// Changes the members; says how that went.
 pub(super) async fn change(
@@ -36,19 +46,27 @@ pub(super) async fn change(
         struck[0]
     };
     let name = mesh.nodes[at].name.clone();
-    if matches!(fault, Fault::Replace(_)) {
+    let others: Vec<usize> = (0..mesh.nodes.len()).filter(|&one| one != at).collect();
+    if matches!(fault, Fault::Replace(_) | Fault::Promote(_)) {
         mesh.kill(at)?;
         mesh.empty(at)?;
         mesh.start(at)?;
-        return Ok((format!("empty disk for {name}"), Remedy::None));
+        let mut what = format!("empty disk for {name}");
+        if matches!(fault, Fault::Promote(_)) {
+            let promoted = timeout(LEARNS_WITHIN, promote(&mesh.client(&others)?, &name)).await;
+            what += &match promoted {
+                Ok(promoted) => format!(", promote it{}", told(&promoted)),
+                Err(_) => ", which nobody saw as a learner".to_owned(),
+            };
+        }
+        return Ok((what, Remedy::None));
     }
     if let Fault::Damage { seed, .. } = fault {
         mesh.kill(at)?;
-        mesh.damage(at, seed)?;
+        let folders = mesh.damage(at, seed)?;
         mesh.start(at)?;
-        return Ok((format!("damaged log for {name}"), Remedy::None));
+        return Ok((format!("damaged {folders} for {name}"), Remedy::None));
     }
-    let others: Vec<usize> = (0..mesh.nodes.len()).filter(|&one| one != at).collect();
     let removed = remove(&mesh.client(&others)?, &name).await;
     mesh.kill(at)?;
     mesh.empty(at)?;
@@ -81,6 +99,29 @@ async fn move_leader(client: &Client, to: &str) -> Result<(), ClientError> {
     let target_id = find(client, to).await?.id;
     let request = MoveLeaderRequest { target_id };
     client.move_leader(request).await.map(drop)
+}
+
+/// Asks for the vote of a learner of this name as soon as there is one, and for as long.
+async fn promote(client: &Client, name: &str) -> Result<(), ClientError> {
+    let mut refused = None;
+    loop {
+        if let Ok(list) = client.member_list(MemberListRequest::default()).await {
+            let is_it = |one: &&Member| one.is_learner && one.name == name;
+            match (list.members.iter().find(is_it), refused.take()) {
+                (Some(&Member { id, .. }), _) => {
+                    refused = Some(
+                        match client.member_promote(MemberPromoteRequest { id }).await {
+                            Ok(_) => return Ok(()),
+                            Err(fault) => fault,
+                        },
+                    );
+                }
+                (None, Some(fault)) => return Err(fault),
+                (None, None) => {}
+            }
+        }
+        sleep(LOOK_EVERY).await;
+    }
 }
 
 async fn remove(client: &Client, name: &str) -> Result<(), ClientError> {

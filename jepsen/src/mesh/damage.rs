@@ -1,7 +1,8 @@
-//! Damage to the log of a node that does not run.
+//! Damage to the disk of a node that does not run.
 //!
 //! Owns which bits are flipped. Never starts or ends a node.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use rand::rngs::SmallRng;
@@ -9,23 +10,40 @@ use rand::{RngExt, SeedableRng};
 
 /// A byte of a log file's head, which has a checksum of its own.
 const SEGMENT_HEAD: usize = 8;
-/// So many bits are flipped in each file of a damaged log.
+/// So many bits are flipped in each file of a damaged folder.
 const FLIPS: usize = 3;
+/// The folder of the log.
+pub(super) const LOG: &str = "wal";
 
-/// Flips some bits in each file of a log; returns what they are now.
-pub(super) fn flip_bits(log: &Path, seed: u64) -> std::io::Result<Vec<(PathBuf, Vec<u8>)>> {
+/// The folders of a data directory that are damaged.
+pub(super) fn folders(seed: u64) -> &'static [&'static str] {
+    match seed % 6 {
+        0 | 1 => &[LOG],
+        2 => &["rows"],
+        3 => &["snapshots"],
+        4 => &["rows", "snapshots"],
+        _ => &[LOG, "rows", "snapshots"],
+    }
+}
+
+/// Flips some bits in each file of a folder; returns what they are now.
+pub(super) fn flip_bits(folder: &Path, seed: u64) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut flipped = Vec::new();
-    for entry in std::fs::read_dir(log)? {
+    for entry in std::fs::read_dir(folder)? {
         let path = entry?.path();
-        if path.extension() != Some("wal".as_ref()) {
-            // It was being made, and holds nothing yet.
+        // What was being made holds nothing yet.
+        if path.is_dir() || path.extension() == Some("tmp".as_ref()) {
             continue;
         }
         let mut bytes = std::fs::read(&path)?;
-        let written = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
-        // Damage in the last batch alone could pass for one that a crash cut off.
-        bytes[SEGMENT_HEAD] ^= 1;
+        let Some(written) = bytes.iter().rposition(|byte| *byte != 0) else {
+            continue;
+        };
+        if path.extension() == Some("wal".as_ref()) {
+            // Damage in the last batch alone could pass for one that a crash cut off.
+            bytes[SEGMENT_HEAD] ^= 1;
+        }
         for _ in 0..FLIPS {
             bytes[rng.random_range(0..=written)] ^= 1 << rng.random_range(0..8);
         }
