@@ -1,6 +1,6 @@
 //! The programs under test: one, or two of neighbouring versions.
 //!
-//! Owns what they say of themselves, and what tells one build from another. Never runs a node.
+//! Owns that the usual one is up to date, what they say of themselves, and what tells one build from another. Never runs a node.
 
 use std::fmt::{Display, Formatter};
 use std::path::{Path, PathBuf};
@@ -14,6 +14,25 @@ use crate::report::say;
 
 /// So many digits of a hash are shown to people.
 const SHOWN: usize = 12;
+
+/// The program that is tested unless another one is named.
+pub(crate) const RELEASE: &str = "target/release/skein";
+
+/// Under `cargo run`, which builds the harness alone, builds the usual program from today's sources.
+pub(crate) fn refresh(program: &Path, with_bugs: bool) -> anyhow::Result<()> {
+    let Some(cargo) = std::env::var_os("CARGO").filter(|_| program == RELEASE) else {
+        return Ok(());
+    };
+    let mut build = Command::new(cargo);
+    build.args(["build", "--release", "--package", "skein"]);
+    build.args(with_bugs.then_some("--features=planted-bugs"));
+    let built = build.status().context("cannot run cargo")?;
+    anyhow::ensure!(
+        built.success(),
+        "{RELEASE} could not be built; mend that, or give --program"
+    );
+    Ok(())
+}
 
 /// What nodes can run.
 #[derive(Debug, Default)]

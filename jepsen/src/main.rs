@@ -79,8 +79,8 @@ pub(crate) struct Arguments {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=9))]
     nodes: u8,
 
-    /// The binary under test
-    #[arg(long, default_value = "target/release/skein", value_name = "FILE")]
+    /// The binary under test; under `cargo run` the default one is built first
+    #[arg(long, default_value = builds::RELEASE, value_name = "FILE")]
     program: PathBuf,
 
     /// A build of the next minor version, which `tests/next-version` makes: for the fault `upgrade`
@@ -114,8 +114,8 @@ pub(crate) struct Sweep {
     #[arg(long, default_value_t = 1)]
     seed: u64,
 
-    /// The binary under test
-    #[arg(long, default_value = "target/release/skein", value_name = "FILE")]
+    /// The binary under test; under `cargo run` the default one is built first
+    #[arg(long, default_value = builds::RELEASE, value_name = "FILE")]
     program: PathBuf,
 
     /// Where disks and logs are left [default: jepsen-results/SECONDS-PROCESS, by the clock]
@@ -134,13 +134,16 @@ enum Instead {
 }
 
 impl Arguments {
+    fn sweep(&self) -> Option<&Sweep> {
+        self.instead.as_ref().map(|instead| match instead {
+            Instead::CrashPoints(options) => &options.sweep,
+            Instead::FailingDisk(options) => &options.sweep,
+        })
+    }
+
     /// Where results go, made if it was missing.
     fn folder(&self) -> anyhow::Result<PathBuf> {
-        let out = match &self.instead {
-            Some(Instead::CrashPoints(options)) => &options.sweep.out,
-            Some(Instead::FailingDisk(options)) => &options.sweep.out,
-            None => &self.out,
-        };
+        let out = self.sweep().map_or(&self.out, |sweep| &sweep.out);
         let folder = match out {
             Some(folder) => folder.clone(),
             None => {
@@ -202,14 +205,25 @@ fn duration(text: &str) -> Result<Duration, String> {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let ended = match std::env::var_os(APART) {
-        _ if arguments.planted.is_some() => trial::run(&arguments),
-        None => enter(),
+        None => begin(&arguments),
         Some(_) => start(arguments),
     };
     ended.unwrap_or_else(|fault| {
         report::say(&format!("error: {fault:#}"));
         ExitCode::from(2)
     })
+}
+
+/// What is done on the host.
+fn begin(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    let program = arguments
+        .sweep()
+        .map_or(&arguments.program, |sweep| &sweep.program);
+    builds::refresh(program, arguments.planted.is_some())?;
+    match arguments.planted {
+        Some(_) => trial::run(arguments),
+        None => enter(),
+    }
 }
 
 /// Runs this very program again where it has a network and processes of its own. All of them end

@@ -120,6 +120,8 @@ fn attempt(
     command.arg(format!("--nodes={}", arguments.nodes));
     command.arg("--program").arg(&arguments.program);
     command.arg("--out").arg(folder);
+    // It is built, and with the bugs.
+    command.env_remove("CARGO");
     match planted {
         true => command.env(VARIABLE, bug.name()),
         false => command.env_remove(VARIABLE),

@@ -62,3 +62,27 @@ fn an_interrupt_ends_every_fault_and_begins_no_other_run() {
     assert!(!script.wait().expect("it ends").success());
     assert_eq!(fs::read_to_string(runs).expect("one began"), "begun\n");
 }
+
+#[test]
+fn under_cargo_the_usual_program_is_built_first_and_no_other() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let cargo = folder.path().join("cargo");
+    std::os::unix::fs::symlink("/bin/echo", &cargo).expect("a program");
+    let asked = |arguments: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_jepsen"));
+        command.args(arguments).env("CARGO", &cargo);
+        let output = command.current_dir(folder.path()).output();
+        let said = String::from_utf8(output.expect("jepsen runs").stdout).expect("text");
+        said.lines()
+            .find(|line| line.starts_with("build "))
+            .map(str::to_owned)
+    };
+    let usual = "build --release --package skein";
+    assert_eq!(asked(&[]).as_deref(), Some(usual));
+    assert_eq!(asked(&["crash-points"]).as_deref(), Some(usual));
+    assert_eq!(
+        asked(&["--planted"]),
+        Some(format!("{usual} --features=planted-bugs"))
+    );
+    assert_eq!(asked(&["--program", "/bin/true"]), None);
+}
