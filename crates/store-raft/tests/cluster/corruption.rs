@@ -124,9 +124,16 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 fn open(dir: &Path) -> Result<Image, String> {
     let left = Left::find(dir).map_err(|error| error.to_string())?;
     match &left.log_fault {
-        Some(fault) => Err(format!("{fault}; `skein recover`")),
+        Some(fault) => Err(fault.clone()),
         None => Ok(left.image().clone()),
     }
+}
+
+/// What a node says that does not start.
+async fn refusal(dir: &Path) -> String {
+    let data = until("the directory to be free", async || DataDir::open(dir).ok()).await;
+    let started = Store::start(StoreConfig::new(data)).await;
+    started.err().expect("it is refused").to_string()
 }
 
 /// Whether it names the command that helps.
@@ -144,7 +151,7 @@ fn same(one: &Image, other: &Image) -> bool {
 /// tell of is missed silently, and of the rest there is a whole beginning.
 ///
 /// How many cuts lost a tail, and how many were refused.
-fn cut_everywhere(past: &Past) -> (usize, usize) {
+async fn cut_everywhere(past: &Past) -> (usize, usize) {
     let segments = files(&past.dir.path().join("wal"));
     let last = segments.last().expect("a log");
     let whole = fs::read(last).unwrap();
@@ -170,8 +177,11 @@ fn cut_everywhere(past: &Past) -> (usize, usize) {
                 shorter += usize::from(*index < end);
                 reached = *index;
             }
-            Err(error) => {
-                assert!(names_remedy(&error), "cut at {cut}: {error}");
+            Err(_) => {
+                if cut % 512 == 0 {
+                    let said = refusal(past.dir.path()).await;
+                    assert!(names_remedy(&said), "cut at {cut}: {said}");
+                }
                 refused += 1;
             }
         }
@@ -184,14 +194,14 @@ fn cut_everywhere(past: &Past) -> (usize, usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_cut_below_what_rows_or_snapshots_tell_is_refused() {
     let past = Past::new(0).await;
-    let (shorter, refused) = cut_everywhere(&past);
+    let (shorter, refused) = cut_everywhere(&past).await;
     assert!(shorter == 0 && refused > 100, "{shorter} {refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_cut_above_them_has_a_whole_beginning() {
     let past = Past::new(20).await;
-    let (shorter, refused) = cut_everywhere(&past);
+    let (shorter, refused) = cut_everywhere(&past).await;
     assert!(shorter > 3 && refused > 10, "{shorter} {refused}");
 }
 
@@ -205,12 +215,7 @@ async fn a_node_whose_log_lacks_what_is_applied_does_not_start_and_can_be_recove
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
     bytes[used / 2 / 512 * 512..].fill(0);
     fs::write(&last, bytes).unwrap();
-    let config = StoreConfig::new(DataDir::open(dir).unwrap());
-    let refused = Store::start(config)
-        .await
-        .err()
-        .expect("it is refused")
-        .to_string();
+    let refused = refusal(dir).await;
     assert!(
         refused.contains("the log is damaged: it ends at entry"),
         "{refused}"
@@ -427,7 +432,8 @@ async fn flipped_bits_are_healed_or_refused_and_never_served() {
             Ok(image) => assert!(same(&image, past.last()), "{case}: at {}", image.revision()),
             Err(error) => {
                 assert!(areas.contains(&"wal"), "{case}: {error}");
-                assert!(names_remedy(&error), "{case}: {error}");
+                let said = refusal(dir.path()).await;
+                assert!(names_remedy(&said), "{case}: {said}");
                 refused += 1;
             }
         }
