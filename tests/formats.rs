@@ -1,4 +1,5 @@
 //! Data directories that earlier builds wrote, each by `tests/fixtures/make`: this one opens them, whole.
+//! What a later one wrote it refuses.
 
 use std::path::Path;
 use std::process::Command;
@@ -44,4 +45,31 @@ fn what_every_earlier_format_holds_is_there() {
             "{archive:?}: {log}"
         );
     }
+}
+
+#[test]
+fn a_log_of_a_newer_format_is_refused_by_name_and_left_as_it_is() {
+    let mut mesh = Mesh::start(1);
+    mesh.skein(&["put", "k", "v"]).ok();
+    let node = &mut mesh.nodes[0];
+    assert!(node.stop().success());
+    let files = std::fs::read_dir(node.data.join("wal")).unwrap();
+    let path = files.map(|file| file.unwrap().path()).min().unwrap();
+    let sound = std::fs::read(&path).unwrap();
+    // The version, and behind it the checksum of the rest of the file's head.
+    let mut newer = sound.clone();
+    newer[8] += 1;
+    let checksum = crc32fast::hash(&[&newer[..12], &newer[16..64]].concat());
+    newer[12..16].copy_from_slice(&checksum.to_le_bytes());
+    std::fs::write(&path, &newer).unwrap();
+
+    node.start();
+    let line = "has format version 2, and this binary reads up to 1; run the newer skein";
+    until("it says why it has no store", || node.log().contains(line));
+    node.kill();
+    assert!(std::fs::read(&path).unwrap() == newer);
+    std::fs::write(&path, sound).unwrap();
+    node.start();
+    mesh.wait_formed();
+    assert_eq!(mesh.skein(&["get", "k"]).ok().stdout, "v\n");
 }
