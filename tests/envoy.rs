@@ -21,15 +21,26 @@ use crate::harness::{Mesh, until};
 use cases::Case;
 use upstream::Upstream;
 
+/// Where a proxy speaks HTTP/1, where HTTP/2, and where HTTP/1 behind another proxy and with tight limits.
+type Addresses = [SocketAddr; 3];
+
+/// What Envoy needs for the last of them.
+const GUARDED: &str = r#"
+          xff_num_trusted_hops: 1
+          common_http_protocol_options: { idle_timeout: 0.6s }
+          drain_timeout: 0.1s
+          http_filters:
+          - name: envoy.filters.http.buffer
+            typed_config: { "@type": type.googleapis.com/envoy.extensions.filters.http.buffer.v3.Buffer, max_request_bytes: 8 }"#;
+
 /// An Envoy in front of its upstream, as an edge proxy is set up.
 struct Envoy {
     child: Child,
-    /// Where it speaks HTTP/1, and where HTTP/2.
-    addresses: [SocketAddr; 2],
+    addresses: Addresses,
 }
 
 impl Envoy {
-    fn start(addresses: [SocketAddr; 2], upstream: &Upstream, dir: &Path) -> Self {
+    fn start(addresses: Addresses, upstream: &Upstream, dir: &Path) -> Self {
         let program = std::env::var_os("SKEIN_ENVOY");
         let program = program.expect("SKEIN_ENVOY names Envoy; `tests/beside-envoy` sets it");
         let file = dir.join("envoy.yaml");
@@ -68,12 +79,12 @@ impl Drop for Envoy {
 }
 
 /// What Envoy's guide to edge proxies says, where it is about HTTP.
-fn config([http1, http2]: [SocketAddr; 2], upstream: &Upstream) -> String {
+fn config([http1, http2, guarded]: Addresses, upstream: &Upstream) -> String {
     let socket = |address: SocketAddr| {
         let (ip, port) = (address.ip(), address.port());
         format!("socket_address: {{ address: {ip}, port_value: {port} }}")
     };
-    let listener = |address: SocketAddr, codec: &str| {
+    let listener = |address: SocketAddr, codec: &str, filters: &str| {
         format!(
             r#"
   - address: {{ {} }}
@@ -102,17 +113,17 @@ fn config([http1, http2]: [SocketAddr; 2], upstream: &Upstream) -> String {
                 {{ match: {{ prefix: /h2 }}, route: {{ cluster: up2 }} }},
                 {{ match: {{ path: /socket }}, route: {{
                     cluster: up, upgrade_configs: [{{ upgrade_type: websocket }}] }} }},
-                {{ match: {{ prefix: / }}, route: {{ cluster: up }} }} ] }}
-          http_filters:
+                {{ match: {{ prefix: / }}, route: {{ cluster: up }} }} ] }}{filters}
           - name: envoy.filters.http.router
             typed_config: {{ "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router }}"#,
             socket(address)
         )
     };
+    let no_filters = "\n          http_filters:";
     format!(
         r#"
 static_resources:
-  listeners:{}{}
+  listeners:{}{}{}
   clusters:
   - name: up
     type: STATIC
@@ -129,8 +140,9 @@ static_resources:
       cluster_name: up2
       endpoints: [{{ lb_endpoints: [{{ endpoint: {{ address: {{ {} }} }} }}] }}]
 "#,
-        listener(http1, "HTTP1"),
-        listener(http2, "HTTP2"),
+        listener(http1, "HTTP1", no_filters),
+        listener(http2, "HTTP2", no_filters),
+        listener(guarded, "HTTP1", GUARDED),
         socket(upstream.address),
         socket(upstream.http2)
     )
@@ -140,7 +152,11 @@ fn skein_config(upstream: &Upstream) -> String {
     format!(
         "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http\n\
          ---\nkind: Defaults\nretry: {{ times: 0 }}\nhead_timeout: 600ms\nstream_idle_timeout: 600ms\n\
-         ---\nkind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes:\n\
+         ---\nkind: Listener\nname: guarded\nbind: \":8081\"\nprotocol: http\n\
+         trusted_hops: 1\nidle_timeout: 600ms\n\
+         ---\nkind: VirtualHost\nname: guarded\nlisteners: [guarded]\ndomains: [\"*\"]\n\
+         routes: [{{ to: up, max_request_body: 8B }}]\n\
+         ---\nkind: VirtualHost\nname: all\nlisteners: [web]\ndomains: [\"*\"]\nroutes:\n\
          - {{ match: {{ path_prefix: /stall }}, to: up, timeout: 500ms }}\n\
          - {{ match: {{ path: /socket }}, to: up, upgrades: [websocket] }}\n\
          - {{ match: {{ path_prefix: /h2 }}, to: up2 }}\n- to: up\n\
@@ -155,7 +171,7 @@ type Told = [Vec<String>; 2];
 
 /// Plays all cases through one proxy, those of HTTP/1 first.
 fn play_all(
-    [http1, http2]: [SocketAddr; 2],
+    [http1, http2, guarded]: Addresses,
     upstream: &Upstream,
     cases: &[Case],
     cases2: &[http2::Case],
@@ -167,7 +183,7 @@ fn play_all(
     let heard = || upstream::told(&upstream.seen(), &client);
     let play = |case: &Case| {
         upstream.expect(&case.script);
-        let got = client::play(http1, case);
+        let got = client::play(if case.is_guarded { guarded } else { http1 }, case);
         // Whether the request of a client that went away came through is a matter of moments.
         [
             if case.half_closes {
@@ -211,6 +227,10 @@ fn upstream_of(mesh: &Mesh) -> Upstream {
     upstream
 }
 
+fn addresses_of(mesh: &Mesh) -> Addresses {
+    [8080, 8080, 8081].map(|port| mesh.nodes[0].at(port))
+}
+
 /// What Skein does with cases, by their names.
 fn treatment(
     mesh: &Mesh,
@@ -219,7 +239,7 @@ fn treatment(
     cases2: &[http2::Case],
 ) -> BTreeMap<String, Told> {
     let address = mesh.nodes[0].at(8080);
-    let mut told = play_all([address; 2], upstream, cases, cases2);
+    let mut told = play_all(addresses_of(mesh), upstream, cases, cases2);
     // Each run has addresses of its own.
     for line in told.iter_mut().flatten().flatten() {
         *line = line.replace(&address.to_string(), "SKEIN");
@@ -283,14 +303,14 @@ fn envoy_and_skein_treat_the_same_bytes_alike() {
     let mesh = Mesh::start(1);
     let ip = mesh.subnet.ip(9);
     let theirs = Upstream::start(ip.into());
-    let ports = [8080, 8082].map(|port| (ip, port).into());
+    let ports = [8080, 8082, 8081].map(|port| (ip, port).into());
     let envoy = Envoy::start(ports, &theirs, mesh.dir.path());
     let ours = upstream_of(&mesh);
     let (cases, cases2) = (cases::all(), http2::all());
     let all = names(&cases, &cases2);
     let [theirs, ours] = std::thread::scope(|scope| {
         let theirs = scope.spawn(|| play_all(envoy.addresses, &theirs, &cases, &cases2));
-        let ours = play_all([mesh.nodes[0].at(8080); 2], &ours, &cases, &cases2);
+        let ours = play_all(addresses_of(&mesh), &ours, &cases, &cases2);
         [theirs.join().expect("it ends"), ours]
     });
     let listed = listed();

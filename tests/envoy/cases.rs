@@ -4,6 +4,7 @@
 
 mod answers;
 mod bodies;
+mod guarded;
 mod lasting;
 
 use super::upstream::{Behind, Script};
@@ -25,6 +26,8 @@ pub(super) struct Case {
     pub(super) head_method: bool,
     /// The client ends its direction behind the request.
     pub(super) half_closes: bool,
+    /// It goes to the listener that trusts one hop, takes bodies of 8 bytes, and lets nobody be idle for long.
+    pub(super) is_guarded: bool,
 }
 
 impl Case {
@@ -40,6 +43,7 @@ impl Case {
             answers: 1,
             head_method: false,
             half_closes: false,
+            is_guarded: false,
         }
     }
 
@@ -127,6 +131,7 @@ pub(super) fn all() -> Vec<Case> {
         lasting::upgrades(),
         lasting::silences(),
         to_http2(),
+        guarded::all(),
     ];
     parts.concat()
 }
