@@ -587,3 +587,23 @@ fn a_node_at_work_says_so_to_the_others() {
         seen("status", "nodes") == 0 && mesh.nodes[0].metric("skein_load_percent") == 0.0
     });
 }
+
+#[test]
+fn a_node_prefers_the_endpoints_of_its_zone() {
+    let mut mesh = Mesh::prepare(1).with(&["--zone", "b"]);
+    mesh.nodes[0].start();
+    mesh.wait_formed();
+    let [far, near] = [("far", 101), ("near", 102)]
+        .map(|(name, last)| Upstream::start(name, (mesh.subnet.ip(last), 8000)));
+    mesh.apply(&format!(
+        "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http\n---\n\
+         kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes: [{{ to: both }}]\n---\n\
+         kind: Cluster\nname: both\nprefer_zone: true\n\
+         endpoints: [{{ address: \"{}\", zone: a }}, {{ address: \"{}\", zone: b }}]\n",
+        far.address, near.address
+    ));
+    for _ in 0..30 {
+        let answer = get(mesh.nodes[0].at(8080), "any", "/").unwrap();
+        assert!(answer.body.starts_with("near"), "{answer:?}");
+    }
+}

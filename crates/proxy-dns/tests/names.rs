@@ -34,10 +34,19 @@ struct Rig {
 
 impl Rig {
     async fn start(server: &DnsServer, before: Vec<Kept>, wanted: &[&str]) -> Self {
+        Self::start_with(TIMES, server, before, wanted).await
+    }
+
+    async fn start_with(
+        times: Times,
+        server: &DnsServer,
+        before: Vec<Kept>,
+        wanted: &[&str],
+    ) -> Self {
         let told = Told::default();
         let hears = told.clone();
         let resolver = Resolver::new(vec![server.address]);
-        let names = Names::new(resolver, TIMES, before, move |moved| {
+        let names = Names::new(resolver, times, before, move |moved| {
             hears.lock().unwrap().extend(moved);
         });
         let names = Arc::new(names);
@@ -254,4 +263,25 @@ async fn a_restart_begins_with_what_was_known_and_names_that_nobody_wants_are_fo
     again.names.forget(&name);
     assert!(again.endpoints("api.test:80").is_empty());
     assert!(again.names.count() == 0 && again.names.kept().is_empty());
+}
+
+#[tokio::test]
+async fn a_name_is_asked_for_again_when_its_time_to_live_is_over_and_not_before() {
+    let times = Times {
+        ceiling: Duration::from_secs(3600),
+        ..TIMES
+    };
+    let wanted = ["web.test:80", "srv:_http._tcp.web.test"];
+    let (long, short) = (DnsServer::start(3600), DnsServer::start(1));
+    let mut rigs = Vec::new();
+    for server in [&long, &short] {
+        server.host("web.test", &["10.0.0.1"]);
+        server.service("_http._tcp.web.test", &[(0, 1, 80, "web.test")]);
+        rigs.push(Rig::start_with(times, server, Vec::new(), &wanted).await);
+        server.host("web.test", &["10.0.0.2"]);
+    }
+    for name in wanted {
+        rigs[1].until(name, &["10.0.0.2:80"]).await;
+        assert_eq!(rigs[0].endpoints(name), ["10.0.0.1:80"]);
+    }
 }

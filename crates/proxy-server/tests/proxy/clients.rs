@@ -178,3 +178,18 @@ async fn a_listener_trusts_whom_it_says() {
         assert_eq!(line["client"], client, "{line}");
     }
 }
+
+#[tokio::test]
+async fn a_head_may_be_as_large_as_the_config_says() {
+    let backend = Backend::saying("ok").await;
+    let yaml = listening("", &backend) + "---\nkind: Defaults\nmax_head_size: 2KiB\n";
+    let rig = Rig::start(&yaml).await;
+    for (bytes, status) in [(1900, 200), (2100, 431)] {
+        let mut client = rig.connect().await;
+        let value = "x".repeat(bytes);
+        client
+            .send(&format!("GET / HTTP/1.1\r\nhost: a\r\nx: {value}\r\n\r\n"))
+            .await;
+        assert_eq!(client.response().await.status, status);
+    }
+}
