@@ -219,6 +219,9 @@ fn words(bytes: &[u8]) {
     again::<HeaderTemplate>(text);
     again::<TemplateText>(text);
     again::<SearchPattern>(text);
+    again::<CertificatePem>(text);
+    // It is never written.
+    let _ = text.parse::<PrivateKey>();
     if let Some(pattern) = again::<Pattern>(text) {
         pattern.matches("/a/b");
     }
