@@ -11,7 +11,8 @@ import socket
 import subprocess
 import time
 
-from .process import BenchError, apart, busy_seconds, cpu_seconds, family, pin, resident_mb, undisturbed, wait_for
+from .process import (BenchError, apart, busy_seconds, cpu_seconds, family, in_real_time, pin, resident_mb,
+                      undisturbed, wait_for)
 from .proxies import IDLE, Job, Lineup
 from .table import OURS, Figure, Section, medians
 
@@ -86,9 +87,10 @@ def measure_pace(run):
 
     The proxies have a core of their own. Where load and upstream could share it, the kernel puts all on one now
     and then, for seconds, and that alone decided who was late. The load is its own upstream: two processes would take
-    turns at the other core, by slices of milliseconds."""
+    turns at the other core, by slices of milliseconds. So does any other task of the machine, and then the tail is its
+    doing: so all is measured once more with the priority of real time."""
+    run.tools.need("HAProxy")
     with run.stage() as stage, apart() as own_core:
-        # Envoy does not keep this pace, and what it has left to do would burden the others.
         lineup = Lineup(run, stage, "pace", Job(names=("nginx", "HAProxy", OURS)))
         for process, _ in lineup.proxies.values():
             for pid in family(process.pid):
@@ -96,21 +98,33 @@ def measure_pace(run):
         top = _wrk(run, lineup.job.url(lineup.proxies["nginx"][1]), run.seconds)["per_second"]
         rate = round(top / 2, -2)
         lineup.origin.stop()
-        # How far one proxy is from itself tells what a difference is worth on this machine.
-        if "HAProxy" in lineup.proxies:
-            lineup.proxies["HAProxy again"] = lineup.proxies["HAProxy"]
+        del lineup.proxies["nginx"]
+        figures, notes = _tails(run, lineup, rate, "as any task"), []
+        with in_real_time(process for process, _ in lineup.proxies.values()) as is_allowed:
+            if is_allowed:
+                figures += _tails(run, lineup, rate, "before other tasks")
+            else:
+                notes.append("Not measured before other tasks: that needs root, or `ulimit -r 1`.")
+    return Section(f"HTTP/1.1, {rate:,.0f} requests/s", ["HAProxy"], figures, notes)
 
-        def one(_process, port):
-            return run.tools.load("requests", "--endpoint", f"127.0.0.1:{port}", "--rate", rate,
-                                  "--connections", 64, "--seconds", 1,
-                                  "--origin", f"127.0.0.1:{lineup.upstream}")
 
-        found = _rounds(run, lineup, one, rounds=run.rounds * 10)
-    figures = [Figure(name, "ms", _values(found, field)) for name, field in
-               (("p50", "p50_ms"), ("p99", "p99_ms"), ("p99.9", "p999_ms"))]
-    for figure in figures[1:]:
-        figure.reach("≤ HAProxy", 1, of="HAProxy")
-    return Section(f"HTTP/1.1, {rate:,.0f} requests/s", ["nginx", "HAProxy", "HAProxy again"], figures)
+def _tails(run, lineup, rate, words):
+    """How late answers are in many rounds of a second, each of ours compared with HAProxy's beside it."""
+    found = {name: [] for name in lineup.proxies}
+    rounds = run.rounds * 50
+    for turn in range(rounds):
+        run.say(f"pace, {words}: round {turn + 1} of {rounds}")
+        for name in sorted(found, reverse=turn % 2 == 1):
+            found[name].append(undisturbed(lambda: run.tools.load(
+                "requests", "--endpoint", f"127.0.0.1:{lineup.proxies[name][1]}", "--rate", rate,
+                "--connections", 64, "--seconds", 1, "--origin", f"127.0.0.1:{lineup.upstream}"), run.say))
+    middle = {name: medians(each) for name, each in found.items()}
+    figures = [Figure(f"{words}: p50", "ms", _values(middle, "p50_ms"))]
+    for name, field in (("p99", "p99_ms"), ("p99.9", "p999_ms")):
+        ratios = [ours[field] / theirs[field] for ours, theirs in zip(found[OURS], found["HAProxy"])]
+        figure = Figure(f"{words}: {name}", "ms", _values(middle, field))
+        figures.append(figure.reach_by_rounds("≤ HAProxy", ratios))
+    return figures
 
 
 def measure_routes(run):
@@ -195,19 +209,18 @@ def _by_turns(run, jobs):
         return found
 
 
-def _rounds(run, lineup, measure, rounds=None):
+def _rounds(run, lineup, measure):
     """The medians of some rounds, in which all take turns."""
-    return _all_rounds(run, [lineup], lambda _, *where: measure(*where), rounds)[0]
+    return _all_rounds(run, [lineup], lambda _, *where: measure(*where))[0]
 
 
-def _all_rounds(run, lineups, measure, rounds=None):
+def _all_rounds(run, lineups, measure):
     """The same for each of several lineups."""
-    rounds = rounds or run.rounds
     found = [{name: [] for name in lineup.proxies} for lineup in lineups]
-    for turn in range(rounds):
+    for turn in range(run.rounds):
         for lineup, measured in zip(lineups, found):
             for name, where in lineup.proxies.items():
-                run.say(f"{lineup.folder.name}: {name}, round {turn + 1} of {rounds}")
+                run.say(f"{lineup.folder.name}: {name}, round {turn + 1} of {run.rounds}")
                 one = undisturbed(lambda: measure(lineup.job, *where), run.say)
                 measured[name].append(one)
     return [{name: medians(each) for name, each in measured.items()} for measured in found]

@@ -159,6 +159,29 @@ def apart():
         os.sched_setaffinity(0, all_)
 
 
+@contextlib.contextmanager
+def in_real_time(processes):
+    """Lets no ordinary task of the machine take a core from these processes, this one, and what it starts
+    meanwhile. Tells whether that is allowed."""
+    pids = [pid for process in processes for pid in family(process.pid)]
+
+    def schedule(policy, priority):
+        os.sched_setscheduler(0, policy, os.sched_param(priority))
+        for thread in (int(entry) for pid in pids for entry in os.listdir(f"/proc/{pid}/task")):
+            with contextlib.suppress(ProcessLookupError):
+                os.sched_setscheduler(thread, policy, os.sched_param(priority))
+
+    try:
+        schedule(os.SCHED_FIFO, 1)
+    except PermissionError:
+        yield False
+        return
+    try:
+        yield True
+    finally:
+        schedule(os.SCHED_OTHER, 0)
+
+
 def free_port(ip="127.0.0.1", kind=socket.SOCK_STREAM):
     """A port that nobody has now."""
     with socket.socket(socket.AF_INET, kind) as one:

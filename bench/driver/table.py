@@ -4,6 +4,7 @@ Owns the shape of the JSON. Never measures.
 """
 
 import dataclasses
+import math
 import statistics
 
 OURS = "Skein"
@@ -24,6 +25,14 @@ class Figure:
         if ours is not None and base is not None:
             met = ours >= bound * base if at_least else ours <= bound * base
         self.goals.append({"goal": words, "met": met})
+        return self
+
+    def reach_by_rounds(self, words, ratios):
+        """Adds the goal that ours is no more than a peer's, of which each round gave a ratio. It is neither met nor
+        missed while chance could explain the difference."""
+        low, high = median_interval(ratios)
+        met = True if high <= 1 else False if low > 1 else None
+        self.goals.append({"goal": words, "met": met, "ratio": [low, statistics.median(ratios), high]})
         return self
 
 
@@ -53,9 +62,7 @@ class Section:
             line += ["missing" if name in self.missing else shown(figure.values.get(name))
                      for name in columns]
             line += [self.ratio(figure, name) for name in ratios]
-            marks = {True: "met", False: "**missed**", None: "not measured"}
-            line.append("; ".join(f"{goal['goal']}: {marks[goal['met']]}"
-                                  for goal in figure.goals))
+            line.append("; ".join(map(verdict, figure.goals)))
             lines.append(line)
         widths = [max(len(line[at]) for line in lines) for at in range(len(head))]
         rows = ["| " + " | ".join(cell.ljust(width) for cell, width in zip(line, widths)) + " |"
@@ -67,6 +74,13 @@ class Section:
     def ratio(figure, name):
         ours, theirs = figure.values.get(OURS), figure.values.get(name)
         return f"{ours / theirs:.2f}" if ours is not None and theirs else "–"
+
+
+def verdict(goal):
+    """A goal, and what became of it."""
+    marks = {True: "met", False: "**missed**", None: "**undecided**" if "ratio" in goal else "not measured"}
+    by_rounds = " ({1:.2f} ×, {0:.2f} to {2:.2f})".format(*goal["ratio"]) if "ratio" in goal else ""
+    return f"{goal['goal']}: {marks[goal['met']]}{by_rounds}"
 
 
 def shown(value):
@@ -81,6 +95,15 @@ def shown(value):
 def medians(rounds):
     """From a list of dicts with the same fields to one dict of medians."""
     return {field: statistics.median(one[field] for one in rounds) for field in rounds[0]}
+
+
+def median_interval(samples):
+    """Where the median of what these were drawn from lies, with a confidence of 95 % and whatever its distribution:
+    the interval of the sign test. Needs six samples."""
+    ordered, count = sorted(samples), len(samples)
+    below = lambda rank: sum(math.comb(count, at) for at in range(rank + 1)) / 2 ** count
+    rank = max(rank for rank in range(count // 2) if below(rank) <= 0.025)
+    return ordered[rank], ordered[-1 - rank]
 
 
 def percentile(samples, share):

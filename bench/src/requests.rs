@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::num::NonZeroU64;
+use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -49,14 +50,8 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<Value> {
     let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     let listen = |address: &String| Origin::listen(address, &poll, arguments.connections.into());
     let mut origin = arguments.origin.as_ref().map(listen).transpose()?;
-    let mut connections = Vec::new();
-    for at in 0..arguments.connections {
-        let connection = Connection::open(&arguments.endpoint)?;
-        let data = epoll::EventData::new_u64(at.into());
-        epoll::add(&poll, &connection.stream, data, epoll::EventFlags::IN)?;
-        connections.push(connection);
-    }
     let request = format!("GET / HTTP/1.1\r\nhost: {}\r\n\r\n", arguments.endpoint);
+    let mut connections = open_all(arguments, &poll, request.as_bytes())?;
     let began = Instant::now() + Duration::from_millis(100);
     let due = |turn: u32| began + Duration::from_secs_f64(f64::from(turn) / arguments.rate);
     let measured_from = began + Duration::from_secs_f64(arguments.seconds / 10.0);
@@ -65,7 +60,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<Value> {
     let mut durations = Durations::default();
     let mut ready = Vec::with_capacity(connections.len());
     let (mut turn, mut answered) = (0, 0);
-    while answered < turns {
+    while answered < turns + arguments.connections {
         let now = Instant::now();
         while turn < turns && due(turn) <= now {
             let connection = &mut connections[(turn % arguments.connections) as usize];
@@ -113,6 +108,23 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<Value> {
     let mut figures = durations.percentiles();
     figures["requests"] = json!(requests);
     Ok(figures)
+}
+
+/// The connections, each with a request that is not measured. They ask all at once: else the first stall would
+/// be measured together with the upstream connections that it makes a proxy open.
+fn open_all(
+    arguments: &Arguments,
+    poll: &OwnedFd,
+    request: &[u8],
+) -> anyhow::Result<Vec<Connection>> {
+    let open = |at: u32| {
+        let mut connection = Connection::open(&arguments.endpoint)?;
+        let data = epoll::EventData::new_u64(at.into());
+        epoll::add(poll, &connection.stream, data, epoll::EventFlags::IN)?;
+        connection.ask(request, Instant::now())?;
+        Ok(connection)
+    };
+    (0..arguments.connections).map(open).collect()
 }
 
 struct Connection {
