@@ -2,8 +2,9 @@
 //!
 //! Owns the order of precedence. Look-up cost depends on the request, not on how many hosts and
 //! routes there are, but for what no index tells apart: routes that a request fails only by what it
-//! must *not* have (`bucket`), and expressions without a literal of their own (`patterns`). Never
-//! normalises a path: the caller gives the result of `normalize_path`.
+//! must *not* have or that share eight demands (`bucket`), and expressions without a literal of their
+//! own (`patterns`). Never normalises a path: the caller gives
+//! the result of `normalize_path`.
 
 mod bucket;
 mod conditions;

@@ -1,9 +1,9 @@
 //! Routes that a request has come to: by their path, and perhaps by more of what they demand.
 //!
-//! Owns that of many only those are looked at which could take the request by something that they
-//! demand: a method, or the value of a header or of a query parameter. Of several such things
-//! a route is found by the one that it shares with the fewest, and those that share a value are a bucket again.
-//! A header that must not have some value is found by being there.
+//! Owns that of many only those are looked at which could take the request by the values that they
+//! demand, of headers and of query parameters. A route is found by the one that it shares with the
+//! fewest, and those that share it are a bucket again; at last by its method. A header that must not
+//! have some value is found by being there.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +51,7 @@ pub(super) struct Within<'a> {
     /// By the number of the route.
     pub(super) conditions: &'a [Conditions],
     /// What its routes were found by on the way to it.
-    pub(super) known: &'a [Trait<'a>],
+    pub(super) known: &'a [Demand<'a>],
 }
 
 /// Some routes of one table.
@@ -67,18 +67,17 @@ pub(super) struct Bucket {
 /// Routes by something that they demand.
 #[derive(Debug, Default)]
 struct Index {
-    /// No buckets: a route of many methods would be in the index of each.
-    method: HashMap<Box<str>, Vec<u32>>,
     /// By the name and then the value.
     header: HashMap<Box<str>, ByValue>,
     /// Likewise.
     query: HashMap<Box<str>, ByValue>,
+    /// Those that demand no further value; ascending.
+    method: HashMap<Box<str>, Vec<u32>>,
 }
 
-/// Something that a request has or has not.
+/// What the value of this name must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Trait<'a> {
-    Method(&'a str),
+pub(super) enum Demand<'a> {
     Header(&'a str, &'a ValueCondition),
     Query(&'a str, &'a ValueCondition),
 }
@@ -90,9 +89,9 @@ impl Bucket {
         self.plain.push(route);
     }
 
-    /// Its first route, if that could still be the one that is searched.
-    pub(super) fn first_for(&self, search: &Search<'_>) -> Option<u32> {
-        self.first.filter(|first| *first < search.before)
+    /// Whether it has a route before the best one so far.
+    pub(super) fn is_before(&self, search: &Search<'_>) -> bool {
+        self.first.is_some_and(|first| first < search.before)
     }
 
     /// Makes the index, when all routes are there.
@@ -108,28 +107,29 @@ impl Bucket {
         }
         let of = |route: &u32| demands(conditions(route), within.known);
         let mut sharing = HashMap::default();
-        for one in self.plain.iter().flat_map(of).flatten() {
+        for one in self.plain.iter().flat_map(of) {
             *sharing.entry(one).or_insert(0) += 1;
         }
-        let cost = |demand: &Vec<Trait<'_>>| {
-            let each = demand.iter().map(|one| sharing[one] + one.effort());
-            each.sum::<usize>()
-        };
-        let mut buckets = HashMap::<_, Self>::default();
+        let (mut index, mut buckets) = (Index::default(), HashMap::<_, Self>::default());
         self.plain.retain(|route| {
-            let rarest = of(route).into_iter().min_by_key(cost);
-            for one in rarest.iter().flatten() {
-                buckets.entry(*one).or_default().push(*route);
+            if let Some(rarest) = of(route).min_by_key(|one| sharing[one] + one.effort()) {
+                buckets.entry(rarest).or_default().push(*route);
+                return false;
             }
-            rarest.is_none()
+            let methods = &conditions(route).methods;
+            for method in methods {
+                index.method.entry(method.clone()).or_default().push(*route);
+            }
+            methods.is_empty()
         });
         self.plain.shrink_to_fit();
-        self.index = (!buckets.is_empty()).then(|| Box::new(Index::new(buckets, within)));
+        index.fill(buckets, within);
+        self.index = Some(Box::new(index));
     }
 
     /// Tries the routes that may match.
     pub(super) fn search(&self, search: &mut Search<'_>) {
-        if self.first_for(search).is_none() {
+        if !self.is_before(search) {
             return;
         }
         search.among(&self.plain);
@@ -141,58 +141,52 @@ impl Bucket {
     }
 }
 
-impl Trait<'_> {
+impl Demand<'_> {
     /// What it costs to search a value for it, in routes that are looked at.
     fn effort(self) -> usize {
-        use ValueCondition::{Contains, Regex};
-        match self {
-            Self::Header(_, Contains(_) | Regex(_)) | Self::Query(_, Contains(_) | Regex(_)) => 16,
+        let (Self::Header(_, value) | Self::Query(_, value)) = self;
+        match value {
+            ValueCondition::Contains(_) | ValueCondition::Regex(_) => 16,
             _ => 0,
         }
     }
 }
 
-/// What a route demands beyond what is known: of each demand, a request has one trait.
-fn demands<'a>(conditions: &'a Conditions, known: &[Trait<'_>]) -> Vec<Vec<Trait<'a>>> {
-    let methods = conditions.methods.iter();
-    let methods = methods.map(|method| Trait::Method(method)).collect();
+/// What a route demands beyond what is known.
+fn demands<'a>(
+    conditions: &'a Conditions,
+    known: &[Demand<'a>],
+) -> impl Iterator<Item = Demand<'a>> {
     let headers = conditions.headers.iter().filter_map(|one| {
         let value = match (one.invert, &one.value) {
             (false, value) => value,
             (true, ValueCondition::Present) => return None,
             (true, _) => &ValueCondition::Present,
         };
-        Some(vec![Trait::Header(&one.name, value)])
+        Some(Demand::Header(&one.name, value))
     });
     let query = conditions.query.iter();
-    let query = query.map(|one| vec![Trait::Query(&one.name, &one.value)]);
-    let is_open = |demand: &Vec<Trait<'_>>| {
-        !demand.is_empty() && !demand.iter().any(|one| known.contains(one))
-    };
-    let all = headers.chain(query).chain([methods]);
-    all.filter(is_open).collect()
+    let query = query.map(|one| Demand::Query(&one.name, &one.value));
+    headers.chain(query).filter(|one| !known.contains(one))
 }
 
 impl Index {
-    fn new(buckets: HashMap<Trait<'_>, Bucket>, within: Within<'_>) -> Self {
-        let mut index = Self::default();
+    /// Takes the routes that are found by each demand.
+    fn fill(&mut self, buckets: HashMap<Demand<'_>, Bucket>, within: Within<'_>) {
         for (one, mut bucket) in buckets {
-            let (by_name, name, demand) = match one {
-                Trait::Method(method) => {
-                    index.method.insert(method.into(), bucket.plain);
-                    continue;
-                }
-                Trait::Header(name, demand) => (&mut index.header, name, demand),
-                Trait::Query(name, demand) => (&mut index.query, name, demand),
-            };
             let known = &[within.known, &[one]].concat();
             bucket.complete(Within { known, ..within });
-            let values = by_name.entry(name.into()).or_default();
-            values.insert(demand, bucket);
+            let (by_name, name, value) = match one {
+                Demand::Header(name, value) => (&mut self.header, name, value),
+                Demand::Query(name, value) => (&mut self.query, name, value),
+            };
+            by_name
+                .entry(name.into())
+                .or_default()
+                .insert(value, bucket);
         }
-        let by_name = index.header.values_mut().chain(index.query.values_mut());
+        let by_name = self.header.values_mut().chain(self.query.values_mut());
         by_name.for_each(ByValue::complete);
-        index
     }
 
     fn search_method(&self, search: &mut Search<'_>) {

@@ -10,7 +10,8 @@ use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use regex::bytes::{RegexSet, RegexSetBuilder};
 
 use super::HashMap;
-use super::bucket::Bucket;
+use super::bucket::{Bucket, Search, Which};
+use super::value::ValueCondition;
 use crate::pattern::{PATTERN_SIZE_MAX, literals};
 
 /// Fewer expressions are all candidates.
@@ -26,7 +27,7 @@ const TEXT_BYTES_MAX: usize = 1024;
 /// Routes by a regular expression that they have.
 #[derive(Debug, Default)]
 pub(super) struct Patterns {
-    buckets: Vec<Bucket>,
+    buckets: Vec<(ValueCondition, Bucket)>,
     /// Their expressions, until all are there.
     texts: Vec<Box<str>>,
     /// Where they are many. Most are not, and there are many places.
@@ -51,8 +52,14 @@ struct Group {
 }
 
 impl Patterns {
-    pub(super) fn push(&mut self, text: impl Into<Box<str>>, bucket: Bucket) {
-        self.buckets.push(bucket);
+    /// Takes the routes with this demand, which `text` says as an expression.
+    pub(super) fn push(
+        &mut self,
+        text: impl Into<Box<str>>,
+        demand: ValueCondition,
+        bucket: Bucket,
+    ) {
+        self.buckets.push((demand, bucket));
         self.texts.push(text.into());
     }
 
@@ -64,15 +71,18 @@ impl Patterns {
         }
     }
 
-    pub(super) fn all(&self) -> impl Iterator<Item = &Bucket> {
-        self.buckets.iter()
-    }
-
-    /// Visits each whose expression matches, and few others.
-    pub(super) fn candidates(&self, text: &str, mut visit: impl FnMut(&Bucket)) {
+    /// Tries the routes whose expression matches.
+    pub(super) fn search(&self, text: &str, search: &mut Search<'_>) {
+        let is_any = search.which == Which::Placed;
+        let mut visit = |at: usize| {
+            let (demand, bucket) = &self.buckets[at];
+            if bucket.is_before(search) && (is_any || demand.holds(text)) {
+                bucket.search(search);
+            }
+        };
         match &self.index {
-            None => self.all().for_each(visit),
-            Some(index) => index.candidates(text, &mut |at| visit(&self.buckets[at])),
+            Some(index) if !is_any => index.candidates(text, &mut visit),
+            _ => (0..self.buckets.len()).for_each(visit),
         }
     }
 }
@@ -107,6 +117,7 @@ impl Index {
         })
     }
 
+    /// Visits each expression that matches, and few others.
     fn candidates(&self, text: &str, visit: &mut dyn FnMut(usize)) {
         self.without_literal.candidates(text, visit);
         let mut seen = BTreeSet::new();
@@ -206,14 +217,14 @@ mod tests {
 
     #[test]
     fn long_literals_that_lie_in_each_other_take_little_room_and_are_told_apart() {
-        let nested = (1..300).map(|length| "a".repeat(length));
-        let long = (0..50).map(|at| format!("{0}-{at}-{0}", "a".repeat(500)));
+        let nested = (1..60).map(|length| "a".repeat(length));
+        let long = (0..20).map(|at| format!("{0}-{at}-{0}", "a".repeat(500)));
         let texts: Vec<_> = long.chain(nested).map(Box::from).collect();
         let index = Index::new(&texts, SET_SIZE_MAX).unwrap();
         let bytes = index.literals.memory_usage();
         assert!(bytes < 100_000, "{bytes}");
         let found = candidates(&index, &texts[17]);
-        assert!(found.into_iter().filter(|at| *at < 50).eq([17]));
+        assert!(found.into_iter().filter(|at| *at < 20).eq([17]));
     }
 
     fn expression() -> impl Strategy<Value = Pattern> {

@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 
 use super::bucket::{Bucket, Search, Which, Within};
 use super::patterns::Patterns;
-use super::value::encoded;
+use super::value::{ValueCondition, encoded};
 use super::{Conditions, HashMap, HeaderList, PathCondition, RequestView};
-use crate::pattern::{Segment, split_segment};
+use crate::pattern::{Pattern, Segment, split_segment};
 
 /// What the routes of one virtual host match, and the index over it. Where they lead is not in it.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl RouteTable {
             loose: Patterns::default(),
             nodes: vec![Node::default()],
         };
-        let mut expressions = BTreeMap::<_, Bucket>::new();
+        let mut expressions = BTreeMap::new();
         for (index, conditions) in table.conditions.iter().enumerate() {
             let at = u32::try_from(index).expect("a document cannot hold 2^32 routes");
             match &conditions.path {
@@ -75,8 +75,10 @@ impl RouteTable {
                     bucket.get_or_insert_default().push(at);
                 }
                 PathCondition::Regex(pattern) => {
-                    let same = expressions.entry((pattern.head(), pattern.whole()));
-                    same.or_default().push(at);
+                    let same = expressions.entry(pattern.whole());
+                    same.or_insert_with(|| (pattern, Bucket::default()))
+                        .1
+                        .push(at);
                 }
             }
         }
@@ -84,13 +86,13 @@ impl RouteTable {
             conditions: &table.conditions,
             known: &[],
         };
-        for ((head, text), mut bucket) in expressions {
+        for (text, (pattern, mut bucket)) in expressions {
             bucket.complete(within);
-            let place = match head {
+            let place = match pattern.head() {
                 Some(head) => grow(&mut table.nodes, head).regexes.get_or_insert_default(),
                 None => &mut table.loose,
             };
-            place.push(text, bucket);
+            place.push(text, ValueCondition::Regex(Pattern::clone(pattern)), bucket);
         }
         table.loose.complete();
         table.any.complete(within);
@@ -178,24 +180,11 @@ impl RouteTable {
             before: u32::try_from(end).expect("a document cannot hold 2^32 routes"),
         };
         self.any.search(search);
-        self.search_regexes(&self.loose, search);
+        self.loose.search(request.path, search);
         if let Some(rest) = request.path.strip_prefix('/') {
             self.descend(0, Some(rest), search);
         }
         Some(search.before as usize).filter(|found| *found < end)
-    }
-
-    fn search_regexes(&self, regexes: &Patterns, search: &mut Search<'_>) {
-        if search.which == Which::Placed {
-            return regexes.all().for_each(|bucket| bucket.search(search));
-        }
-        let path = search.request.path;
-        let matches = |route: u32| self.conditions[route as usize].path.matches(path);
-        regexes.candidates(path, |bucket| {
-            if bucket.first_for(search).is_some_and(matches) {
-                bucket.search(search);
-            }
-        });
     }
 
     /// Tries what lies at a node and below it on the way of the path of which `rest` is left.
@@ -207,7 +196,7 @@ impl RouteTable {
                 bucket.search(search);
             }
             if let Some(regexes) = &node.regexes {
-                self.search_regexes(regexes, search);
+                regexes.search(search.request.path, search);
             }
             let Some(left) = rest else {
                 if let Some(bucket) = &node.exact {

@@ -54,8 +54,13 @@ impl ByValue {
             ValueCondition::Present => self.present = bucket,
             ValueCondition::Prefix(text) => self.prefix.insert(text, bucket),
             ValueCondition::Suffix(text) => self.suffix.insert(text, bucket),
-            ValueCondition::Contains(text) => self.patterns.push(regex::escape(text), bucket),
-            ValueCondition::Regex(pattern) => self.patterns.push(pattern.whole(), bucket),
+            ValueCondition::Contains(text) => {
+                self.patterns
+                    .push(regex::escape(text), demand.clone(), bucket)
+            }
+            ValueCondition::Regex(pattern) => {
+                self.patterns.push(pattern.whole(), demand.clone(), bucket)
+            }
         }
     }
 
@@ -70,15 +75,16 @@ impl ByValue {
             bucket.search(search);
         }
         self.present.search(search);
+        self.patterns.search(value, search);
         if search.which == Which::Placed {
             let parts = [&self.prefix, &self.suffix].map(|part| part.routes.values());
-            let loose = parts.into_iter().flatten().chain(self.patterns.all());
-            return loose.for_each(|bucket| bucket.search(search));
+            return parts
+                .into_iter()
+                .flatten()
+                .for_each(|bucket| bucket.search(search));
         }
         self.prefix.search(|length| value.get(..length), search);
         let behind = |length| value.get(value.len().checked_sub(length)?..);
         self.suffix.search(behind, search);
-        self.patterns
-            .candidates(value, |bucket| bucket.search(search));
     }
 }

@@ -111,8 +111,7 @@ fn routes_of_one_path_are_found_by_what_few_of_them_demand() {
         ] {
             with_view(target, "GET", &headers, |view| {
                 assert_eq!(table.route(view).map(|route| route.index), Some(route));
-                // `499x` has `99x` and `9x` in it.
-                assert!(table.table.looked_at(view) <= 3, "{asked}");
+                assert_eq!(table.table.looked_at(view), 1, "{asked}");
             });
         }
     }
@@ -241,4 +240,39 @@ fn routes_that_share_very_many_demands_do_not_make_the_index_as_deep() {
     with_view("/", "GET", &all.collect(), |view| {
         assert_eq!(table.table.find(view), Some(0));
     });
+}
+
+#[test]
+fn routes_whose_one_expression_does_not_match_a_value_are_not_looked_at() {
+    let routes = |at| {
+        let agent = HeaderCondition {
+            name: "agent".into(),
+            value: ValueCondition::Regex("[a-z]+".parse().unwrap()),
+            invert: false,
+        };
+        demanding([agent, demand("x-tenant", at, true)])
+    };
+    assert_eq!(
+        among(routes, "/", &[("agent", "7"), ("x-tenant", "0")]),
+        (None, 0)
+    );
+}
+
+#[test]
+fn a_rare_method_does_not_keep_routes_from_being_found_by_their_values() {
+    let routes = |at: usize| Conditions {
+        methods: Box::new([if at % 20 == 19 {
+            "GET".into()
+        } else {
+            format!("M{}", at % 20).into()
+        }]),
+        ..demanding([
+            demand("x", at / 100, false),
+            demand("y", at / 20 % 5, false),
+        ])
+    };
+    assert_eq!(
+        among(routes, "/", &[("x", "9"), ("y", "4")]),
+        (Some(999), 1)
+    );
 }
