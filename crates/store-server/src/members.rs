@@ -71,9 +71,7 @@ impl Members {
                 None
             }
             Change::Promote(promote) => {
-                let id = NodeId(promote.id);
-                may_promote(&status, id).map_err(fault)?;
-                self.store.promote(id).await.map_err(failed)?;
+                self.promote(&status, NodeId(promote.id)).await?;
                 None
             }
         };
@@ -135,6 +133,14 @@ impl Members {
             return Err(WriteError::Elsewhere(self.store.status().leader));
         }
         self.store.remove(id).await.map_err(failed)
+    }
+
+    async fn promote(&self, status: &RaftStatus, id: NodeId) -> Result<(), WriteError> {
+        let changed = match may_promote(status, id).map_err(fault)? {
+            Some(predecessor) => self.store.replace_voter(predecessor, id).await,
+            None => self.store.promote(id).await,
+        };
+        changed.map_err(failed)
     }
 
     async fn update(
@@ -269,15 +275,23 @@ fn may_remove(status: &RaftStatus, id: NodeId) -> Result<(), Status> {
     Ok(())
 }
 
-fn may_promote(status: &RaftStatus, id: NodeId) -> Result<(), Status> {
-    if status.member(id).is_none() {
-        Err(errors::member_not_found())
-    } else if status.voters.iter().any(|voter| voter.id == id) {
-        Err(errors::member_not_learner())
-    } else if !caught_up(status, id) {
-        Err(errors::learner_not_ready())
-    } else {
-        Ok(())
+/// Whether a learner may have a vote, and whose it is then: a voter of its name is what it was before it lost its
+/// disk. With a vote beside that one's, the mesh would need a larger quorum and have no more nodes for it.
+fn may_promote(status: &RaftStatus, id: NodeId) -> Result<Option<NodeId>, Status> {
+    let learner = status.member(id).ok_or_else(errors::member_not_found)?;
+    if status.voters.iter().any(|voter| voter.id == id) {
+        return Err(errors::member_not_learner());
+    }
+    if !caught_up(status, id) {
+        return Err(errors::learner_not_ready());
+    }
+    let name = &learner.name;
+    match status.voters.iter().find(|voter| voter.name == *name) {
+        Some(voter) if answers(status, voter.id) => Err(Status::failed_precondition(format!(
+            "skein: the voter {} is called {name}, too, and answers; stop or remove one of the two",
+            voter.id
+        ))),
+        namesake => Ok(namesake.map(|voter| voter.id)),
     }
 }
 

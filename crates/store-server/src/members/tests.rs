@@ -28,7 +28,7 @@ fn mesh(voters: &[u64], learners: &[u64], silent: &[u64]) -> RaftStatus {
     }
 }
 
-fn message(result: Result<(), Status>) -> String {
+fn message<T: std::fmt::Debug>(result: Result<T, Status>) -> String {
     result.unwrap_err().message().to_owned()
 }
 

@@ -219,3 +219,37 @@ async fn who_has_been_dead_for_long_is_removed_and_nobody_else() {
     let left: Vec<usize> = (0..4).filter(|at| *at != lost).collect();
     voters(&mesh, &left).await;
 }
+
+/// Gossip does not call the predecessor dead here, so the autopilot leaves both as they are.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_successor_that_somebody_promotes_gets_the_vote_of_its_predecessor() {
+    let mut mesh = Mesh::form(3).await;
+    let leader = mesh.leader().await;
+    let (lost, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let place = mesh.add(&mesh.node(lost).member().name).await;
+    let successor = mesh.node(place).member();
+    let request = MemberPromoteRequest { id: successor.id.0 };
+    mesh.node(leader)
+        .store
+        .add_learner(successor)
+        .await
+        .unwrap();
+    until("it is refused for its namesake", async || {
+        let refused = cluster(&mesh, leader)
+            .member_promote(request)
+            .await
+            .unwrap_err();
+        refused
+            .message()
+            .contains("stop or remove one of the two")
+            .then_some(())
+    })
+    .await;
+
+    mesh.kill(lost);
+    until("it is promoted", async || {
+        cluster(&mesh, leader).member_promote(request).await.ok()
+    })
+    .await;
+    voters(&mesh, &[leader, other, place]).await;
+}
