@@ -32,8 +32,9 @@ const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 /// All bodies of a connection together: as much as all its streams may have, so that a client that
 /// does not read stops its own stream and no other.
 const CONNECTION_WINDOW_BYTES: u32 = STREAM_WINDOW_BYTES * STREAMS_MAX as u32;
-/// What short messages that clients have not read yet may take besides their bytes, by `h2`'s count, before the connection
-/// ends. No client can bring that about: short ones in a row are joined, and so take little more than the bytes themselves.
+/// What short messages that clients have not read yet may take besides their bytes, by `h2`'s count (up to 256 each), before
+/// the connection ends. Nobody can bring that about: two short ones in a row are joined, so each that counts has 256 bytes of
+/// the window beside it.
 const SHORT_MESSAGES_MAX: usize = 2 * CONNECTION_WINDOW_BYTES as usize;
 /// A stream may have so much waiting to be written, however large a window the other side gives.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;

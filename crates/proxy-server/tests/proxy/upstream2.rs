@@ -439,10 +439,10 @@ async fn short_messages_that_nobody_reads_cost_no_other_stream() {
                     return say(respond, "x");
                 }
                 let mut stream = respond.send_response(Response::new(()), false).unwrap();
-                for _ in 0..20_000 {
+                for message in pattern(400_000).chunks(20) {
                     stream.reserve_capacity(20);
                     let room = poll_fn(|cx| stream.poll_capacity(cx)).await;
-                    let message = Bytes::from_static(&[b'm'; 20]);
+                    let message = Bytes::copy_from_slice(message);
                     if !matches!(room, Some(Ok(_))) || stream.send_data(message, false).is_err() {
                         return;
                     }
@@ -468,7 +468,7 @@ async fn short_messages_that_nobody_reads_cost_no_other_stream() {
     let mut slow = stuck.pop().unwrap();
     drop(stuck);
     let (body, _) = read_all(&mut slow).await.unwrap();
-    assert_eq!(body.len(), 400_000);
+    assert!(body == pattern(400_000));
 }
 
 #[tokio::test]
