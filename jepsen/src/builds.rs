@@ -24,7 +24,13 @@ pub(crate) fn refresh(program: &Path, with_bugs: bool) -> anyhow::Result<()> {
         return Ok(());
     };
     let mut build = Command::new(cargo);
-    build.args(["build", "--release", "--package", "skein"]);
+    build.args([
+        "build",
+        "--release",
+        "--package",
+        "skein",
+        "--target-dir=target",
+    ]);
     build.args(with_bugs.then_some("--features=planted-bugs"));
     let built = build.status().context("cannot run cargo")?;
     anyhow::ensure!(

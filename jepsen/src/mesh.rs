@@ -305,18 +305,21 @@ impl Mesh {
     /// with that, the node will be a new one.
     pub(crate) fn damage(&mut self, at: usize, seed: u64) -> anyhow::Result<String> {
         let node = &mut self.nodes[at];
+        // As for an empty disk: it may lose all by its rows and snapshots, too.
         node.is_newer = self.builds.next.is_some();
-        let folders = damage::folders(seed);
-        for folder in folders {
+        let mut hit = Vec::new();
+        for &folder in damage::folders(seed) {
             let flipped = damage::flip_bits(&node.data.join(folder), seed);
-            for (path, bytes) in flipped.with_context(|| format!("cannot damage {folder}"))? {
+            let flipped = flipped.with_context(|| format!("cannot damage {folder}"))?;
+            hit.extend((!flipped.is_empty()).then_some(folder));
+            for (path, bytes) in flipped {
                 if let Some(disk) = &mut node.disk {
                     disk.rest().overwrite(&path, bytes)?;
                 }
             }
         }
-        node.damaged += usize::from(folders.contains(&damage::LOG));
-        Ok(folders.join(", "))
+        node.damaged += usize::from(hit.contains(&damage::LOG));
+        Ok(hit.join(", "))
     }
 
     /// Takes the power from a node: of what was not synced, so much is lost.

@@ -77,7 +77,7 @@ fn under_cargo_the_usual_program_is_built_first_and_no_other() {
             .find(|line| line.starts_with("build "))
             .map(str::to_owned)
     };
-    let usual = "build --release --package skein";
+    let usual = "build --release --package skein --target-dir=target";
     assert_eq!(asked(&[]).as_deref(), Some(usual));
     assert_eq!(asked(&["crash-points"]).as_deref(), Some(usual));
     assert_eq!(

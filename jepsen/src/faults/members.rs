@@ -56,7 +56,7 @@ pub(super) async fn change(
             let promoted = timeout(LEARNS_WITHIN, promote(&mesh.client(&others)?, &name)).await;
             what += &match promoted {
                 Ok(promoted) => format!(", promote it{}", told(&promoted)),
-                Err(_) => ", which nobody saw as a learner".to_owned(),
+                Err(_) => ", which could not be promoted in time".to_owned(),
             };
         }
         return Ok((what, Remedy::None));
@@ -65,7 +65,10 @@ pub(super) async fn change(
         mesh.kill(at)?;
         let folders = mesh.damage(at, seed)?;
         mesh.start(at)?;
-        return Ok((format!("damaged {folders} for {name}"), Remedy::None));
+        return Ok(match folders.is_empty() {
+            true => (format!("nothing to damage for {name}"), Remedy::Missed),
+            false => (format!("damaged {folders} for {name}"), Remedy::None),
+        });
     }
     let removed = remove(&mesh.client(&others)?, &name).await;
     mesh.kill(at)?;
@@ -101,7 +104,7 @@ async fn move_leader(client: &Client, to: &str) -> Result<(), ClientError> {
     client.move_leader(request).await.map(drop)
 }
 
-/// Asks for the vote of a learner of this name as soon as there is one, and for as long.
+/// Asks for the vote of a learner of this name as soon as there is one, and again while it is refused and a learner.
 async fn promote(client: &Client, name: &str) -> Result<(), ClientError> {
     let mut refused = None;
     loop {
