@@ -14,7 +14,7 @@ import time
 from .process import (BenchError, apart, busy_seconds, cpu_seconds, family, in_real_time, pin, resident_mb,
                       undisturbed, wait_for)
 from .proxies import IDLE, Job, Lineup
-from .table import OURS, Figure, Section, medians
+from .table import OURS, Figure, Section, medians, percentile
 
 PEERS = ["nginx", "HAProxy", "Envoy"]
 SETTLE = 15
@@ -124,6 +124,9 @@ def _tails(run, lineup, rate, words):
         ratios = [ours[field] / theirs[field] for ours, theirs in zip(found[OURS], found["HAProxy"])]
         figure = Figure(f"{words}: {name}", "ms", _values(middle, field))
         figures.append(figure.reach_by_rounds("≤ HAProxy", ratios))
+    # What happens in fewer than half of all seconds is in none of the medians.
+    rare = {name: percentile([one["p999_ms"] for one in each], 95) for name, each in found.items()}
+    figures.append(Figure(f"{words}: p99.9 of the worst second in twenty", "ms", rare))
     return figures
 
 
