@@ -16,6 +16,9 @@ use tempfile::TempDir;
 
 use crate::harness::{Mesh, Options, until};
 
+/// So many cuts are tried by one thread: opening a store is mostly waiting.
+const CUTS_IN_A_ROW: usize = 256;
+
 /// How many flips are tried, and which cuts: each so many bytes.
 fn extent() -> (u64, usize) {
     let wanted = std::env::var("SKEIN_CORRUPTIONS").ok();
@@ -147,47 +150,89 @@ fn same(one: &Image, other: &Image) -> bool {
     one.revision() == other.revision() && one.rows().eq(other.rows())
 }
 
-/// The log's bytes from `cut` on never got to the disk, or were lost: nothing that rows and snapshots
-/// tell of is missed silently, and of the rest there is a whole beginning.
+/// A copy of a node's directory, whose log can be cut.
+struct Cutting {
+    dir: TempDir,
+    last: PathBuf,
+    whole: Vec<u8>,
+}
+
+impl Cutting {
+    fn new(past: &Past) -> Self {
+        let dir = folder();
+        copy(past.dir.path(), dir.path());
+        let last = files(&dir.path().join("wal")).pop().expect("a log");
+        let whole = fs::read(&last).unwrap();
+        Self { dir, last, whole }
+    }
+
+    /// The directory where the log's bytes from `cut` on never got to the disk, or were lost.
+    fn at(&self, cut: usize) -> &Path {
+        let mut bytes = self.whole.clone();
+        bytes[cut.min(self.whole.len())..].fill(0);
+        fs::write(&self.last, bytes).unwrap();
+        self.dir.path()
+    }
+}
+
+/// Up to which entry the store goes after each of these cuts; `None` where it does not open.
+fn reached(past: &Past, cuts: &[usize]) -> Vec<Option<u64>> {
+    let cutting = Cutting::new(past);
+    let reached = |&cut: &usize| {
+        let image = open(cutting.at(cut)).ok()?;
+        let found = past.steps.iter().rev().find(|(_, step)| same(step, &image));
+        Some(
+            found
+                .unwrap_or_else(|| panic!("cut at {cut}: no such state"))
+                .0,
+        )
+    };
+    let reached = cuts.iter().map(reached).collect();
+    assert!(same(&open(cutting.at(usize::MAX)).unwrap(), past.last()));
+    reached
+}
+
+/// Wherever the log is cut, nothing that rows and snapshots tell of is missed silently, and of the rest
+/// there is a whole beginning.
 ///
 /// How many cuts lost a tail, and how many were refused.
 async fn cut_everywhere(past: &Past) -> (usize, usize) {
-    let segments = files(&past.dir.path().join("wal"));
-    let last = segments.last().expect("a log");
-    let whole = fs::read(last).unwrap();
-    let used = whole.iter().rposition(|byte| *byte != 0).unwrap() + 1;
-    let end = past.steps.last().expect("a step").0;
-    let (mut shorter, mut refused, mut reached) = (0, 0, 0);
+    let cutting = Cutting::new(past);
+    let used = cutting.whole.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     // A write that a crash cut short ends where a sector does.
     let cuts = (64..=used + 8).filter(|cut| cut % extent().1 == 0 || cut % 512 == 0);
-    for cut in cuts {
-        let mut bytes = whole.clone();
-        bytes[cut.min(used)..].fill(0);
-        fs::write(last, &bytes).unwrap();
-        match open(past.dir.path()) {
-            Ok(image) => {
-                let found = past.steps.iter().rev().find(|(_, step)| same(step, &image));
-                let (index, _) = found.unwrap_or_else(|| panic!("cut at {cut}: no such state"));
-                assert!(
-                    *index >= past.told,
-                    "cut at {cut}: {index} of {}",
-                    past.told
-                );
-                assert!(*index >= reached, "cut at {cut}: less than with less");
-                shorter += usize::from(*index < end);
-                reached = *index;
+    let cuts: Vec<usize> = cuts.collect();
+    let runtime = tokio::runtime::Handle::current();
+    let outcomes: Vec<_> = std::thread::scope(|scope| {
+        let share = |cuts| {
+            let runtime = &runtime;
+            scope.spawn(move || {
+                let _inside = runtime.enter();
+                reached(past, cuts)
+            })
+        };
+        let shares: Vec<_> = cuts.chunks(CUTS_IN_A_ROW).map(share).collect();
+        shares
+            .into_iter()
+            .flat_map(|one| one.join().unwrap())
+            .collect()
+    });
+    let end = past.steps.last().expect("a step").0;
+    let (mut shorter, mut refused, mut before) = (0, 0, past.told);
+    for (cut, outcome) in cuts.into_iter().zip(outcomes) {
+        let Some(index) = outcome else {
+            if cut % 512 == 0 {
+                let said = refusal(cutting.at(cut)).await;
+                assert!(names_remedy(&said), "cut at {cut}: {said}");
             }
-            Err(_) => {
-                if cut % 512 == 0 {
-                    let said = refusal(past.dir.path()).await;
-                    assert!(names_remedy(&said), "cut at {cut}: {said}");
-                }
-                refused += 1;
-            }
-        }
+            refused += 1;
+            continue;
+        };
+        assert!(index >= before, "cut at {cut}: {index}, and not {before}");
+        shorter += usize::from(index < end);
+        before = index;
     }
-    fs::write(last, &whole).unwrap();
-    assert!(same(&open(past.dir.path()).unwrap(), past.last()));
+    println!("{used} bytes: {shorter} cuts lost a tail, {refused} were refused");
     (shorter, refused)
 }
 
