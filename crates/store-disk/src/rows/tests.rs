@@ -362,3 +362,22 @@ fn pending_changes_are_bounded() {
     drop(rows);
     assert_eq!(home.loaded().rows.len(), 7);
 }
+
+#[test]
+fn rows_that_cannot_write_a_large_page_let_go_of_the_directory() {
+    let home = Home::new();
+    let rows = home.rows();
+    // There sled keeps what is too large for its log, a file each.
+    fs::remove_dir_all(home.temp.path().join(FOLDER).join("blobs")).unwrap();
+    rows.write(put("1", &[("large", &"x".repeat(1 << 20))]));
+    let (closed, told) = mpsc::channel();
+    thread::spawn(move || {
+        let flushed = rows.flush();
+        drop(rows);
+        closed.send(flushed)
+    });
+    let flushed = told.recv_timeout(PATIENCE).expect("they close");
+    assert!(flushed.is_err());
+    assert!(matches!(home.open(), Err(RowsError::Unfinished { .. })));
+    home.assert_rebuildable();
+}

@@ -4,13 +4,18 @@
 
 use std::panic::{self, AssertUnwindSafe};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+use std::thread;
+use std::time::Duration;
 
 use super::pending::{Changes, Shared};
 use super::tree::{Fault, RowTree};
 use crate::data_dir::DataDir;
 use crate::durable;
 use crate::panics::describe;
+
+/// After a failure sled has so long to close.
+const CLOSE_WITHIN: Duration = Duration::from_secs(5);
 
 pub(super) struct Writer {
     pub(super) shared: Arc<Shared>,
@@ -32,7 +37,8 @@ impl Writer {
             let outcome = panic::catch_unwind(AssertUnwindSafe(|| self.write(changes)))
                 .unwrap_or_else(|panic| Err(Fault::Damage(describe(&*panic))));
             if let Err(fault) = outcome {
-                return self.fail(&fault);
+                self.fail(&fault);
+                return give_up(self.tree);
             }
             if flush {
                 self.shared.note_flushed(queued);
@@ -70,5 +76,19 @@ impl Writer {
             "the rows failed; this node works on without them and rebuilds them at its next start"
         );
         self.shared.fail(fault.to_string());
+    }
+}
+
+/// Closes a tree that failed, or leaves it behind: where sled could not write a large page, it waits for that
+/// write for ever, and nobody could open the data directory again.
+fn give_up(tree: RowTree) {
+    let (closing, closed) = mpsc::channel::<()>();
+    let closer = thread::Builder::new().name("skein-rows-end".to_owned());
+    // Without a thread it is closed here.
+    let _ = closer.spawn(move || drop((tree, closing)));
+    if closed.recv_timeout(CLOSE_WITHIN) == Err(mpsc::RecvTimeoutError::Timeout) {
+        tracing::warn!(
+            "the rows that failed do not close; their memory and files stay taken until this process ends"
+        );
     }
 }
