@@ -456,7 +456,7 @@ async fn short_messages_that_nobody_reads_cost_no_other_stream() {
     let rig = rig(&backend, "", "").await;
     let client = Client::connect(rig.address("edge")).await;
     let mut stuck = Vec::new();
-    for _ in 0..30 {
+    for _ in 0..90 {
         let (response, _) = client.begin(ask("GET", "/many"), true).await;
         stuck.push(response.await.unwrap().into_body());
     }
