@@ -8,25 +8,26 @@
 //! lost row shows as well as a changed one. Whoever gets [`RowsError::Damaged`] or [`RowsError::Unfinished`] wipes the rows, opens them again and
 //! rebuilds them from snapshot and log. [`RowsError::Newer`] is no damage: they are wiped only if these hold all that is in them.
 
+use std::fmt;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
-use std::{fmt, panic};
 
 use bytes::Bytes;
 
 use crate::data_dir::DataDir;
 use crate::durable;
-use crate::panics;
 
+mod db;
 mod pending;
 mod run;
 mod tree;
 mod writer;
 
+use db::{LOOKS, Pulse};
 use pending::Shared;
 use tree::{Fault, RowTree};
 
@@ -154,13 +155,15 @@ impl Rows {
             return fail("write", &marker, source);
         }
         let written = data_dir.path().join(WRITTEN);
-        let (tree, loaded) = match read(&path) {
+        let pulse = Pulse::default();
+        let (tree, loaded) = match read(path.clone(), &pulse) {
             Ok((_, loaded)) if loaded.applied.is_none() && written.exists() => {
                 let fault = "all that was in them is gone".to_owned();
                 return Err(RowsError::Damaged { path, fault });
             }
             Ok(opened) => opened,
             Err(Fault::Damage(fault)) => return Err(RowsError::Damaged { path, fault }),
+            Err(Fault::Io(source)) => return fail("read", &path, source),
             Err(Fault::Newer { found, known }) => {
                 // This opening did finish: the next one is to say the same.
                 if let Err(source) = durable::remove_file(&marker) {
@@ -180,13 +183,15 @@ impl Rows {
             tree,
             marker,
             unwritten: (!written.exists()).then_some(written),
-            _data_dir: data_dir.clone(),
         };
+        let locked = data_dir.clone();
         let handle = match thread::Builder::new()
             .name("skein-rows".to_owned())
             .spawn(move || {
                 lifecycle::yield_to_others();
-                writer.run();
+                writer.run(&pulse);
+                // The directory stays locked until the last write is done.
+                drop(locked);
             }) {
             Ok(handle) => handle,
             Err(source) => return fail("start the writer of", &path, source),
@@ -273,15 +278,15 @@ impl Rows {
     }
 }
 
-fn read(path: &Path) -> Result<(RowTree, Loaded), Fault> {
-    // sled answers some damage with a panic.
-    let opened = panic::catch_unwind(|| {
+fn read(path: PathBuf, pulse: &Pulse) -> Result<(RowTree, Loaded), Fault> {
+    let trees = pulse.clone();
+    let work = move || {
         // sled's threads come from whoever opens it, and are as that one is.
-        let tree = lifecycle::background(|| RowTree::open(path))?;
+        let tree = lifecycle::background(|| RowTree::open(&path, trees))?;
         let loaded = tree.load()?;
         Ok((tree, loaded))
-    });
-    opened.unwrap_or_else(|panic| Err(Fault::Damage(panics::describe(&*panic))))
+    };
+    pulse.watch(|| LOOKS, work)
 }
 
 /// Removes a folder, if it is there. sled's threads may still tidy up in one that it has just let go of:

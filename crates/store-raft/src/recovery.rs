@@ -191,6 +191,11 @@ fn open_rows(
 fn fault_of(error: RowsError, is_spare: bool) -> Result<Option<String>, RecoveryError> {
     match error {
         RowsError::Unfinished { .. } | RowsError::Damaged { .. } => Ok(Some(error.to_string())),
+        RowsError::Io { ref source, .. }
+            if is_spare && source.kind() == io::ErrorKind::TimedOut =>
+        {
+            Ok(Some(error.to_string()))
+        }
         // A node that goes back to the older version needs nobody's help. But what is left nowhere else, the newer one
         // can still read.
         RowsError::Newer { found, known, .. } if is_spare => {
@@ -208,6 +213,18 @@ fn fault_of(error: RowsError, is_spare: bool) -> Result<Option<String>, Recovery
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rows_that_stand_still_are_kept_where_nothing_else_is_left() {
+        let unread = |kind: io::ErrorKind| RowsError::Io {
+            action: "read",
+            path: "rows".into(),
+            source: kind.into(),
+        };
+        assert!(fault_of(unread(io::ErrorKind::TimedOut), true).is_ok());
+        assert!(fault_of(unread(io::ErrorKind::TimedOut), false).is_err());
+        assert!(fault_of(unread(io::ErrorKind::WouldBlock), true).is_err());
+    }
 
     #[test]
     fn newer_rows_are_no_damage_and_are_kept_where_nothing_else_is_left() {

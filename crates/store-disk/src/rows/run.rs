@@ -13,6 +13,7 @@ use std::vec;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 
+use super::db::Db;
 use super::tree::Fault;
 use crate::codec::{self, Format};
 
@@ -43,9 +44,9 @@ pub(super) struct Run {
 
 impl Run {
     /// Removes its chunks, also those of a run that was not finished.
-    pub(super) fn remove(&self, tree: &sled::Tree) -> Result<(), Fault> {
+    pub(super) fn remove(&self, tree: &Db) -> Result<(), Fault> {
         for place in 0..self.chunks {
-            tree.remove(chunk_key(self.id, place))?;
+            tree.remove(&chunk_key(self.id, place))?;
         }
         Ok(())
     }
@@ -70,14 +71,14 @@ struct ChunkRef<'a> {
 
 /// A run on its way to sled.
 pub(super) struct RunWriter<'a> {
-    tree: &'a sled::Tree,
+    tree: &'a Db,
     run: Run,
     gathered: Vec<Change>,
     gathered_bytes: usize,
 }
 
 impl<'a> RunWriter<'a> {
-    pub(super) fn new(tree: &'a sled::Tree, id: u64, level: u8) -> Self {
+    pub(super) fn new(tree: &'a Db, id: u64, level: u8) -> Self {
         let run = Run {
             id,
             level,
@@ -128,7 +129,7 @@ impl<'a> RunWriter<'a> {
                 .collect(),
         };
         let record = codec::encode(CHUNK_FORMAT, &record);
-        self.tree.insert(chunk_key(id, chunks), record)?;
+        self.tree.insert(&chunk_key(id, chunks), record)?;
         self.run.chunks += 1;
         self.run.rows += self.gathered.len() as u64;
         self.run.bytes += self.gathered_bytes as u64;
@@ -140,7 +141,7 @@ impl<'a> RunWriter<'a> {
 
 /// A run as it is read back.
 struct RunReader<'a> {
-    tree: &'a sled::Tree,
+    tree: &'a Db,
     run: Run,
     /// The place of the next chunk.
     next: u32,
@@ -153,7 +154,7 @@ impl RunReader<'_> {
         let (id, place) = (self.run.id, self.next);
         let name = || format!("chunk {place} of run {id}");
         let damaged = |fault: &str| Fault::Damage(format!("{} {fault}", name()));
-        let stored = self.tree.get(chunk_key(id, place))?;
+        let stored = self.tree.get(&chunk_key(id, place))?;
         let stored = stored.ok_or_else(|| damaged("is missing"))?;
         let chunk: Chunk = codec::decode(CHUNK_FORMAT, &stored)
             .map_err(|error| Fault::of_record(&name(), error))?;
@@ -196,7 +197,7 @@ pub(super) struct Merged<'a> {
 
 impl<'a> Merged<'a> {
     /// `runs`: the oldest first.
-    pub(super) fn new(tree: &'a sled::Tree, runs: &[Run]) -> Result<Self, Fault> {
+    pub(super) fn new(tree: &'a Db, runs: &[Run]) -> Result<Self, Fault> {
         let readers = runs.iter().map(|run| RunReader {
             tree,
             run: run.clone(),

@@ -1,7 +1,6 @@
 //! The rows as sled holds them: sorted runs, and the manifest that says which.
 //!
-//! Owns the manifest, when runs are merged, and sled's settings. With `run`, the only place that
-//! names sled.
+//! Owns the manifest, and when runs are merged.
 //!
 //! Each batch is one run more, and one new manifest with run and position: a single insert, so that
 //! a crash leaves the one or the other. Chunks that no manifest names are what a crash left over.
@@ -14,26 +13,16 @@
 //! manifest: 0x00 -> codec record: applied position, runs from the oldest to the newest
 //! ```
 
+use std::io;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 
 use super::Loaded;
+use super::db::{Db, Pulse};
 use super::run::{Change, Merged, Run, RunWriter, chunk_key, run_of};
 use crate::codec::{self, CodecError, Format};
-
-/// sled's page cache; its own default is 1 GiB.
-const CACHE_BYTES: u64 = 4 * 1024 * 1024;
-
-/// How often sled syncs and tidies up by itself. Nothing waits for it: the log has what the rows
-/// lack.
-const SYNC_EVERY_MS: u64 = 10_000;
-
-/// How long to wait until the threads of an earlier opening in this process let go of the files.
-const LOCK_PATIENCE: Duration = Duration::from_secs(10);
-const LOCK_RETRY: Duration = Duration::from_millis(10);
 
 /// So many runs of one level become one of the next. Each row is written once per level.
 const RUNS_PER_LEVEL: usize = 8;
@@ -78,6 +67,9 @@ pub(super) enum Fault {
     /// Nothing: a newer binary wrote them.
     #[error("format version {found}, newer than {known}")]
     Newer { found: u16, known: u16 },
+    /// Nothing that is known: there is no thread to be had, or sled stands still ([`io::ErrorKind::TimedOut`]).
+    #[error(transparent)]
+    Io(#[from] io::Error),
 }
 
 impl Fault {
@@ -90,38 +82,14 @@ impl Fault {
     }
 }
 
-impl From<sled::Error> for Fault {
-    fn from(error: sled::Error) -> Self {
-        Self::Damage(error.to_string())
-    }
-}
-
 pub(super) struct RowTree {
-    db: sled::Db,
+    db: Db,
     manifest: Manifest,
 }
 
 impl RowTree {
-    pub(super) fn open(path: &Path) -> Result<Self, Fault> {
-        let config = sled::Config::new()
-            .path(path)
-            .cache_capacity(CACHE_BYTES)
-            .mode(sled::Mode::LowSpace)
-            .flush_every_ms(Some(SYNC_EVERY_MS));
-        let deadline = Instant::now() + LOCK_PATIENCE;
-        let db = loop {
-            match config.open() {
-                Ok(db) => break db,
-                // The data directory's lock keeps other processes out, so this is our own past.
-                Err(error) if error.to_string().contains("could not acquire lock") => {
-                    if Instant::now() >= deadline {
-                        return Err(error.into());
-                    }
-                    std::thread::sleep(LOCK_RETRY);
-                }
-                Err(error) => return Err(error.into()),
-            }
-        };
+    pub(super) fn open(path: &Path, pulse: Pulse) -> Result<Self, Fault> {
+        let db = Db::open(path, pulse)?;
         let manifest = match db.get(MANIFEST_KEY)? {
             Some(bytes) => codec::decode(MANIFEST_FORMAT, &bytes)
                 .map_err(|error| Fault::of_record("the list of the runs", error))?,
@@ -135,8 +103,7 @@ impl RowTree {
     /// Removes the chunks that no manifest names.
     fn remove_leftovers(&self) -> Result<(), Fault> {
         let mut from = chunk_key(0, 0);
-        while let Some(next) = self.db.range(from..).next() {
-            let (key, _) = next?;
+        while let Some(key) = self.db.key_from(&from)? {
             let Some(run) = run_of(&key) else {
                 return Err(Fault::Damage(
                     "there is a key that is no chunk's".to_owned(),
@@ -250,10 +217,9 @@ impl RowTree {
         Ok(())
     }
 
-    /// Hands everything to the system. sled's own flush is no fsync; see the module `rows`.
+    /// As [`Db::flush`].
     pub(super) fn flush(&self) -> Result<(), Fault> {
-        self.db.flush()?;
-        Ok(())
+        self.db.flush()
     }
 }
 
@@ -276,7 +242,7 @@ mod tests {
     }
 
     fn chunks(tree: &RowTree) -> usize {
-        tree.db.len() - 1
+        tree.db.keys() - 1
     }
 
     #[derive(Debug, Clone)]
@@ -307,7 +273,7 @@ mod tests {
         #[test]
         fn runs_hold_what_a_map_holds(steps in steps()) {
             let temp = tempfile::tempdir().unwrap();
-            let mut tree = RowTree::open(temp.path()).unwrap();
+            let mut tree = RowTree::open(temp.path(), Pulse::default()).unwrap();
             let mut model: BTreeMap<Bytes, Bytes> = BTreeMap::new();
             for (at, step) in steps.into_iter().enumerate() {
                 let applied = at.to_string();
@@ -335,7 +301,7 @@ mod tests {
                     }
                     Step::Reopen => {
                         drop(tree);
-                        tree = RowTree::open(temp.path()).unwrap();
+                        tree = RowTree::open(temp.path(), Pulse::default()).unwrap();
                     }
                 }
                 let expected: Vec<_> = model.clone().into_iter().collect();
@@ -347,7 +313,7 @@ mod tests {
     #[test]
     fn what_is_replaced_and_removed_gives_its_room_back() {
         let temp = tempfile::tempdir().unwrap();
-        let mut tree = RowTree::open(temp.path()).unwrap();
+        let mut tree = RowTree::open(temp.path(), Pulse::default()).unwrap();
         let mut most = 0;
         for round in 0..500_u16 {
             let changes = (0..20).map(|at| (key(at), Some(value(300 + at))));
@@ -369,7 +335,7 @@ mod tests {
     #[test]
     fn a_removal_outlives_a_merge_that_leaves_the_row_below_it() {
         let temp = tempfile::tempdir().unwrap();
-        let mut tree = RowTree::open(temp.path()).unwrap();
+        let mut tree = RowTree::open(temp.path(), Pulse::default()).unwrap();
         let rows: Vec<_> = (0..100).map(|at| (key(at), Some(value(at)))).collect();
         tree.apply(rows.clone(), b"1").unwrap();
         for at in 0..8 {
@@ -385,14 +351,16 @@ mod tests {
     #[test]
     fn what_a_crash_left_over_is_removed() {
         let temp = tempfile::tempdir().unwrap();
-        let mut tree = RowTree::open(temp.path()).unwrap();
+        let mut tree = RowTree::open(temp.path(), Pulse::default()).unwrap();
         tree.apply([(key(1), Some(value(1)))], b"1").unwrap();
-        let chunk = tree.db.get(chunk_key(0, 0)).unwrap().unwrap();
+        let chunk = tree.db.get(&chunk_key(0, 0)).unwrap().unwrap();
         for (run, place) in [(1, 0), (1, 1), (7, 0)] {
-            tree.db.insert(chunk_key(run, place), &chunk).unwrap();
+            tree.db
+                .insert(&chunk_key(run, place), chunk.to_vec())
+                .unwrap();
         }
         drop(tree);
-        let tree = RowTree::open(temp.path()).unwrap();
+        let tree = RowTree::open(temp.path(), Pulse::default()).unwrap();
         assert_eq!(chunks(&tree), 1);
         assert_eq!(tree.load().unwrap().rows, [(key(1), value(1))]);
     }

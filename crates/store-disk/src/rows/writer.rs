@@ -2,20 +2,13 @@
 //!
 //! Owns the tree. Never holds up the commit path, and never goes on after a failure.
 
-use std::panic::{self, AssertUnwindSafe};
-use std::path::PathBuf;
-use std::sync::{Arc, mpsc};
-use std::thread;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use super::db::{LOOKS, LOOKS_AFTER_FAILURE, Pulse, caught};
 use super::pending::{Changes, Shared};
 use super::tree::{Fault, RowTree};
-use crate::data_dir::DataDir;
 use crate::durable;
-use crate::panics::describe;
-
-/// After a failure sled has so long to close.
-const CLOSE_WITHIN: Duration = Duration::from_secs(5);
 
 pub(super) struct Writer {
     pub(super) shared: Arc<Shared>,
@@ -24,21 +17,28 @@ pub(super) struct Writer {
     pub(super) marker: PathBuf,
     /// To be made behind the first write of all.
     pub(super) unwritten: Option<PathBuf>,
-    /// Keeps the directory locked until the last write is done.
-    pub(super) _data_dir: DataDir,
 }
 
 impl Writer {
-    /// Writes until the rows are closed or fail.
-    pub(super) fn run(mut self) {
+    /// Writes until the rows are closed or fail. `pulse` is the tree's.
+    pub(super) fn run(self, pulse: &Pulse) {
+        let (shared, marker) = (self.shared.clone(), self.marker.clone());
+        let looks = || shared.failure().map_or(LOOKS, |_| LOOKS_AFTER_FAILURE);
+        let work = move || {
+            self.write_all();
+            Ok(())
+        };
+        if let Err(fault) = pulse.watch(looks, work) {
+            fail(&shared, &marker, &fault);
+        }
+    }
+
+    fn write_all(mut self) {
         while let Some((changes, queued)) = self.shared.take() {
             let flush = changes.flush;
-            // sled answers some damage with a panic.
-            let outcome = panic::catch_unwind(AssertUnwindSafe(|| self.write(changes)))
-                .unwrap_or_else(|panic| Err(Fault::Damage(describe(&*panic))));
-            if let Err(fault) = outcome {
-                self.fail(&fault);
-                return give_up(self.tree);
+            // It is told before the tree closes, which may never end.
+            if let Err(fault) = caught(|| self.write(changes)) {
+                return fail(&self.shared, &self.marker, &fault);
             }
             if flush {
                 self.shared.note_flushed(queued);
@@ -56,8 +56,7 @@ impl Writer {
         }
         if writes && let Some(written) = self.unwritten.take() {
             self.tree.flush()?;
-            durable::replace_file(&written, b"")
-                .map_err(|error| Fault::Damage(error.to_string()))?;
+            durable::replace_file(&written, b"")?;
         }
         // Otherwise sled writes when it likes: the rows may lag, and the log has the disk.
         if changes.flush {
@@ -66,29 +65,19 @@ impl Writer {
         // Meanwhile changes gather: the rows lag, and nobody waits for them.
         self.tree.merge(|| self.shared.is_waited_for())
     }
-
-    fn fail(&self, fault: &Fault) {
-        if let Err(error) = durable::replace_file(&self.marker, b"") {
-            tracing::error!(path = %self.marker.display(), %error, "cannot mark the rows");
-        }
-        tracing::error!(
-            %fault,
-            "the rows failed; this node works on without them and rebuilds them at its next start"
-        );
-        self.shared.fail(fault.to_string());
-    }
 }
 
-/// Closes a tree that failed, or leaves it behind: where sled could not write a large page, it waits for that
-/// write for ever, and nobody could open the data directory again.
-fn give_up(tree: RowTree) {
-    let (closing, closed) = mpsc::channel::<()>();
-    let closer = thread::Builder::new().name("skein-rows-end".to_owned());
-    // Without a thread it is closed here.
-    let _ = closer.spawn(move || drop((tree, closing)));
-    if closed.recv_timeout(CLOSE_WITHIN) == Err(mpsc::RecvTimeoutError::Timeout) {
-        tracing::warn!(
-            "the rows that failed do not close; their memory and files stay taken until this process ends"
-        );
+/// Only the first failure counts: after it, the directory may be of another opening.
+fn fail(shared: &Shared, marker: &Path, fault: &Fault) {
+    if shared.failure().is_some() {
+        return;
     }
+    if let Err(error) = durable::replace_file(marker, b"") {
+        tracing::error!(path = %marker.display(), %error, "cannot mark the rows");
+    }
+    tracing::error!(
+        %fault,
+        "the rows failed; this node works on without them and rebuilds them at its next start"
+    );
+    shared.fail(fault.to_string());
 }
