@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use crate::admit::check_claims;
-use crate::autopilot::{Liveness, answers, caught_up};
+use crate::autopilot::{Judgement, Liveness, answers, caught_up};
 use crate::join::ANSWER_WAIT;
 use crate::leader_calls::{client, connect};
 use crate::versions::Versions;
@@ -81,11 +81,12 @@ impl Members {
         Ok(pb::ChangedMembers { added, members })
     }
 
-    /// The status once all voters answer this leader, or have had the time to.
+    /// The status once all voters answer this leader, or have had the time to. Nobody waits for the dead.
     async fn settled(&self) -> RaftStatus {
         let mut statuses = self.store.status_watch();
         let is_settled = |status: &RaftStatus| {
-            let all = || status.voters.iter().all(|voter| answers(status, voter.id));
+            let is_known = |id| answers(status, id) || self.liveness.judge(id) == Judgement::Dead;
+            let all = || status.voters.iter().all(|voter| is_known(voter.id));
             status.role != Role::Leader || (status.quorum && all())
         };
         // Whoever is silent after that, or a store that ended, is for the checks to name.
