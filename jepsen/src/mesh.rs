@@ -20,6 +20,7 @@ use store_api::etcdserverpb::MemberListRequest;
 use store_client::{Client, ClientOptions};
 use tokio::time::{Instant, sleep};
 
+pub(crate) use self::damage::{Damage, unnoticed};
 use crate::builds::Builds;
 use crate::disk::{Disk, Library, Loss, Trouble, Watched};
 use crate::http;
@@ -68,8 +69,8 @@ pub(crate) struct Node {
     pub(crate) is_newer: bool,
     /// How often it was started: what it remembers in memory only counts from there.
     pub(crate) starts: Arc<AtomicU32>,
-    /// How often its log was damaged.
-    pub(crate) damaged: usize,
+    /// What was done to its disk.
+    pub(crate) damages: Vec<Damage>,
     pub(crate) data: PathBuf,
     pub(crate) log: PathBuf,
     /// How many seconds its clock is off, as libfaketime reads it.
@@ -301,27 +302,6 @@ impl Mesh {
         std::fs::remove_dir_all(&node.data).context("cannot empty a disk")
     }
 
-    /// Flips bits on the disk of a node that does not run, and tells in which folders. Where what it holds is lost
-    /// with that, the node will be a new one.
-    pub(crate) fn damage(&mut self, at: usize, seed: u64) -> anyhow::Result<String> {
-        let node = &mut self.nodes[at];
-        // As for an empty disk: it may lose all by its rows and snapshots, too.
-        node.is_newer = self.builds.next.is_some();
-        let mut hit = Vec::new();
-        for &folder in damage::folders(seed) {
-            let flipped = damage::flip_bits(&node.data.join(folder), seed);
-            let flipped = flipped.with_context(|| format!("cannot damage {folder}"))?;
-            hit.extend((!flipped.is_empty()).then_some(folder));
-            for (path, bytes) in flipped {
-                if let Some(disk) = &mut node.disk {
-                    disk.rest().overwrite(&path, bytes)?;
-                }
-            }
-        }
-        node.damaged += usize::from(hit.contains(&damage::LOG));
-        Ok(hit.join(", "))
-    }
-
     /// Takes the power from a node: of what was not synced, so much is lost.
     pub(crate) fn lose_power(&mut self, at: usize, loss: Loss) -> anyhow::Result<()> {
         self.kill(at)?;
@@ -416,7 +396,7 @@ impl Node {
             ip,
             is_newer: false,
             starts: Arc::default(),
-            damaged: 0,
+            damages: Vec::new(),
             data,
             log: folder.join(format!("{name}.log")),
             clock: folder.join(format!("{name}.clock")),

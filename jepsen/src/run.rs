@@ -20,7 +20,7 @@ use crate::clock::Clock;
 use crate::disk::Library;
 use crate::faults::{self, Happened};
 use crate::finished::{Finished, Verdict};
-use crate::mesh::{self, Mesh, Node};
+use crate::mesh::{self, Damage, Mesh, Node, unnoticed};
 use crate::network::Network;
 use crate::plan::{Kind, plan};
 use crate::report;
@@ -36,12 +36,6 @@ const HEALED_WITHIN: Duration = Duration::from_secs(120);
 const ENDED_WITHIN: Duration = Duration::from_secs(600);
 /// What no log of a node may say, whatever goes wrong around it.
 const ALARMS: [&str; 2] = ["panicked at", "this member is damaged"];
-
-/// What a node says when it returns after its log was damaged, also if it was killed just then.
-const RETURNS: [&str; 2] = [
-    "this node joins its mesh anew",
-    "the content of the data directory was being exchanged",
-];
 
 /// Runs it; whether all promises were kept.
 pub(crate) async fn run(arguments: &Arguments, folder: &Path) -> anyhow::Result<bool> {
@@ -210,7 +204,7 @@ fn healthy(mesh: &Mesh, not_whole: Option<String>) -> Verdict {
     evidence.extend(mesh.lost.iter().cloned());
     let started = |node: &&Node| node.starts.load(Ordering::Relaxed) > 0;
     for node in mesh.nodes.iter().filter(started) {
-        let amiss = amiss(&node.log, node.damaged).into_iter();
+        let amiss = amiss(&node.log, &node.damages).into_iter();
         evidence.extend(amiss.map(|what| format!("{}: {what}", node.name)));
     }
     Verdict {
@@ -223,20 +217,15 @@ fn healthy(mesh: &Mesh, not_whole: Option<String>) -> Verdict {
     }
 }
 
-/// What a node says that must not be. So often was the log of its store damaged.
-fn amiss(log: &Path, damaged: usize) -> Vec<String> {
+/// What a node says that must not be, and what it does not say of its `damages`.
+fn amiss(log: &Path, damages: &[Damage]) -> Vec<String> {
     let log = match std::fs::read(log) {
-        Ok(log) => String::from_utf8_lossy(&log).into_owned(),
+        Ok(log) => log,
         Err(fault) => return vec![format!("cannot read its log: {fault}")],
     };
-    let mut amiss: Vec<String> = alarms(&log).into_iter().map(str::to_owned).collect();
-    let returned: usize = RETURNS.iter().map(|text| log.matches(text).count()).sum();
-    if returned < damaged {
-        amiss.push(format!(
-            "its log was damaged {damaged} times, and it returned {returned} times"
-        ));
-    }
-    amiss
+    let text = String::from_utf8_lossy(&log);
+    let alarms = alarms(&text).into_iter().map(str::to_owned);
+    alarms.chain(unnoticed(&log, damages)).collect()
 }
 
 /// The lines of a log that tell of something which must not be.
@@ -329,11 +318,10 @@ mod tests {
     fn a_log_of_any_bytes_is_read_and_one_that_cannot_be_is_told() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("n1.log");
-        let missing = amiss(&path, 0);
+        let missing = amiss(&path, &[]);
         assert!(missing[0].starts_with("cannot read its log"), "{missing:?}");
         std::fs::write(&path, b"\xff\nthread 'x' panicked at y").expect("a log");
-        assert_eq!(amiss(&path, 0), ["thread 'x' panicked at y"]);
-        assert_eq!(amiss(&path, 1).len(), 2);
+        assert_eq!(amiss(&path, &[]), ["thread 'x' panicked at y"]);
     }
 
     #[test]

@@ -1,33 +1,109 @@
 //! Damage to the disk of a node that does not run.
 //!
-//! Owns which bits are flipped. Never starts or ends a node.
+//! Owns which bits are flipped, and what a node has to say of that. Never starts or ends a node.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
+use anyhow::Context;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+
+use super::Mesh;
 
 /// A byte of a log file's head, which has a checksum of its own.
 const SEGMENT_HEAD: usize = 8;
 /// So many bits are flipped in each file of a damaged folder.
 const FLIPS: usize = 3;
 /// The folder of the log.
-pub(super) const LOG: &str = "wal";
+const LOG: &str = "wal";
+/// That of the snapshots.
+const SNAPSHOTS: &str = "snapshots";
+
+/// What a node says when it returns after its log was damaged, also if it was killed just then.
+const RETURNS: [&str; 2] = [
+    "this node joins its mesh anew",
+    "the content of the data directory was being exchanged",
+];
+/// What it says of a damaged snapshot.
+const SKIPS: &str = "skipped a damaged snapshot";
+/// What it says where entries are neither in its log nor before it.
+const GAP: &str = "neither rows nor a snapshot reach the log";
+
+/// What was damaged at one time. Rows are not among it: a flip may hit what sled has no use for any more.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Damage {
+    /// So many bytes had the node said until then.
+    told_before: usize,
+    log: bool,
+    snapshots: bool,
+}
+
+/// Where what a node `told` does not fit what was done to its disk.
+pub(crate) fn unnoticed(told: &[u8], damages: &[Damage]) -> Vec<String> {
+    let text = |from: usize, to: Option<&Damage>| {
+        String::from_utf8_lossy(&told[from..to.map_or(told.len(), |it| it.told_before)])
+    };
+    let mut amiss = Vec::new();
+    // It heals itself of that, and so nobody else would see it.
+    if text(0, damages.iter().find(|it| it.snapshots)).contains(GAP) {
+        amiss.push(format!("{GAP}, though no snapshot was damaged"));
+    }
+    for (at, damage) in damages.iter().enumerate() {
+        let after = text(damage.told_before, damages.get(at + 1));
+        let returned = RETURNS.iter().any(|line| after.contains(line));
+        let missed = match damage {
+            Damage { log: true, .. } => (!returned).then_some("log"),
+            Damage {
+                snapshots: true, ..
+            } => (!after.contains(SKIPS)).then_some("snapshots"),
+            _ => None,
+        };
+        amiss.extend(missed.map(|what| format!("did not notice damage {} to its {what}", at + 1)));
+    }
+    amiss
+}
+
+impl Mesh {
+    /// Flips bits on the disk of a node that does not run, and tells in which folders. Where what it holds is lost
+    /// with that, the node will be a new one.
+    pub(crate) fn damage(&mut self, at: usize, seed: u64) -> anyhow::Result<String> {
+        let node = &mut self.nodes[at];
+        // As for an empty disk: it may lose all by its rows and snapshots, too.
+        node.is_newer = self.builds.next.is_some();
+        let mut hit = Vec::new();
+        for &folder in folders(seed) {
+            let flipped = flip_bits(&node.data.join(folder), seed);
+            let flipped = flipped.with_context(|| format!("cannot damage {folder}"))?;
+            hit.extend((!flipped.is_empty()).then_some(folder));
+            for (path, bytes) in flipped {
+                if let Some(disk) = &mut node.disk {
+                    disk.rest().overwrite(&path, bytes)?;
+                }
+            }
+        }
+        node.damages.push(Damage {
+            told_before: std::fs::metadata(&node.log)?.len().try_into()?,
+            log: hit.contains(&LOG),
+            snapshots: hit.contains(&SNAPSHOTS),
+        });
+        Ok(hit.join(", "))
+    }
+}
 
 /// The folders of a data directory that are damaged.
-pub(super) fn folders(seed: u64) -> &'static [&'static str] {
+fn folders(seed: u64) -> &'static [&'static str] {
     match seed % 6 {
         0 | 1 => &[LOG],
         2 => &["rows"],
-        3 => &["snapshots"],
-        4 => &["rows", "snapshots"],
-        _ => &[LOG, "rows", "snapshots"],
+        3 => &[SNAPSHOTS],
+        4 => &["rows", SNAPSHOTS],
+        _ => &[LOG, "rows", SNAPSHOTS],
     }
 }
 
 /// Flips some bits in each file of a folder; returns what they are now.
-pub(super) fn flip_bits(folder: &Path, seed: u64) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
+fn flip_bits(folder: &Path, seed: u64) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut flipped = Vec::new();
     for entry in std::fs::read_dir(folder)? {
@@ -56,6 +132,24 @@ pub(super) fn flip_bits(folder: &Path, seed: u64) -> io::Result<Vec<(PathBuf, Ve
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_damage_has_to_be_told_of_before_the_next() {
+        let damage = |told_before, log, snapshots| Damage {
+            told_before,
+            log,
+            snapshots,
+        };
+        let told = [SKIPS, GAP, RETURNS[0]].concat();
+        let judged = |damages: &[Damage]| unnoticed(told.as_bytes(), damages);
+        assert_eq!(judged(&[damage(0, false, true)]), [""; 0]);
+        assert_eq!(judged(&[damage(0, true, true)]), [""; 0]);
+        assert!(judged(&[damage(0, true, false)])[0].starts_with(GAP));
+        let late = [damage(0, false, true), damage(told.len(), true, false)];
+        assert_eq!(judged(&late), ["did not notice damage 2 to its log"]);
+        let late = [damage(1, false, true)];
+        assert_eq!(judged(&late), ["did not notice damage 1 to its snapshots"]);
+    }
 
     #[test]
     fn a_log_is_damaged_in_all_of_its_files_and_not_in_those_that_were_being_made() {
