@@ -345,7 +345,7 @@ fn serve(
     let _ = stream.set_nodelay(true);
     let (room, slot) = (worker.enter(), slot.clone());
     let serving = slot.serving();
-    if serving.tls.is_some() || serving.listener.proxy_protocol.is_some() {
+    if serving.listener.tls.is_some() || serving.listener.proxy_protocol.is_some() {
         connections.spawn_local(serve_prepared(room, slot, stream, peer));
         return;
     }

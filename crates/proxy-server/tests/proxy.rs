@@ -77,6 +77,8 @@ mod tcp;
 mod terms;
 #[path = "proxy/tls.rs"]
 mod tls;
+#[path = "proxy/tls_missing.rs"]
+mod tls_missing;
 #[path = "proxy/tls_optional.rs"]
 mod tls_optional;
 #[path = "proxy/udp.rs"]

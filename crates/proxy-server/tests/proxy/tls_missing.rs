@@ -1,0 +1,132 @@
+//! Listeners whose certificates are not there: nobody comes in, least of all without TLS.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use proxy_config::PrivateKey;
+use proxy_config::compiled::ResourceName;
+use proxy_server::{BindError, PrivateKeys, ProxyOptions, Unsealed};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+
+use crate::certificates::{Authority, Pair, connect, try_connect};
+use crate::rig::{Backend, Client, Rig, compiled, config, fresh_address};
+
+const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
+const NOTHING: &str = "kind: Defaults\nname: default\n";
+
+/// An http listener at this address with these settings of TLS.
+fn listener(edge: SocketAddr, tls: &str, backend: &Backend) -> String {
+    let with = format!("protocol: http\ntls: {{ {tls} }}");
+    let yaml = config("", "", &[backend.address]).replace("EDGE", &edge.to_string());
+    yaml.replace("protocol: http", &with)
+}
+
+/// The Secret `own`, to follow other resources.
+fn secret(pair: &Pair) -> String {
+    let read = |path| std::fs::read_to_string(path).unwrap();
+    let secret = serde_json::json!({
+        "kind": "Secret", "name": "own",
+        "certificate_chain": read(&pair.certificate), "private_key": read(&pair.key),
+    });
+    format!("\n---\n{secret}\n")
+}
+
+/// Whether the connection is refused or closed, nothing is answered and nothing passed on.
+async fn nobody_comes_in(ca: &Authority, edge: SocketAddr, backend: &Backend) {
+    let secured = try_connect(ca.client(None), edge, "a.example").await;
+    assert!(secured.is_err(), "there is a handshake");
+    if let Ok(stream) = TcpStream::connect(edge).await {
+        let mut client = Client::on(stream);
+        // It may be closed already.
+        let _ = client.stream.write_all(GET.as_bytes()).await;
+        let answer = client.try_response().await;
+        assert!(answer.is_none(), "plain text is answered: {answer:?}");
+    }
+    assert!(backend.seen().is_empty(), "{:?}", backend.seen());
+}
+
+/// A request over TLS is answered, and is the first that the upstream sees.
+async fn is_served(ca: &Authority, edge: SocketAddr, backend: &Backend) {
+    let mut client = connect(ca.client(None), edge, "a.example").await;
+    client.send(GET).await;
+    assert_eq!(client.response().await.text(), "hi");
+    let seen = backend.seen();
+    assert_eq!(seen.len(), 1, "{seen:?}");
+    assert_eq!(seen[0].header("x-forwarded-proto"), ["https"]);
+}
+
+#[tokio::test]
+async fn nobody_comes_in_before_the_files_are_there() {
+    // Not even where clients may do without TLS.
+    for mode in ["", "mode: optional, "] {
+        let (ca, edge) = (Authority::new(), fresh_address());
+        let backend = Backend::saying("hi").await;
+        let late = Pair {
+            certificate: ca.path().join("late.crt"),
+            key: ca.path().join("late.key"),
+        };
+        let tls = format!("{mode}certificates: [{}]", late.yaml());
+        let yaml = listener(edge, &tls, &backend);
+        let mut rig = Rig::start(NOTHING).await;
+        let outcomes = rig.apply(&yaml).await;
+        let result = &outcomes[0].result;
+        assert!(matches!(result, Err(BindError::Tls(_))), "{result:?}");
+        nobody_comes_in(&ca, edge, &backend).await;
+
+        ca.issue("late", &["a.example"]);
+        assert_eq!(rig.apply(&yaml).await[0].result, Ok(edge));
+        is_served(&ca, edge, &backend).await;
+    }
+}
+
+#[tokio::test]
+async fn nobody_comes_in_before_the_secret_is_there() {
+    let (ca, edge) = (Authority::new(), fresh_address());
+    let backend = Backend::saying("hi").await;
+    let yaml = listener(edge, "certificates: [own]", &backend);
+    let mut rig = Rig::start(NOTHING).await;
+    // Admission would refuse it; written past that, the listener is left out.
+    let outcomes = rig.proxy.apply(compiled(&yaml)).await;
+    assert!(outcomes.is_empty(), "{outcomes:?}");
+    nobody_comes_in(&ca, edge, &backend).await;
+
+    let whole = yaml + &secret(&ca.issue("own", &["a.example"]));
+    assert_eq!(rig.apply(&whole).await[0].result, Ok(edge));
+    is_served(&ca, edge, &backend).await;
+}
+
+/// Panics at a private key, until it is mended.
+#[derive(Debug, Default)]
+struct Broken {
+    is_mended: AtomicBool,
+}
+
+impl PrivateKeys for Broken {
+    fn open(&self, secret: &ResourceName, key: &PrivateKey) -> Result<Arc<str>, ::tls::Fault> {
+        assert!(self.is_mended.load(Ordering::Relaxed), "broken on purpose");
+        Unsealed.open(secret, key)
+    }
+}
+
+/// Then there are neither certificates nor a fault that says why.
+#[tokio::test]
+async fn nobody_comes_in_after_loading_the_certificates_panicked() {
+    let (ca, edge) = (Authority::new(), fresh_address());
+    let backend = Backend::saying("hi").await;
+    let keys = Arc::new(Broken::default());
+    let options = ProxyOptions {
+        private_keys: keys.clone(),
+        ..ProxyOptions::default()
+    };
+    let own = ca.issue("own", &["a.example"]);
+    let yaml = listener(edge, "certificates: [own]", &backend) + &secret(&own);
+    let mut rig = Rig::start_with(options, NOTHING).await;
+    rig.apply(&yaml).await;
+    nobody_comes_in(&ca, edge, &backend).await;
+
+    keys.is_mended.store(true, Ordering::Relaxed);
+    assert_eq!(rig.apply(&yaml).await[0].result, Ok(edge));
+    is_served(&ca, edge, &backend).await;
+}
