@@ -3,6 +3,9 @@
 //!
 //! A few seconds of it by default; `SKEIN_CHANGE_SECONDS=300` makes it as long as one likes.
 
+mod moving;
+mod shown;
+
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
@@ -16,7 +19,9 @@ use serde_json::{Value, json};
 use store_api::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use store_client::{Client, ClientOptions};
 
-use crate::harness::{Authority, Connection, Mesh, Pair, Traffic, Upstream, get, until};
+use crate::harness::{Authority, Connection, Mesh, Pair, Traffic, Upstream};
+use moving::Mover;
+use shown::wait_shown;
 
 /// So many changes a second are made, if the mesh takes so many.
 const CHANGES_PER_SECOND: u32 = 100;
@@ -36,10 +41,8 @@ fn nothing_is_lost_while_everything_changes() {
     let seconds = asked.unwrap_or(SECONDS);
     let lasting = Duration::from_secs(seconds);
     let mut mesh = Mesh::start(3);
-    let upstreams = ["one", "two"].map(|name| {
-        let at = if name == "one" { 101 } else { 102 };
-        Upstream::start(name, (mesh.subnet.ip(at), 8000))
-    });
+    let upstreams = [("one", 101), ("two", 102)];
+    let upstreams = upstreams.map(|(name, at)| Upstream::start(name, (mesh.subnet.ip(at), 8000)));
     let far = Far::start((mesh.subnet.ip(103), 8000).into());
     let ca = Authority::new(mesh.dir.path(), "ca");
     let pair = issue(&ca, "serving");
@@ -51,11 +54,7 @@ fn nothing_is_lost_while_everything_changes() {
         pair: pair.clone(),
         ca: ca.ca().to_owned(),
     };
-    mesh.apply(&format!(
-        "{}\n---\n{}",
-        world.yaml(),
-        pair.secret("serving")
-    ));
+    mesh.apply(&[world.yaml(), pair.secret("serving")].join("\n---\n"));
 
     let stays: Vec<SocketAddr> = mesh.nodes[..2].iter().map(|node| node.at(8080)).collect();
     let plain = Traffic::start(&stays, "plain.test");
@@ -72,16 +71,18 @@ fn nothing_is_lost_while_everything_changes() {
     let until_when = Instant::now() + lasting;
     let mut rounds = 0;
     while Instant::now() < until_when || rounds == 0 {
-        renew(&mesh, &issue(&ca, &format!("next-{rounds}")), &pair);
+        let next = format!("next-{rounds}");
+        renew(&mesh, &issue(&ca, &next), &pair);
         stop_in_order(&mut mesh, goes);
         plain.wait_for(50);
         mesh.nodes[2].start();
         going.iter().for_each(|one| one.wait_for(50));
         over_tls.wait_for(50);
         sessions.iter_mut().for_each(Session::talk);
+        wait_shown(&mesh, &ca, &next);
         rounds += 1;
     }
-    let moves = mover.stop();
+    let (moves, at_ports) = mover.stop();
     let made = changes.stop();
     far.finish.store(true, Ordering::Relaxed);
     let answered: Vec<_> = [plain, over_tls, http2]
@@ -94,8 +95,9 @@ fn nothing_is_lost_while_everything_changes() {
         one.join().expect("the long answer came whole");
     }
     println!(
-        "{seconds} s: {made} changes, {moves} moves of a listener, {rounds} times a node left and \
-         returned; answered plain, over TLS, by HTTP/2, and by the node that went (the last two): {answered:?}"
+        "{seconds} s: {made} changes, {moves} moves of a listener (answered at its ports: {at_ports:?}), \
+         {rounds} times a node left and returned; \
+         answered plain, over TLS, by HTTP/2, and by the node that went (the last two): {answered:?}"
     );
     assert!(
         made as u64 > least_changes(asked) && moves > 1,
@@ -327,51 +329,6 @@ async fn write(client: &Client, world: &World, writer: u32, stop: &AtomicBool) -
                 drop(client.delete_range(request).await.expect("it is deleted"));
             }
         }
-        made += 1;
-    }
-    made
-}
-
-/// Who moves a listener to another port and back, over and over.
-struct Mover {
-    stop: Arc<AtomicBool>,
-    thread: JoinHandle<usize>,
-}
-
-impl Mover {
-    fn start(mesh: &Mesh, stop: Arc<AtomicBool>) -> Self {
-        let (endpoints, node) = (mesh.endpoints(), &mesh.nodes[0]);
-        let addresses = MOVES.map(|port| node.at(port));
-        let thread = std::thread::spawn({
-            let stop = Arc::clone(&stop);
-            move || moves(&endpoints, addresses, &stop)
-        });
-        Self { stop, thread }
-    }
-
-    fn stop(self) -> usize {
-        self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().expect("every move goes well")
-    }
-}
-
-/// A request that is under way when its listener moves is answered; whoever comes then is served at
-/// the new port.
-#[tokio::main(flavor = "current_thread")]
-async fn moves(endpoints: &str, addresses: [SocketAddr; 2], stop: &AtomicBool) -> usize {
-    let client = client(endpoints);
-    let mut made = 0;
-    while !stop.load(Ordering::Relaxed) || made < 2 {
-        let (from, to) = (addresses[made % 2], addresses[(made + 1) % 2]);
-        let mut under_way = slow_request(from);
-        let bind = format!(":{}", to.port());
-        let moved = json!({"kind": "Listener", "name": "moves", "bind": bind, "protocol": "http"});
-        client.put(put(&moved)).await.expect("it is written");
-        let answer = under_way.answer().expect("it is answered on the old port");
-        assert_eq!(answer.status, 200, "{answer:?}");
-        until("the new port serves", || {
-            get(to, "plain.test", "/").is_ok_and(|answer| answer.status == 200)
-        });
         made += 1;
     }
     made
