@@ -387,7 +387,9 @@ fn requests_that_do_not_end_share_the_memory() {
     for _ in 0..300 {
         let mut one = TcpStream::connect(node.at(2379)).unwrap();
         one.set_write_timeout(Some(PATIENCE)).unwrap();
-        one.write_all(&request).unwrap();
+        // It may be the one that is ended, but it is not left waiting.
+        let fault = one.write_all(&request).err().map(|fault| fault.kind());
+        assert_ne!(fault, Some(ErrorKind::WouldBlock));
         held.push(one);
     }
     serves_others(node, "beside");
