@@ -1,8 +1,10 @@
 //! Config from the command line to the proxies: accepted as a whole, refused as a whole.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
-use crate::harness::{Mesh, Traffic, Upstream, get, skein, until};
+use crate::harness::{Mesh, Traffic, Upstream, get, request, skein, until};
 
 /// A listener, a host and a cluster with this endpoint.
 fn shop(upstream: &Upstream) -> String {
@@ -488,6 +490,58 @@ fn changes_of_one_resource_at_one_time_come_one_after_the_other() {
         stored.contains(last["endpoints"][0].as_str().unwrap()),
         "{stored} is not {last}"
     );
+}
+
+/// Routes that hash, to the clusters `ring` and `maglev`.
+const HASHING: &str = "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http\n---\n\
+    kind: VirtualHost\nname: shop\ndomains: [\"*\"]\nroutes:\n\
+    - { match: { path: /ring }, to: ring, hash: [{ header: x-user }] }\n\
+    - { match: { path: /maglev }, to: maglev, hash: [{ header: x-user }] }\n\
+    - { match: { path: /address }, to: ring, hash: [{ source_ip: true }] }\n\
+    - { match: { path: /cookie }, to: ring, hash: [{ cookie: { name: id, ttl: 1h } }] }\n";
+
+#[test]
+fn explain_names_the_endpoint_that_a_hash_leads_to() {
+    let mesh = Mesh::start(1);
+    // Each is called by its address.
+    let upstreams = [100, 101, 102, 103].map(|last| {
+        let ip = mesh.subnet.ip(last);
+        Upstream::start(&format!("{ip}:8000"), (ip, 8000))
+    });
+    let endpoints = upstreams.each_ref().map(|one| one.address.to_string());
+    mesh.apply(&format!(
+        "{HASHING}---\nkind: Cluster\nname: ring\nbalance: ring_hash\nendpoints: {endpoints:?}\n\
+         ---\nkind: Cluster\nname: maglev\nbalance: maglev\nendpoints: {endpoints:?}\n"
+    ));
+    for path in ["/ring", "/maglev"] {
+        let mut named = BTreeSet::new();
+        for user in 0..20 {
+            let header = format!("x-user: user-{user}");
+            let explained = mesh.skein(&["explain", path, "-H", &header, "-o", "json"]);
+            let explained = explained.ok().json();
+            let told = &explained["chosen"]["targets"][0]["hashed_to"]["endpoint"];
+            let head =
+                format!("GET {path} HTTP/1.1\r\nhost: a\r\n{header}\r\nconnection: close\r\n\r\n");
+            let answer = request(mesh.nodes[0].at(8080), &head).unwrap();
+            let (answered, _) = answer.body.split_once(' ').unwrap();
+            assert_eq!(told.as_str(), Some(answered), "{header}: {explained}");
+            if named.insert(answered.to_owned()) {
+                let text = mesh.skein(&["explain", path, "-H", &header]).ok().stdout;
+                let line = format!("the hash leads to {answered}\n");
+                assert!(text.contains(&line), "{text}");
+            }
+        }
+        assert!(named.len() > 1, "{path}: {named:?}");
+    }
+    for (path, why) in [
+        ("/ring", "the request has nothing of what is hashed"),
+        ("/address", "the client's address is hashed"),
+        ("/cookie", "a cookie would be made"),
+    ] {
+        let text = mesh.skein(&["explain", path]).ok().stdout;
+        let line = format!("no endpoint can be named: {why}");
+        assert!(text.contains(&line), "{text}");
+    }
 }
 
 #[test]

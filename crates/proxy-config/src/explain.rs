@@ -27,10 +27,12 @@ use crate::units::Time;
 pub use ask::{Ask, AskFault};
 pub use headers::ExplainedHeaders;
 pub use listener::{ExplainedClients, ExplainedListener};
-pub use live::Live;
+pub use live::{Hashable, Live};
 pub use retry::ExplainedRetry;
 use target::targets;
-pub use target::{EndpointHealth, ExplainedEjection, ExplainedEndpoint, ExplainedTarget, Verdict};
+pub use target::{
+    EndpointHealth, ExplainedEjection, ExplainedEndpoint, ExplainedTarget, HashedTo, Verdict,
+};
 pub use tls::ExplainedTls;
 
 /// The most routes that are told one by one; the rest are counted.
@@ -227,9 +229,16 @@ impl Explanation {
         let chosen = virtual_host.route(&request);
         self.try_routes(virtual_host, &request, chosen.map(|route| route.index));
         let route = chosen.ok_or("404: none of the routes takes it")?;
-        self.chosen = Some(Chosen::new(http, route, live));
+        let hashable = Hashable {
+            policies: &route.hash,
+            host: &host_header,
+            headers: &ask.headers,
+            query,
+            trusted_hops: http.clients.trusted_hops(&config.defaults),
+        };
+        self.chosen = Some(Chosen::new(http, route, &hashable, live));
         // What a trusted proxy before us says of it counts.
-        let is_trusted = http.clients.trusted_hops(&config.defaults) > 0;
+        let is_trusted = hashable.trusted_hops > 0;
         let said = ask.header("x-forwarded-proto").filter(|_| is_trusted);
         let scheme = match said {
             Some(said) if said.eq_ignore_ascii_case("https") => "https",
@@ -285,7 +294,7 @@ impl ExplainedHost {
 }
 
 impl Chosen {
-    fn new(http: &HttpListener, route: &Route, live: &dyn Live) -> Self {
+    fn new(http: &HttpListener, route: &Route, request: &Hashable<'_>, live: &dyn Live) -> Self {
         let [host, own] = &route.headers;
         let levels = [
             ("listener", &http.headers),
@@ -305,7 +314,7 @@ impl Chosen {
             hash: route.hash.iter().map(ToString::to_string).collect(),
             headers: ExplainedHeaders::new(&levels),
             mirror: route.mirror.iter().map(ToString::to_string).collect(),
-            targets: to.map_or_else(Vec::new, |to| targets(to, live)),
+            targets: to.map_or_else(Vec::new, |to| targets(to, Some(request), live)),
         }
     }
 }

@@ -53,7 +53,8 @@ pub use diff::{ListenerDiff, diff};
 pub use explain::{
     Ask, AskFault, Chosen, EndpointHealth, ExplainedClients, ExplainedEjection, ExplainedEndpoint,
     ExplainedHeaders, ExplainedHost, ExplainedListener, ExplainedRetry, ExplainedTarget,
-    ExplainedTls, Explanation, Live, TriedRoute, Verdict, explain, explain_live,
+    ExplainedTls, Explanation, Hashable, HashedTo, Live, TriedRoute, Verdict, explain,
+    explain_live,
 };
 pub use fault::{Fault, Location};
 pub use graph::{Graph, GraphEdge, GraphNode, GraphNodeKind, graph, graph_with};

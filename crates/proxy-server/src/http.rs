@@ -12,6 +12,7 @@ mod ends;
 mod exchange;
 mod fields;
 mod flow;
+mod foreseen;
 mod forwarded;
 mod grpc;
 mod headers;
@@ -33,6 +34,7 @@ mod upload;
 
 pub(crate) use affinity::address_key;
 pub(crate) use connection::serve;
+pub(crate) use foreseen::foreseen_key;
 pub(crate) use overload::Told;
 #[cfg(any(test, fuzzing))]
 pub(crate) use {

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mesh_health::HealthView;
-use proxy_balance::{Eligible, slow_start_share};
+use proxy_balance::{Ask, Balancer, Eligible, slow_start_share};
+use proxy_config::Hashable;
 use proxy_config::compiled::{
     Cluster, CompiledConfig, Endpoint, Labels, Listener, Origin, ResourceName,
 };
@@ -22,6 +23,7 @@ use tokio::task::spawn_blocking;
 use crate::access_log::LogQueue;
 use crate::bind::{BindError, Bound, Place};
 use crate::certificates::{Certificates, ListenersTls};
+use crate::http::foreseen_key;
 use crate::listener::Serving;
 use crate::metrics::ProxyMetrics;
 use crate::options::{ProxyOptions, StartError};
@@ -171,6 +173,31 @@ impl ProxyServer {
             let group = number.and_then(|number| members.groups.group(number));
             group.is_some_and(Eligible::is_panic)
         })
+    }
+
+    /// The endpoint that the hash of a request, or else of a connection, leads to in the cluster of this key
+    /// (`namespace/name`), or why none can be named. It is looked up in the table that the workers use, as for a
+    /// first try while nothing is in flight.
+    pub fn hashed_to(
+        &self,
+        cluster: &str,
+        subset: Option<&Labels>,
+        request: Option<&Hashable<'_>>,
+    ) -> Result<String, &'static str> {
+        let shared = self.metrics.sources().clusters.get(cluster).cloned();
+        let members = shared.and_then(|shared| shared.members.newest());
+        let members = members.ok_or("the cluster is not served yet")?;
+        let ask = Ask {
+            key: Some(foreseen_key(&members.cluster, request)?),
+            avoid: &[],
+        };
+        let number = members.groups.number(subset);
+        let group = number.and_then(|number| members.groups.group(number));
+        let mut balancer = Balancer::new(&members.cluster, 0);
+        let idle = |_: usize| 0_u32;
+        let place = group.and_then(|group| balancer.pick(group, &idle, &mut rand::rng(), ask));
+        let endpoint = place.and_then(|place| members.cluster.endpoints.get(place));
+        endpoint.map(Endpoint::label).ok_or("none can be used")
     }
 
     /// What an endpoint of the cluster of this key (`namespace/name`) gets of its weight right now, in percent;

@@ -11,7 +11,9 @@ use control_api::v1::mesh_server::Mesh;
 use mesh_gossip::{Liveness, Peer, Peers};
 use mesh_health::{HealthView, Report, Verdict};
 use proxy_config::compiled::{Cluster, Endpoint, Labels, Origin};
-use proxy_config::{Ask, EndpointHealth, ExplainedEjection, Live, Time, explain_live};
+use proxy_config::{
+    Ask, EndpointHealth, ExplainedEjection, Hashable, HashedTo, Live, Time, explain_live,
+};
 use tonic::{Request, Response, Status};
 
 use crate::names;
@@ -123,6 +125,19 @@ impl Live for Known<'_> {
 
     fn panics(&self, cluster: &Cluster, subset: Option<&Labels>) -> bool {
         self.service.0.proxy.panics(&cluster.key, subset)
+    }
+
+    fn hashed_to(
+        &self,
+        cluster: &Cluster,
+        subset: Option<&Labels>,
+        request: Option<&Hashable<'_>>,
+    ) -> Option<HashedTo> {
+        let proxy = &self.service.0.proxy;
+        Some(match proxy.hashed_to(&cluster.key, subset, request) {
+            Ok(endpoint) => HashedTo::Endpoint(endpoint),
+            Err(why) => HashedTo::WhyNot(why.to_owned()),
+        })
     }
 
     fn unused(&self, cluster: &Cluster) -> Vec<String> {

@@ -72,7 +72,7 @@ fn chosen(
     idle_timeout: Option<Duration>,
     live: &dyn Live,
 ) -> Chosen {
-    let targets = targets(to, live);
+    let targets = targets(to, None, live);
     // There is nothing else to tell one client from another by.
     let hash = match targets.iter().any(ExplainedTarget::hashes) {
         true => vec![HashOn::SourceIp.to_string()],

@@ -4,8 +4,23 @@
 
 use std::sync::Arc;
 
-use super::EndpointHealth;
-use crate::compiled::{Cluster, Endpoint, Labels};
+use super::{EndpointHealth, HashedTo};
+use crate::compiled::{Cluster, Endpoint, HashPolicy, Labels};
+
+/// What of an http request can be hashed, and what of that its route wants.
+#[derive(Debug, Clone, Copy)]
+pub struct Hashable<'a> {
+    /// The route's `hash`.
+    pub policies: &'a [HashPolicy],
+    /// The `Host` header.
+    pub host: &'a str,
+    /// The other headers.
+    pub headers: &'a [(String, String)],
+    /// The query, without its question mark.
+    pub query: &'a str,
+    /// How many proxies before the listener are believed.
+    pub trusted_hops: u32,
+}
 
 /// What is known beside the config.
 pub trait Live {
@@ -24,6 +39,16 @@ pub trait Live {
     /// Whether so few of its endpoints, or of this subset's, are healthy that all are used.
     fn panics(&self, _cluster: &Cluster, _subset: Option<&Labels>) -> bool {
         false
+    }
+
+    /// Where the hash of a request leads in a cluster that hashes; without one: of a connection.
+    fn hashed_to(
+        &self,
+        _cluster: &Cluster,
+        _subset: Option<&Labels>,
+        _request: Option<&Hashable<'_>>,
+    ) -> Option<HashedTo> {
+        None
     }
 
     /// What was found for it and is not used, each with the reason.

@@ -6,7 +6,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ExplainedHeaders, ExplainedTls, Live};
+use super::{ExplainedHeaders, ExplainedTls, Hashable, Live};
 use crate::compiled::{
     Cluster, Endpoint, Labels, Limits, Source, Split, SplitTarget, SubsetFallback,
 };
@@ -90,6 +90,19 @@ pub struct ExplainedTarget {
     /// What was found there and is not used, and why.
     #[serde(default)]
     pub unused: Vec<String>,
+    /// Where the hash leads; `None`: the cluster does not hash, or no proxy was asked.
+    #[serde(default)]
+    pub hashed_to: Option<HashedTo>,
+}
+
+/// Where the hash of a request leads.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HashedTo {
+    /// To the endpoint of this address.
+    Endpoint(String),
+    /// No endpoint can be named, for this reason.
+    WhyNot(String),
 }
 
 /// An endpoint and what the mesh thinks of it.
@@ -154,7 +167,11 @@ pub enum Verdict {
     Unhealthy,
 }
 
-pub(super) fn targets(split: &Split, live: &dyn Live) -> Vec<ExplainedTarget> {
+pub(super) fn targets(
+    split: &Split,
+    request: Option<&Hashable<'_>>,
+    live: &dyn Live,
+) -> Vec<ExplainedTarget> {
     let endpoint =
         |cluster: &Cluster, chosen: Option<&Labels>, endpoint: &Endpoint| ExplainedEndpoint {
             address: endpoint.label(),
@@ -203,6 +220,10 @@ pub(super) fn targets(split: &Split, live: &dyn Live) -> Vec<ExplainedTarget> {
                 .collect(),
             origins: live.origins(cluster),
             unused: live.unused(cluster),
+            hashed_to: match cluster.balance.is_hashing() {
+                true => live.hashed_to(cluster, subset, request),
+                false => None,
+            },
         }
     };
     split.shares().map(target).collect()

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Chosen, ExplainedEndpoint, ExplainedTarget, Explanation};
+use super::{Chosen, ExplainedEndpoint, ExplainedTarget, Explanation, HashedTo};
 use crate::compiled::{Balance, UpstreamHttp};
 use crate::units::Size;
 
@@ -90,9 +90,9 @@ impl fmt::Display for Chosen {
         self.targets.iter().try_for_each(|target| {
             target.fmt(f)?;
             if target.hashes() && self.hash.is_empty() {
-                writeln!(f, "  nothing is hashed here: endpoints are drawn at random")?;
+                return writeln!(f, "  nothing is hashed here: endpoints are drawn at random");
             }
-            Ok(())
+            target.tell_hashed_to(f)
         })
     }
 }
@@ -167,6 +167,17 @@ impl ExplainedTarget {
     /// Whether what a client is known by decides on its endpoint.
     pub(super) fn hashes(&self) -> bool {
         matches!(self.balance, Balance::RingHash | Balance::Maglev)
+    }
+
+    fn tell_hashed_to(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.hashed_to {
+            Some(HashedTo::Endpoint(to)) if self.hash_balance_factor.is_some() => {
+                writeln!(f, "  the hash leads to {to}, unless that is too busy")
+            }
+            Some(HashedTo::Endpoint(to)) => writeln!(f, "  the hash leads to {to}"),
+            Some(HashedTo::WhyNot(why)) => writeln!(f, "  no endpoint can be named: {why}"),
+            None => Ok(()),
+        }
     }
 
     fn tell_connections(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
