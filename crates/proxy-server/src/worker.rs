@@ -3,7 +3,9 @@
 //! Owns everything that requests touch, so that none of it needs a lock. Hears of new config and
 //! members of clusters through channels; when whoever sends there is gone, it keeps serving what it has.
 
+mod listeners;
 mod routing;
+mod turns;
 mod under_way;
 
 use std::cell::{Cell, RefCell, RefMut};
@@ -17,21 +19,21 @@ use std::time::Duration;
 
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
-use tokio::net::{TcpListener, UdpSocket};
-use tokio::runtime::RuntimeMetrics;
+use tokio::runtime::{Builder, LocalOptions, RuntimeMetrics};
 use tokio::sync::{Notify, mpsc, oneshot};
-use tokio::task::{JoinHandle, LocalSet, spawn_local};
+use tokio::task::spawn_local;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 pub(crate) use routing::{Routing, Snapshot};
 
 use crate::access_log::{AccessLog, LogQueue};
-use crate::bind::{Bound, Place, Transport};
+use crate::bind::{Bound, Place};
 use crate::clock::WallClock;
-use crate::listener::{self, Close, Slot};
+use crate::listener::Slot;
 use crate::resting::Seat;
-use crate::udp;
 use crate::upkeep::Moves;
+use listeners::Listeners;
+use turns::{TURN_EVERY, Turns};
 use under_way::UnderWay;
 
 /// So many commands may wait for a worker; whoever sends more waits.
@@ -85,6 +87,7 @@ pub(crate) struct Worker {
     /// Wakes those who live long, some time after the config changed.
     pub(crate) changed: Notify,
     pub(crate) under_way: UnderWay,
+    pub(crate) turns: Turns,
     /// Copies of requests under way.
     pub(crate) mirrors: Cell<usize>,
     /// Clients that are being told that there is no room.
@@ -223,20 +226,22 @@ impl WorkerStart {
     /// Starts the thread, which lives until it is told to drain. What its runtime measures can be
     /// read without waking it.
     pub(crate) fn spawn(self) -> io::Result<RuntimeMetrics> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        let measured = runtime.metrics();
-        thread::Builder::new()
-            .name(format!("worker-{}", self.index))
-            .spawn(move || {
-                let tasks = LocalSet::new();
-                // A task like the others: what is blocked on is polled whenever any of them is.
-                let running = tasks.spawn_local(self.run());
-                // It panicked, or ended as it should; either way that was told.
-                let _ = tasks.block_on(&runtime, running);
-            })?;
-        Ok(measured)
+        let (tell, told) = std::sync::mpsc::channel();
+        let thread = thread::Builder::new().name(format!("worker-{}", self.index));
+        thread.spawn(move || {
+            let mut builder = Builder::new_current_thread();
+            match builder.enable_all().build_local(LocalOptions::default()) {
+                Ok(runtime) => {
+                    let _ = tell.send(Ok(runtime.metrics()));
+                    // A task like the others: it has its turns among them, and its panic is caught.
+                    let running = runtime.spawn_local(self.run());
+                    // It panicked, or ended as it should; either way that was told.
+                    let _ = runtime.block_on(running);
+                }
+                Err(error) => drop(tell.send(Err(error))),
+            }
+        })?;
+        told.recv().map_err(io::Error::other)?
     }
 
     async fn run(self) {
@@ -255,6 +260,7 @@ impl WorkerStart {
             clock: RefCell::default(),
             changed: Notify::new(),
             under_way: UnderWay::default(),
+            turns: Turns::default(),
             connections: Cell::new(0),
             resting: Cell::new(0),
             slots: RefCell::default(),
@@ -262,6 +268,8 @@ impl WorkerStart {
             turned_away: Cell::new(0),
             connections_max,
         });
+        let dealer = worker.clone();
+        spawn_local(async move { dealer.turns.deal(TURN_EVERY).await });
         let mut listeners = Listeners::new(worker.clone());
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -294,198 +302,6 @@ impl WorkerStart {
                     worker.log.flush();
                 }
             }
-        }
-    }
-}
-
-/// The listeners of a worker.
-struct Listeners {
-    worker: Rc<Worker>,
-    /// What is in force.
-    snapshot: Arc<Snapshot>,
-    open: Vec<Open>,
-    /// Closed ones whose connections are still draining.
-    draining: Vec<Draining>,
-    /// Whether there was a change that not everybody has heard of.
-    are_changed: bool,
-}
-
-struct Draining {
-    place: Place,
-    slot: Rc<Slot>,
-    task: JoinHandle<()>,
-}
-
-struct Open {
-    place: Place,
-    slot: Rc<Slot>,
-    close: oneshot::Sender<Close>,
-    task: JoinHandle<()>,
-}
-
-/// Whether clients of this listener would not all be let in by what is to be served at its place.
-fn asks_for_more(snapshot: &Snapshot, known: &Open) -> bool {
-    let serving = snapshot.serving.get(&known.place);
-    serving.is_some_and(|serving| !known.slot.may_serve(serving))
-}
-
-impl Listeners {
-    fn new(worker: Rc<Worker>) -> Self {
-        Self {
-            worker,
-            snapshot: Arc::default(),
-            open: Vec::new(),
-            draining: Vec::new(),
-            are_changed: false,
-        }
-    }
-
-    async fn apply(&mut self, apply: Apply) {
-        let Apply {
-            snapshot,
-            open,
-            close,
-            wanted,
-            done,
-        } = apply;
-        let previous = self.worker.routing();
-        self.snapshot = snapshot;
-        // Before the clusters change, which may go along with a listener.
-        self.part(&previous, &close);
-        let routing = Routing::new(&self.snapshot, self.worker.index, &previous);
-        *self.worker.routing.borrow_mut() = Rc::new(routing);
-        self.replace().await;
-        for (place, socket) in open {
-            self.open(place, socket);
-        }
-        let limit = self.snapshot.config.defaults.drain_timeout;
-        self.close(|place| close.contains(&place), limit).await;
-        self.vacate(&wanted).await;
-        self.are_changed = true;
-        let _ = done.send(());
-    }
-
-    /// Lets the listeners that close, or ask more of their clients than before, go on by what was in force.
-    fn part(&self, before: &Routing, close: &[Place]) {
-        let leaves =
-            |known: &&Open| close.contains(&known.place) || asks_for_more(&self.snapshot, known);
-        let mut leaving = self.open.iter().filter(leaves).peekable();
-        if leaving.peek().is_some() {
-            let kept = Rc::new(before.apart());
-            leaving.for_each(|known| known.slot.keep(&kept));
-        }
-    }
-
-    /// Serves at each place what is in force. Where more is asked of clients than before, those who are connected
-    /// drain as if their listener had closed.
-    async fn replace(&mut self) {
-        let refuses = |known: &mut Open| asks_for_more(&self.snapshot, known);
-        let leaving: Vec<Open> = self.open.extract_if(.., refuses).collect();
-        // All of them at once: nobody is served by old routes and new clusters.
-        for known in &self.open {
-            if let Some(serving) = self.snapshot.serving.get(&known.place) {
-                known.slot.replace(serving);
-            }
-        }
-        let limit = self.snapshot.config.defaults.drain_timeout;
-        for known in leaving {
-            let place = known.place;
-            if let Some(socket) = self.retire(known, limit, true).await {
-                self.open(place, socket);
-            }
-        }
-    }
-
-    /// Sees to files by which clients are let in, which change without a config.
-    async fn review(&mut self) {
-        // What they went by is not to be kept for longer than they take.
-        self.draining.retain(|one| !one.task.is_finished());
-        if self.open.iter().any(|known| known.slot.has_newer_terms()) {
-            self.part(&self.worker.routing(), &[]);
-            self.replace().await;
-        }
-    }
-
-    fn open(&mut self, place: Place, socket: Bound) {
-        let Some(serving) = self.snapshot.serving.get(&place) else {
-            return;
-        };
-        let slot = Rc::new(Slot::new(self.worker.index, serving.clone()));
-        let (close, closing) = oneshot::channel();
-        let (worker, share) = (self.worker.clone(), slot.clone());
-        let task = match socket {
-            Bound::Tcp(socket) => TcpListener::from_std(socket)
-                .map(|socket| spawn_local(listener::run(worker, share, socket, closing))),
-            Bound::Udp(socket, all) => UdpSocket::from_std(socket)
-                .map(|socket| spawn_local(udp::run(worker, share, (socket, all), closing))),
-        };
-        match task {
-            Ok(task) => {
-                self.worker.slots.borrow_mut().push(slot.clone());
-                self.open.push(Open {
-                    place,
-                    slot,
-                    close,
-                    task,
-                });
-            }
-            Err(error) => tracing::error!(%error, %place, "a worker cannot watch its socket"),
-        }
-    }
-
-    /// Ends the sessions of closed listeners that keep others from these places.
-    async fn vacate(&mut self, wanted: &[Place]) {
-        let is_wanted = |place: Place| wanted.iter().any(|other| other.overlaps(place));
-        for one in &mut self.draining {
-            if one.place.transport == Transport::Udp && is_wanted(one.place) {
-                one.task.abort();
-                let _ = (&mut one.task).await;
-            }
-        }
-        self.draining.retain(|one| !one.task.is_finished());
-    }
-
-    /// Closes the sockets at these places; their connections drain on.
-    async fn close(&mut self, chosen: impl Fn(Place) -> bool, limit: Duration) {
-        let (closing, open) = self
-            .open
-            .drain(..)
-            .partition(|known: &Open| chosen(known.place));
-        self.open = open;
-        for known in closing {
-            self.retire(known, limit, false).await;
-        }
-    }
-
-    /// Lets the connections of a listener drain. Its socket is closed, or left for others.
-    async fn retire(&mut self, known: Open, limit: Duration, hands_over: bool) -> Option<Bound> {
-        self.worker.forget(&known.slot);
-        let (closed, told) = oneshot::channel();
-        let order = Close {
-            limit,
-            hands_over,
-            closed,
-        };
-        let mut left = None;
-        if known.close.send(order).is_ok() {
-            left = told.await.ok().flatten();
-            self.worker.under_way.wake_all();
-        }
-        self.draining.push(Draining {
-            place: known.place,
-            slot: known.slot,
-            task: known.task,
-        });
-        left
-    }
-
-    async fn drain(mut self, limit: Duration) {
-        // What was closed before may have had more time.
-        self.draining.iter().for_each(|one| one.slot.hasten(limit));
-        self.worker.under_way.wake_all();
-        self.close(|_| true, limit).await;
-        for one in self.draining {
-            let _ = one.task.await;
         }
     }
 }

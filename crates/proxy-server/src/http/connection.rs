@@ -220,6 +220,7 @@ impl Downstream {
                     return Next::Linger;
                 }
             };
+            self.worker.turns.take().await;
             // The newest config decides, whatever it was when the connection was made.
             let routing = self.worker.routing_of(&self.slot);
             let (next, ended) = self.request(&routing, started).await;
