@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::oneshot;
-use tokio::task::{JoinHandle, spawn_local};
+use tokio::task::{JoinHandle, spawn_local, yield_now};
 
 use super::{Apply, Routing, Snapshot, Worker};
 use crate::bind::{Bound, Place, Transport};
@@ -157,6 +157,8 @@ impl Listeners {
             if one.place.transport == Transport::Udp && is_wanted(one.place) {
                 one.task.abort();
                 let _ = (&mut one.task).await;
+                // Its sessions have the socket, too, and end when they have their turn.
+                yield_now().await;
             }
         }
         self.draining.retain(|one| !one.task.is_finished());
