@@ -17,7 +17,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::Sweep;
 use crate::disk::{Disk, Event, Loss};
-use crate::report::say;
+use crate::report::{say, say_progress};
 use recorded::Recorded;
 
 /// So many of the points are tried with a process, too, which takes a second each.
@@ -89,6 +89,7 @@ pub(crate) async fn run(options: &Options, folder: &Path) -> anyhow::Result<bool
             }
         }
         tried += 1;
+        say_progress(tried, count, faults.len());
     }
     for fault in faults.iter().take(TOLD) {
         say(fault);

@@ -22,7 +22,7 @@ use crate::builds::Builds;
 use crate::disk::{Disk, Event, Library, Loss, Trouble};
 use crate::mesh::Mesh;
 use crate::network::Network;
-use crate::report::say;
+use crate::report::{say, say_progress};
 
 const PREFIX: &[u8] = b"k/";
 /// So many keys are written again and again.
@@ -93,7 +93,7 @@ pub(crate) async fn run(options: &Options, folder: &Path) -> anyhow::Result<bool
     ));
 
     let (begun, mut broken, mut stopped, mut acknowledged) = (Instant::now(), 0, 0, 0);
-    for trouble in points.into_iter().map(|at| failures[at]) {
+    for (tried, trouble) in (1..).zip(points.into_iter().map(|at| failures[at])) {
         *disk(&mut mesh)?.rest() = Disk::default();
         disk(&mut mesh)?.begins_with(trouble);
         let lived = live(&mut mesh, options.writes, WRITE_WITHIN).await?;
@@ -105,6 +105,7 @@ pub(crate) async fn run(options: &Options, folder: &Path) -> anyhow::Result<bool
             say(&format!("{trouble:?}, then {lived:?}: {fault:#}"));
         }
         mesh.kill(0)?;
+        say_progress(tried, drawn, broken);
     }
     say(&format!("tested: {}", mesh.builds));
     let verdict = if broken == 0 { "kept" } else { "BROKEN" };

@@ -21,6 +21,13 @@ pub(crate) fn say(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
+/// Says how far a sweep is, after each twentieth of it.
+pub(crate) fn say_progress(done: usize, all: usize, broken: usize) {
+    if done < all && done.is_multiple_of(all.div_ceil(20)) {
+        say(&format!("{done} of {all} tried, {broken} broke a promise"));
+    }
+}
+
 /// Tells the verdicts on stdout, and all of it in the folder.
 pub(crate) fn write(
     arguments: &Arguments,
