@@ -12,7 +12,7 @@ import subprocess
 import time
 
 from .process import (BenchError, apart, busy_seconds, cpu_seconds, family, in_real_time, pin, resident_mb,
-                      undisturbed, wait_for)
+                      stalls, undisturbed, wait_for)
 from .proxies import IDLE, Job, Lineup
 from .table import OURS, Figure, Section, medians, percentile
 
@@ -88,7 +88,7 @@ def measure_pace(run):
     The proxies have a core of their own. Where load and upstream could share it, the kernel puts all on one now
     and then, for seconds, and that alone decided who was late. The load is its own upstream: two processes would take
     turns at the other core, by slices of milliseconds. So does any other task of the machine, and then the tail is its
-    doing: so all is measured once more with the priority of real time."""
+    doing: so all is measured once more with the priority of real time; and then with stalls that are the same for all."""
     run.tools.need("HAProxy")
     with run.stage() as stage, apart() as own_core:
         lineup = Lineup(run, stage, "pace", Job(names=("nginx", "HAProxy", OURS)))
@@ -99,19 +99,21 @@ def measure_pace(run):
         rate = round(top / 2, -2)
         lineup.origin.stop()
         del lineup.proxies["nginx"]
-        figures, notes = _tails(run, lineup, rate, "as any task"), []
+        figures, notes = _tails(run, lineup, rate, "as any task", 50), []
         with in_real_time(process for process, _ in lineup.proxies.values()) as is_allowed:
             if is_allowed:
-                figures += _tails(run, lineup, rate, "before other tasks")
+                figures += _tails(run, lineup, rate, "before other tasks", 50)
+                with stalls(own_core(None), lasting=0.003, every=0.1):
+                    figures += _tails(run, lineup, rate, "with stalls of 3 ms", 10)
             else:
                 notes.append("Not measured before other tasks: that needs root, or `ulimit -r 1`.")
     return Section(f"HTTP/1.1, {rate:,.0f} requests/s", ["HAProxy"], figures, notes)
 
 
-def _tails(run, lineup, rate, words):
+def _tails(run, lineup, rate, words, many):
     """How late answers are in many rounds of a second, each of ours compared with HAProxy's beside it."""
     found = {name: [] for name in lineup.proxies}
-    rounds = run.rounds * 50
+    rounds = run.rounds * many
     for turn in range(rounds):
         run.say(f"pace, {words}: round {turn + 1} of {rounds}")
         for name in sorted(found, reverse=turn % 2 == 1):

@@ -4,6 +4,7 @@ Owns every process that a run starts; ends them by their ids, whatever happens.
 """
 
 import contextlib
+import multiprocessing
 import os
 import signal
 import socket
@@ -157,6 +158,29 @@ def apart():
         yield lambda _: one
     finally:
         os.sched_setaffinity(0, all_)
+
+
+@contextlib.contextmanager
+def stalls(cores, lasting, every):
+    """Takes these cores from all others for so many seconds, again and again. Only within `in_real_time`."""
+    def stall():
+        os.sched_setaffinity(0, cores)
+        os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(2))
+        while True:
+            time.sleep(every)
+            until = time.monotonic() + lasting
+            while time.monotonic() < until:
+                pass
+
+    staller = multiprocessing.get_context("fork").Process(target=stall, daemon=True)
+    staller.start()
+    try:
+        yield
+        if not staller.is_alive():
+            raise BenchError("stalls cannot be made: that needs root, or `ulimit -r 2`")
+    finally:
+        staller.kill()
+        staller.join()
 
 
 @contextlib.contextmanager
