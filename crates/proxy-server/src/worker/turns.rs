@@ -1,7 +1,7 @@
 //! Which goes first where a worker has more to do than time: what is under way, or what is new.
 //!
-//! Owns how many requests of HTTP/1 begin between two looks at the sockets. Never refuses one, and never holds
-//! one back while there is nothing else to do.
+//! Owns how many requests of HTTP/1 begin between two looks at the sockets. Never refuses one, and where
+//! there is nothing else to do, holds none back for longer than the looks take.
 //!
 //! After a burst or a stall many requests are there at once. Were all of them passed on before any answer is,
 //! the first would wait for the last.

@@ -3,8 +3,8 @@
 //! Owns sled's settings, and the judgement that it stands still. The only place that names sled.
 //!
 //! Where sled 0.34 cannot write a large page, as on a full disk, whatever needs that write later waits for it for
-//! ever: a read, a flush, the closing. If one of sled's own threads met the failure, no call ever tells of it. So all
-//! work with sled is done on a thread that can be left behind.
+//! ever: a read, a flush, the closing. If one of sled's own threads met the failure, no call ever tells of it. So the
+//! rows are read and written on a thread that can be left behind.
 
 use std::io;
 use std::panic::{self, AssertUnwindSafe};
