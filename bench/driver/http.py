@@ -64,6 +64,25 @@ def measure_h2(run):
     return Section("HTTP/2 in, HTTP/1.1 out, 8 connections of 16 streams", PEERS, figures)
 
 
+def measure_mixed(run):
+    """HTTP/1.1 and HTTP/2 at once, each asking for all that the worker has: whether one of them starves."""
+    def both(url, seconds):
+        with concurrent.futures.ThreadPoolExecutor(1) as pool:
+            streams = pool.submit(_h2load, run, url, seconds)
+            found = _wrk(run, url, seconds)
+            return {**found, "requests": found["requests"] + streams.result()["requests"],
+                    "h2_per_second": streams.result()["per_second"]}
+
+    with run.stage() as stage:
+        lineup = Lineup(run, stage, "mixed", Job(front="h2"))
+        found = _rounds(run, lineup, lambda process, port: _with_cpu(
+            process, lambda seconds: both(lineup.job.url(port), seconds), run.seconds))
+    shown = (("HTTP/2: requests", "1/s", "h2_per_second"), ("HTTP/1.1: requests", "1/s", "per_second"),
+             ("HTTP/1.1: p50", "ms", "p50"), ("HTTP/1.1: p99", "ms", "p99"))
+    figures = [Figure(words, unit, _values(found, field)) for words, unit, field in shown]
+    return Section("64 connections of HTTP/1.1 beside 128 streams of HTTP/2", PEERS, [_cpu(found), *figures])
+
+
 def measure_grpc(run):
     """Unary calls: HTTP/2 and trailers on both sides."""
     with run.stage() as stage:
