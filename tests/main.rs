@@ -33,5 +33,6 @@ mod start;
 mod store;
 mod tidy;
 mod tls;
+mod turns;
 mod versions;
 mod without_store;

@@ -1,0 +1,59 @@
+//! What a node does first when it finds more to do than it had time for.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+
+use rustix::process::Signal;
+
+use crate::harness::{Connection, Mesh, Node, until};
+
+/// More requests than begin between two looks at the sockets.
+const BURST: usize = 40;
+
+/// Whether all its threads have stopped: a signal only asks them to.
+fn is_frozen(node: &Node) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap();
+    threads
+        .filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("stat")).ok())
+        .all(|stat| stat.contains(") T "))
+}
+
+#[test]
+fn after_a_stall_an_answer_does_not_wait_for_all_requests_that_came_before_it() {
+    let mesh = Mesh::start(1);
+    let node = &mesh.nodes[0];
+    let upstream = TcpListener::bind((mesh.subnet.ip(101), 8000)).unwrap();
+    mesh.apply(&format!(
+        "kind: Defaults\naccess_log: json\n---\n\
+         kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http\n---\n\
+         kind: VirtualHost\nname: all\ndomains: [\"*\"]\n\
+         routes: [{{ match: {{ path: /old }}, to: all }}, {{ respond: {{ status: 200 }} }}]\n---\n\
+         kind: Cluster\nname: all\nendpoints: [\"{}\"]\n",
+        upstream.local_addr().unwrap()
+    ));
+    let connect = || Connection::open(node.at(8080)).unwrap();
+    let mut old = connect();
+    old.send(b"GET /old HTTP/1.1\r\nhost: any\r\n\r\n").unwrap();
+    let (mut asked, _) = upstream.accept().unwrap();
+    let mut head = BufReader::new(&asked).lines().map(Result::unwrap);
+    head.find(String::is_empty).expect("a whole request");
+    let mut burst: Vec<Connection> = (0..BURST).map(|_| connect()).collect();
+    until("all are accepted", || {
+        node.metric("http_downstream_cx_active") > BURST as f64
+    });
+
+    node.signal(Signal::STOP);
+    until("it stands still", || is_frozen(node));
+    for one in &mut burst {
+        one.send(b"GET /new HTTP/1.1\r\nhost: any\r\n\r\n").unwrap();
+    }
+    asked.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").unwrap();
+    node.signal(Signal::CONT);
+
+    until("all are answered", || {
+        node.access_log().lines().count() > BURST
+    });
+    let log = node.access_log();
+    let before = log.lines().position(|line| line.contains("/old")).unwrap();
+    assert!(before < BURST / 2, "{before} new requests went first");
+}
