@@ -173,3 +173,27 @@ fn a_killed_node_is_down_on_the_others_and_a_leaving_one_at_once() {
     mesh.nodes[2].start();
     mesh.wait_formed();
 }
+
+#[test]
+fn explain_tells_which_endpoint_is_ejected_and_what_for() {
+    let mesh = Mesh::start(1);
+    let node = &mesh.nodes[0];
+    let well = Upstream::start("well", (mesh.subnet.ip(101), 8000));
+    let dead: SocketAddr = (mesh.subnet.ip(102), 8000).into();
+    let endpoints = format!("\"{}\", \"{dead}\"", well.address);
+    let config = well.config();
+    let config = config.replace(&format!("\"{}\"", well.address), &endpoints);
+    mesh.apply(&format!("{config}outlier: {{}}\n"));
+    let told_of = |endpoint: SocketAddr| {
+        let explained = node.skein(&["explain", "/"]).ok().stdout;
+        let mut lines = explained.lines();
+        let line = lines.find(|line| line.contains(&endpoint.to_string()));
+        line.expect(&explained).to_owned()
+    };
+    assert!(!told_of(dead).contains("ejected"));
+    until("the dead one is told of as ejected", || {
+        (0..10).for_each(|_| drop(get(node.at(8080), "any", "/")));
+        told_of(dead).contains("ejected for consecutive_5xx (")
+    });
+    assert!(!told_of(well.address).contains("ejected"));
+}
