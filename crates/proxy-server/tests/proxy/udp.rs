@@ -329,6 +329,23 @@ async fn a_listener_that_goes_answers_who_has_a_session_and_nobody_else() {
     timeout(PATIENCE, closed).await.expect("it closes");
 }
 
+/// A session holds the listener's socket, and which of the two ends first goes by what else there is to do.
+#[tokio::test]
+async fn a_listener_that_left_a_session_comes_back_at_once_every_time() {
+    let server = Server::named("").await;
+    let text = config("", "", &[server.address]);
+    let mut rig = Rig::start(&text).await;
+    let edge = rig.address("edge");
+    let one = client(edge).await;
+    for _ in 0..1000 {
+        assert_eq!(ask(&one, "x").await, "x");
+        rig.apply("kind: Defaults\nname: default\n").await;
+        assert_eq!(ask(&one, "still").await, "still");
+        client(edge).await.send(b"new").await.unwrap();
+        assert_eq!(rig.apply(&text).await[0].result, Ok(edge));
+    }
+}
+
 #[tokio::test]
 async fn one_port_has_room_for_both_transports() {
     let server = Server::named("udp:").await;
