@@ -21,7 +21,7 @@ pub(crate) use lines::Lines;
 pub(crate) use mesh::{Mesh, Node};
 pub(crate) use skein::{Ran, command, skein, skein_with_input};
 pub(crate) use subnet::Subnet;
-pub(crate) use traffic::Traffic;
+pub(crate) use traffic::{DRAIN_IDLE, Traffic};
 pub(crate) use upstream::Upstream;
 pub(crate) use writers::Writers;
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use super::{MOVES, client, put, slow_request};
-use crate::harness::{Connection, Mesh, get, until};
+use crate::harness::{Connection, DRAIN_IDLE, Mesh, get, until};
 
 /// At each port one caller connects anew after so many requests, and one only when it is told to.
 const REQUESTS_PER_CONNECTION: [usize; 2] = [3, usize::MAX];
@@ -21,8 +21,6 @@ const REQUESTS_PER_CONNECTION: [usize; 2] = [3, usize::MAX];
 const ANSWERS_PER_STAY: usize = 10;
 /// The pause between two requests: steady, but the machine is shared.
 const PAUSE: Duration = Duration::from_millis(3);
-/// A drain closes a connection that is idle for so long.
-const DRAIN_IDLE: Duration = Duration::from_secs(1);
 const GET: &[u8] = b"GET / HTTP/1.1\r\nhost: plain.test\r\n\r\n";
 
 /// Who moves a listener to another port and back, over and over.

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -22,6 +22,8 @@ const REQUESTS_PER_CONNECTION: usize = 10;
 const AT_ONCE: usize = 4;
 /// The pause between two requests: steady, but the machine is shared.
 const PAUSE: Duration = Duration::from_millis(3);
+/// A drain closes a connection that is idle for so long.
+pub(crate) const DRAIN_IDLE: Duration = Duration::from_secs(1);
 /// So many failures are told one by one.
 const FAILURES_TOLD: usize = 20;
 
@@ -47,7 +49,7 @@ pub(crate) struct Tally {
 struct Sender {
     address: SocketAddr,
     host: String,
-    /// Whoever is asked may go and come back: what it did not begin to answer is asked again.
+    /// Whoever is asked may go and come back: what it never took up is asked again.
     may_go: bool,
     stop: Arc<AtomicBool>,
     answers: Arc<AtomicUsize>,
@@ -74,8 +76,8 @@ impl Traffic {
         Self::by(addresses, host, false, Sender::send_http2)
     }
 
-    /// By HTTP/1.1 and by HTTP/2 to a node that goes and comes back. Nobody has to be there, but what it began to
-    /// answer has to come whole.
+    /// By HTTP/1.1 and by HTTP/2 to a node that goes and comes back. Nobody has to be there, but who was
+    /// accepted is answered until it is told to go.
     pub(crate) fn start_at_one_that_goes(address: SocketAddr, host: &str) -> [Self; 2] {
         [Sender::send, Sender::send_http2].map(|send| Self::by(&[address], host, true, send))
     }
@@ -153,7 +155,9 @@ impl Sender {
     fn send(&self) -> Tally {
         let mut tally = Tally::default();
         let mut kept: Option<(Connection, usize)> = None;
+        let mut began = Instant::now();
         while !self.stop.load(Ordering::Relaxed) {
+            let since = std::mem::replace(&mut began, Instant::now());
             let (connection, used) = kept.take().unzip();
             let used = used.unwrap_or(0) + 1;
             let end = match connection.map_or_else(|| Connection::open(self.address), Ok) {
@@ -168,7 +172,12 @@ impl Sender {
                             body: answer.body,
                         }
                     }
-                    Err(fault) if connection.is_unanswered() => {
+                    // The kernel resets whom it connected as the listener closed. Who was served is told when
+                    // to go, unless a machine that holds this thread up made it look idle.
+                    Err(fault)
+                        if connection.is_unanswered()
+                            && (used == 1 || since.elapsed() >= DRAIN_IDLE) =>
+                    {
                         End::Nothing(format!("request {used}: {fault}"))
                     }
                     Err(fault) => End::Cut(format!("request {used}: {fault}")),
