@@ -1,8 +1,10 @@
-//! Changes of members whose caller goes away after the first of the two steps.
+//! Changes of members whose caller goes away, or whose leader does, after the first of the two steps.
+
+use std::pin::pin;
 
 use futures_util::FutureExt;
 use model::NodeId;
-use store_raft::Store;
+use store_raft::{MembershipError, Store};
 
 use crate::harness::{Mesh, Options, id_of, until};
 
@@ -26,6 +28,10 @@ async fn mesh(learners: usize) -> (Mesh, Vec<NodeId>) {
 async fn interrupted(store: &Store, old: NodeId, new: NodeId) {
     // One poll hands the first step to Raft; only another one would go on to the second.
     assert!(store.replace_voter(old, new).now_or_never().is_none());
+    first_step(store).await;
+}
+
+async fn first_step(store: &Store) {
     let status = async || {
         let status = store.status();
         let done = status.joint && status.committed == status.last_log;
@@ -74,4 +80,19 @@ async fn a_later_change_keeps_what_an_interrupted_one_began() {
     .await;
     // Neither did the one who had gone come back, nor did the one who had come go.
     assert_eq!(voters(store), sorted([ids[0], ids[3], ids[4]]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_that_the_next_leader_can_finish_is_not_told_as_not_made() {
+    let (mesh, ids) = mesh(1).await;
+    let store = &mesh.leading().await.store;
+    let mut change = pin!(store.replace_voter(ids[2], ids[3]));
+    assert!(change.as_mut().now_or_never().is_none());
+    first_step(store).await;
+    store.transfer_leadership(Some(ids[1])).await.unwrap();
+    let told = change.await;
+    assert!(
+        matches!(told, Err(MembershipError::TimedOut(_))),
+        "{told:?}"
+    );
 }
