@@ -5,7 +5,9 @@
 use std::fs::File;
 use std::io::{ErrorKind, Write};
 
-use crate::harness::{Mesh, Node, Traffic, Upstream, get, skein, until};
+use rustix::process::Signal;
+
+use crate::harness::{Mesh, Node, Traffic, Upstream, get, skein, until, until_some};
 
 /// Three nodes that serve, each with a log of small files, so that a full disk is soon felt.
 fn mesh() -> (Mesh, Upstream) {
@@ -95,6 +97,48 @@ fn a_full_disk_stops_the_store_of_that_node_until_there_is_room_and_no_traffic()
     traffic.wait_for(100);
     traffic.stop_unharmed();
     assert!(mesh.nodes[full].stop().success(), "it is whole");
+}
+
+/// What it applied last is not in its log, and the others, who could tell it, stand still for a while.
+#[test]
+fn a_store_that_returns_shows_no_older_state_than_before_its_disk_was_full() {
+    let (mut mesh, _upstream) = mesh();
+    let full = (mesh.leader() + 1) % 3;
+    mesh.nodes[full].stop();
+    // It gets all of these at once, together with the news that they are committed.
+    let written = 40;
+    for number in 1..=written {
+        mesh.skein(&["put", "count", &format!("{number:1000}")])
+            .ok();
+    }
+    mesh.nodes[full].start_on_small_disk("dd if=/dev/zero of=ballast bs=4k");
+    let [hurt, one, two] = [0, 1, 2].map(|step| &mesh.nodes[(full + step) % 3]);
+    let count = || {
+        let read = hurt.skein(&["get", "count", "--local", "--timeout", "1s"]);
+        match read.code {
+            0 => Some(read.stdout.trim().parse::<u32>().unwrap()),
+            // The key is not there yet.
+            4 => Some(0),
+            _ => None,
+        }
+    };
+    until("it feels that its disk is full", || {
+        hurt.log().contains("waits until there is room")
+    });
+    let shown = until_some("the store that has stopped is read", count);
+    one.signal(Signal::STOP);
+    two.signal(Signal::STOP);
+    let starts = || hurt.log().matches("node started").count();
+    let before = starts();
+    make_room(hurt);
+    until("its store is open again", || starts() > before);
+    for _ in 0..3 {
+        let now = count();
+        assert!(now.is_none_or(|now| now >= shown), "{now:?} after {shown}");
+    }
+    one.signal(Signal::CONT);
+    two.signal(Signal::CONT);
+    until("it has caught up", || count() == Some(written));
 }
 
 #[test]
