@@ -527,7 +527,7 @@ fn explain_names_the_endpoint_that_a_hash_leads_to() {
             assert_eq!(told.as_str(), Some(answered), "{header}: {explained}");
             if named.insert(answered.to_owned()) {
                 let text = mesh.skein(&["explain", path, "-H", &header]).ok().stdout;
-                let line = format!("the hash leads to {answered}\n");
+                let line = format!("the hash leads to {answered}, unless that cannot be reached\n");
                 assert!(text.contains(&line), "{text}");
             }
         }

@@ -171,10 +171,13 @@ impl ExplainedTarget {
 
     fn tell_hashed_to(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.hashed_to {
-            Some(HashedTo::Endpoint(to)) if self.hash_balance_factor.is_some() => {
-                writeln!(f, "  the hash leads to {to}, unless that is too busy")
+            Some(HashedTo::Endpoint(to)) => {
+                let busy = self.hash_balance_factor.map_or("", |_| "is too busy or ");
+                writeln!(
+                    f,
+                    "  the hash leads to {to}, unless that {busy}cannot be reached"
+                )
             }
-            Some(HashedTo::Endpoint(to)) => writeln!(f, "  the hash leads to {to}"),
             Some(HashedTo::WhyNot(why)) => writeln!(f, "  no endpoint can be named: {why}"),
             None => Ok(()),
         }
