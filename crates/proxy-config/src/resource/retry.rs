@@ -10,6 +10,9 @@ use crate::units::Time;
 /// When and how often to try again. A request is repeated only where that is safe, and within the
 /// cluster's retry budget: nothing of it was sent, or its method is idempotent, and its body of at
 /// most 64 KiB was kept. `non_idempotent` and the conditions of gRPC allow other methods.
+///
+/// An endpoint may close an idle connection just as a request sets out on it. An idempotent one is then sent once
+/// more, whatever `when` and the budget say, unless `times` is 0; it does not count among them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RetrySpec {

@@ -67,7 +67,12 @@ pub(super) async fn attempt<C: ToClient, B: FromClient>(
 ) -> Tried {
     let _in_use = upstream.endpoints[endpoint].enter();
     let opened = {
-        let opening = pin!(open(job, client.timer, upstream, endpoint));
+        let opening = pin!(open(
+            job,
+            client.timer,
+            (upstream, endpoint),
+            retries.was_lost
+        ));
         unless_gone(client.to, &mut upload.body, opening).await
     };
     let opened = match opened {
@@ -158,13 +163,14 @@ enum Opened {
     Bytes(Connection),
 }
 
+/// `is_wary`: no idle connection of HTTP/1 will do.
 async fn open(
     job: &Job<'_>,
     timer: &mut Timer,
-    upstream: &Upstream,
-    endpoint: usize,
+    (upstream, endpoint): (&Upstream, usize),
+    is_wary: bool,
 ) -> Result<Opened, ConnectFault> {
-    let limit = Limit(job.route_limit());
+    let limit = Limit(job.wait_limit());
     let host = upstream.called(job.additions.target.host);
     let whose = Whose {
         ends: Some(&job.between),
@@ -175,8 +181,12 @@ async fn open(
             .await
             .map(Opened::Bytes);
     }
+    let wanted = match is_wary {
+        true => Wanted::Fresh(whose),
+        false => Wanted::Any(whose),
+    };
     match upstream.cluster.http {
-        UpstreamHttp::H1 => connect(upstream, endpoint, Wanted::Any(whose), timer, limit)
+        UpstreamHttp::H1 => connect(upstream, endpoint, wanted, timer, limit)
             .await
             .map(Opened::Http1),
         UpstreamHttp::H2 | UpstreamHttp::Auto => {

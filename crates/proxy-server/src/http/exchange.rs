@@ -376,7 +376,7 @@ pub(super) async fn run<C: ToClient, B: FromClient>(
             }
             Tried::Stale(failure, reason) => {
                 stale += 1;
-                if stale <= STALE_MAX && retries.is_safe(failure, job.standing) {
+                if stale <= STALE_MAX && retries.resend(failure, job.standing) {
                     continue;
                 }
                 (failure, reason)
@@ -411,7 +411,7 @@ async fn pause(job: &Job<'_>, timer: &mut Timer, retries: &Retries<'_>) -> bool 
         None => (Duration::ZERO, retries.policy.back_off, retries.made),
     };
     let pause = least + back_off(pauses, retry, &mut *job.worker.rng());
-    let limit = || job.route_limit();
+    let limit = || job.wait_limit();
     timer.until(limit, sleep(pause)).await.is_ok()
 }
 

@@ -76,6 +76,15 @@ impl Job<'_> {
         earlier(earlier(timed, self.ends), self.cut_at())
     }
 
+    /// Until when it may wait for a connection, or for its next try. Nobody reads a body meanwhile, so it cannot
+    /// arrive: the route's time counts from when it last moved.
+    pub(super) fn wait_limit(&self) -> Option<Instant> {
+        let is_unread = self.standing.finished.get().is_none();
+        let timeout = self.timeout.filter(|_| is_unread);
+        let stalled = timeout.map(|timeout| self.standing.progress.limit(timeout));
+        earlier(self.route_limit(), stalled)
+    }
+
     /// When the drain time is over, if the listener closed or the cluster is no more.
     pub(super) fn cut_at(&self) -> Option<Instant> {
         earlier(self.slot.cut_at(), self.gone.and_then(Cell::get))

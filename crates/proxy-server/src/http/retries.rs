@@ -25,6 +25,8 @@ pub(super) struct Retries<'a> {
     pub(super) upstream: &'a Rc<Upstream>,
     idempotent: bool,
     pub(super) made: u32,
+    /// It was sent on an idle connection that ended without an answer. The others may be as dead.
+    pub(super) was_lost: bool,
     /// Why there was no other try where one was wanted.
     pub(super) denied: Option<Flag>,
     /// The endpoints that it failed at: others are asked first.
@@ -48,6 +50,7 @@ impl<'a> Retries<'a> {
             upstream,
             idempotent,
             made: 0,
+            was_lost: false,
             denied: None,
             failed: SmallVec::new(),
             after: None,
@@ -73,6 +76,7 @@ impl<'a> Retries<'a> {
             upstream: self.upstream,
             idempotent: self.idempotent,
             made: self.made,
+            was_lost: self.was_lost,
             denied: None,
             failed: SmallVec::new(),
             after: None,
@@ -103,11 +107,14 @@ impl<'a> Retries<'a> {
         race.is_some_and(|(race, number)| race.slow.get() == Some(*number))
     }
 
-    /// Whether sending the request again, after an idle connection turned out to be closed, does
-    /// no harm. Where retries are off, what may have been sent is not sent again even then.
-    pub(super) fn is_safe(&self, failure: Failure, standing: &Standing) -> bool {
-        let repeatable = self.idempotent && self.policy.times > 0;
-        standing.kept.get() && (failure == Failure::Unsent || repeatable)
+    /// Decides for sending the request again, after an idle connection turned out to be closed; that is no retry. What
+    /// may have arrived goes again only once, for it may be what ended the connection, and not where retries are off.
+    pub(super) fn resend(&mut self, failure: Failure, standing: &Standing) -> bool {
+        let is_harmless = failure == Failure::Unsent || {
+            let is_first = !std::mem::replace(&mut self.was_lost, true);
+            is_first && self.idempotent && self.policy.times > 0
+        };
+        is_harmless && standing.kept.get()
     }
 
     /// As [`Retries::claim`], after an answer. It is relayed if it asks to wait for longer than there
@@ -132,7 +139,7 @@ impl<'a> Retries<'a> {
     fn claim_after(&mut self, failure: Failure, answer: &ResponseHead, job: &Job<'_>) -> bool {
         let after = retry_after(self.policy, answer);
         let late = after.is_some_and(|after| {
-            let limit = job.route_limit();
+            let limit = job.wait_limit();
             limit.is_some_and(|limit| Instant::now() + after >= limit)
         });
         let claimed = !late && self.claim(failure, job.standing);

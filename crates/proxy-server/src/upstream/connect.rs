@@ -63,7 +63,7 @@ pub(crate) struct Whose<'a> {
 pub(crate) enum Wanted<'a> {
     /// Yes.
     Any(Whose<'a>),
-    /// No: what flows there has no end but the connection's.
+    /// No: what flows there has no end but the connection's, or the request was lost on one already.
     Fresh(Whose<'a>),
 }
 

@@ -5,11 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use proxy_server::ProxyOptions;
 use tokio::io::AsyncWriteExt;
+use tokio::sync::Barrier;
 use tokio::time::{Instant, sleep};
 
 use crate::rig::{
-    Backend, PATIENCE, Rig, config, eventually, fresh_address, ok, read_request, status,
+    Backend, Gone, PATIENCE, Rig, config, eventually, fresh_address, ok, read_request, status,
 };
 
 /// An upstream that reads each request and closes without an answer.
@@ -78,7 +81,7 @@ async fn an_endpoint_that_refuses_is_not_preferred_for_being_idle() {
             assert_eq!(client.response().await.text(), "alive");
         }
     });
-    futures_util::future::join_all(asking).await;
+    join_all(asking).await;
 }
 
 #[tokio::test]
@@ -166,6 +169,61 @@ async fn a_request_lost_on_an_idle_connection_goes_again_unless_retries_are_off(
         }
         assert_eq!(count.swap(0, Ordering::Relaxed), requests);
     }
+}
+
+/// It may be the request that kills whoever reads it.
+#[tokio::test]
+async fn a_request_is_not_lost_on_one_idle_connection_after_the_other() {
+    const IDLE: usize = 5;
+    let (count, all) = (Arc::new(AtomicUsize::new(0)), Arc::new(Barrier::new(IDLE)));
+    let seen = count.clone();
+    let backend = Backend::raw(move |mut stream, _| {
+        let (seen, all) = (seen.clone(), all.clone());
+        async move {
+            let mut buffer = Vec::new();
+            while let Some(request) = read_request(&mut stream, &mut buffer, 0).await {
+                if request.head.starts_with("GET /deadly ") {
+                    seen.fetch_add(1, Ordering::Relaxed);
+                    return;
+                }
+                all.wait().await;
+                stream.write_all(&ok("")).await.unwrap();
+            }
+        }
+    })
+    .await;
+    let options = ProxyOptions {
+        workers: 1,
+        ..ProxyOptions::default()
+    };
+    let policy = "retry: { when: [connect-failure], times: 1 }";
+    let outlier = "outlier: { consecutive_5xx: 1 }";
+    let rig = Rig::start_with(options, &config(policy, outlier, &[backend.address])).await;
+    join_all((0..IDLE).map(|_| rig.get("/"))).await;
+    assert_eq!(rig.get("/deadly").await.status, 502);
+    assert_eq!(count.load(Ordering::Relaxed), 2);
+    // The second time was on a new connection, where a failure is the endpoint's.
+    let ejected = "cluster_outlier_detection_ejections_enforced_total";
+    rig.counts(ejected, "", 1.0).await;
+}
+
+#[tokio::test]
+async fn a_request_with_a_body_waits_no_longer_for_a_connection_than_its_route_allows() {
+    let gone = Gone::new().await;
+    let patient = "connect_timeout: 1h";
+    let rig = Rig::start(&config("timeout: 50ms", patient, &[gone.address])).await;
+    let mut client = rig.connect().await;
+    let post = "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\n\r\nx";
+    client.send(post).await;
+    assert_eq!(client.response().await.status, 504);
+
+    // Nor does it pause for longer between two tries.
+    let route =
+        "timeout: 50ms\n    retry: { when: [connect-failure], back_off: { base: 1h, max: 1h } }";
+    let rig = Rig::start(&config(route, "", &[fresh_address()])).await;
+    let mut client = rig.connect().await;
+    client.send(post).await;
+    assert_eq!(client.response().await.status, 504);
 }
 
 #[tokio::test]

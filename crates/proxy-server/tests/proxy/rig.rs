@@ -13,7 +13,7 @@ use proxy_config::compiled::{CompiledConfig, Target};
 use proxy_config::{Compiled, ConfigSet, compile, parse_documents};
 use proxy_server::{ListenerOutcome, ProxyOptions, ProxyServer};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -327,6 +327,27 @@ impl Backend {
     /// The requests so far.
     pub(crate) fn seen(&self) -> Vec<Seen> {
         self.seen.lock().unwrap().clone()
+    }
+}
+
+/// An address at which nothing answers, not even by a refusal.
+pub(crate) struct Gone {
+    pub(crate) address: SocketAddr,
+    _full: (TcpListener, TcpStream),
+}
+
+impl Gone {
+    pub(crate) async fn new() -> Self {
+        // The kernel does not answer for a socket whose queue is full.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = socket.listen(0).unwrap();
+        let address = listener.local_addr().unwrap();
+        let queued = TcpStream::connect(address).await.unwrap();
+        Self {
+            address,
+            _full: (listener, queued),
+        }
     }
 }
 

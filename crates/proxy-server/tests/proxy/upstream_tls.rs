@@ -8,14 +8,13 @@ use mesh_health::{EndpointKey, Verdict};
 use proxy_server::ProxyOptions;
 use proxy_server::probe::Prober;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::mpsc;
 use tokio_rustls::rustls::HandshakeKind;
 use tokio_rustls::rustls::server::Acceptor;
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 
 use crate::certificates::{Authority, Pair};
-use crate::rig::{Backend, PATIENCE, Rig, config, eventually, ok};
+use crate::rig::{Backend, Gone, PATIENCE, Rig, config, eventually, ok};
 
 /// A server that says hi.
 async fn saying_hi(acceptor: TlsAcceptor) -> Backend {
@@ -581,18 +580,13 @@ async fn an_endpoint_that_says_nothing_to_a_made_up_host_is_not_harmed() {
 
 #[tokio::test]
 async fn a_machine_that_is_gone_is_blamed_whatever_name_was_asked_for() {
-    // The kernel does not answer for a socket whose queue is full.
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let gone = socket.listen(0).unwrap();
-    let address = gone.local_addr().unwrap();
-    let _queued = TcpStream::connect(address).await.unwrap();
+    let gone = Gone::new().await;
     let ca = Authority::new();
     let cluster = format!(
         "connect_timeout: 100ms\ntls: {{ {}, auto_sni: true }}\noutlier: {{ consecutive_5xx: 1 }}",
         trusting(&ca)
     );
-    let rig = Rig::start(&config("retry: { times: 0 }", &cluster, &[address])).await;
+    let rig = Rig::start(&config("retry: { times: 0 }", &cluster, &[gone.address])).await;
     let response = rig.get("/").await;
     assert_eq!(response.status, 503);
     assert!(response.header("proxy-status")[0].contains("error=connection_timeout"));
