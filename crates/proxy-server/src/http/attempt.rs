@@ -21,7 +21,7 @@ use super::job::Job;
 use super::record::Record;
 use super::retries::Retries;
 use super::retry::Failure;
-use super::routed::told_host;
+use super::routed::{own_host, told_host};
 use super::upgrade::Switch;
 use super::upload::Upload;
 use crate::deadline::Timer;
@@ -171,7 +171,9 @@ async fn open(
     is_wary: bool,
 ) -> Result<Opened, ConnectFault> {
     let limit = Limit(job.wait_limit());
+    // By its own name an endpoint is called where nothing else is said.
     let host = upstream.called(job.additions.target.host);
+    let host = host.filter(|_| own_host(job, &upstream.endpoints[endpoint]).is_none());
     let whose = Whose {
         ends: Some(&job.between),
         host: host.as_deref(),

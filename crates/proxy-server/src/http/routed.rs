@@ -125,11 +125,15 @@ pub(super) fn rewritten<'a>(
 
 /// The host that an endpoint is told: it may be its own name.
 pub(super) fn told_host<'a>(job: &'a Job<'_>, endpoint: &'a Endpoint) -> &'a str {
-    let own = match job.edits.route.rewrite.host {
+    own_host(job, endpoint).unwrap_or(job.additions.target.host)
+}
+
+/// The endpoint's own name, if that is the host that it is told.
+pub(super) fn own_host<'a>(job: &Job<'_>, endpoint: &'a Endpoint) -> Option<&'a str> {
+    match job.edits.route.rewrite.host {
         HostChange::FromEndpoint => endpoint.hostname.as_deref(),
         _ => None,
-    };
-    own.unwrap_or(job.additions.target.host)
+    }
 }
 
 /// The URL that the client asked for. Its scheme is what a trusted proxy before us says, if it does.

@@ -86,4 +86,15 @@ async fn a_certificate_has_to_be_for_the_name_that_was_asked_for() {
         let response = rig.get("/").await;
         assert_eq!(response.status, status, "{name}: {}", response.head);
     }
+
+    // With `auto_sni` it is the host that the endpoint is told, which the client's need not be.
+    let tls = format!("trusted_ca: {}, auto_sni: true", ca.ca().display());
+    let cluster = format!("endpoints: ['api.example:443']\ntls: {{ {tls} }}");
+    for (route, status) in [
+        ("to: web", 503),
+        ("{ to: web, rewrite: { host_from_endpoint: true } }", 200),
+    ] {
+        rig.apply(&config(route, &cluster)).await;
+        assert_eq!(rig.get("/").await.status, status, "{route}");
+    }
 }
