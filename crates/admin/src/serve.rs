@@ -144,6 +144,7 @@ mod tests {
     use super::*;
     use crate::Readiness;
     use serde_json::{Value, json};
+    use std::sync::Barrier;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     struct Up;
@@ -161,6 +162,43 @@ mod tests {
         fn status(&self) -> Value {
             json!({})
         }
+    }
+
+    /// Its metrics take until they have been waited for twice: as they begin, and to let them end.
+    struct Slow(Barrier);
+
+    impl Answers for Slow {
+        fn metrics(&self) -> String {
+            self.0.wait();
+            self.0.wait();
+            String::new()
+        }
+        fn readiness(&self) -> Readiness {
+            Up.readiness()
+        }
+        fn config_dump(&self) -> Value {
+            Up.config_dump()
+        }
+        fn status(&self) -> Value {
+            Up.status()
+        }
+    }
+
+    #[tokio::test]
+    async fn work_counts_until_it_ends_though_its_caller_left() {
+        let (node, at_work) = (Arc::new(Slow(Barrier::new(2))), Arc::new(Semaphore::new(1)));
+        let asked = answer(
+            Method::GET,
+            "/metrics".into(),
+            node.clone(),
+            at_work.clone(),
+        );
+        // It is asked once, and given up.
+        assert!(tokio::time::timeout(Duration::ZERO, asked).await.is_err());
+        node.0.wait();
+        let places = at_work.available_permits();
+        node.0.wait();
+        assert_eq!(places, 0);
     }
 
     #[tokio::test]

@@ -1,6 +1,7 @@
 //! Changes below `/skein/`: admitted one by one, whoever makes them and however.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use model::ConfigRevision;
 use store_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
@@ -12,7 +13,7 @@ use store_server::{Limits, Patience};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
-use crate::harness::{Mesh, delete, put};
+use crate::harness::{Mesh, delete, put, until};
 
 const WEB: &str = "/skein/config/default/Cluster/web";
 
@@ -181,6 +182,28 @@ async fn what_was_judged_on_a_stale_config_is_judged_anew() {
     node.kv().put(put(WEB, "mine")).await.unwrap();
     assert_eq!(node.rules.judgements(), 2);
     assert_eq!(node.store.image().config_revision(), ConfigRevision(2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn checks_hold_the_lane_though_their_caller_left() {
+    let mesh = Mesh::form(1).await;
+    let node = mesh.node(0);
+    let (go_on, held) = std::sync::mpsc::channel::<()>();
+    let held = std::sync::Mutex::new(held);
+    node.rules
+        .at_each(move |_, _| held.lock().unwrap().recv().unwrap_or(()));
+    let mut kv = node.kv();
+    let first = tokio::spawn(async move { kv.put(put(WEB, "1")).await });
+    let begun = async || (node.rules.judgements() == 1).then_some(());
+    until("its checks to begin", begun).await;
+    first.abort();
+    let mut kv = node.kv();
+    let mut second = tokio::spawn(async move { kv.put(put(WEB, "2")).await });
+    let overtakes = tokio::time::timeout(Duration::from_millis(300), &mut second).await;
+    let judgements = node.rules.judgements();
+    drop(go_on);
+    assert!(overtakes.is_err() && judgements == 1, "{overtakes:?}");
+    second.await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
