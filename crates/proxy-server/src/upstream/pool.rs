@@ -240,18 +240,13 @@ impl Endpoint {
         called: Option<&str>,
     ) -> Option<Connection> {
         let mut idle = self.idle.borrow_mut();
+        let is_its = |one: &Idle| {
+            let one = &one.connection;
+            one.introduced == introduced && one.called.as_deref() == called
+        };
         loop {
-            let mut connection = match (introduced, called) {
-                (None, None) => idle.pop()?.connection,
-                _ => {
-                    let is_its = |one: &Idle| {
-                        let one = &one.connection;
-                        one.introduced == introduced && one.called.as_deref() == called
-                    };
-                    let at = idle.iter().rposition(is_its)?;
-                    idle.remove(at).connection
-                }
-            };
+            let at = idle.iter().rposition(is_its)?;
+            let mut connection = idle.remove(at).connection;
             if !connection.life.is_over() && connection.reader.is_quiet() {
                 connection.reused = true;
                 return Some(connection);

@@ -97,4 +97,16 @@ async fn a_certificate_has_to_be_for_the_name_that_was_asked_for() {
         rig.apply(&config(route, &cluster)).await;
         assert_eq!(rig.get("/").await.status, status, "{route}");
     }
+
+    // A connection that was checked for a client's host does not do for the endpoint's own name.
+    let routes =
+        "{ match: { path: /own }, to: web, rewrite: { host_from_endpoint: true } }\n  - to: web";
+    let cluster = cluster.replace("['api.example", "['other.example");
+    rig.apply(&config(routes, &cluster)).await;
+    let mut client = rig.connect().await;
+    for (path, status) in [("/", 200), ("/own", 503)] {
+        let request = format!("GET {path} HTTP/1.1\r\nhost: api.example\r\n\r\n");
+        client.send(&request).await;
+        assert_eq!(client.response().await.status, status, "{path}");
+    }
 }
