@@ -79,14 +79,8 @@ pub(super) async fn attempt<C: ToClient, B: FromClient>(
         None => return Tried::Gone,
         Some(Ok(opened)) => opened,
         Some(Err(fault)) => {
-            let tried = connect_failed(&fault);
-            if matches!(tried, Tried::Failed(..))
-                && !retries.is_told_slow()
-                && !matches!(fault, ConnectFault::Name(_))
-            {
-                upstream.failed(endpoint, Seen::Local, Duration::default);
-            }
-            return tried;
+            note_unopened(job, (upstream, endpoint), &fault, retries);
+            return connect_failed(&fault);
         }
     };
     if job.expects_continue && !job.standing.invited.replace(true) && upload.is_untouched() {
@@ -130,7 +124,12 @@ pub(super) async fn attempt<C: ToClient, B: FromClient>(
     {
         upstream.failed(endpoint, seen, || now - began);
     }
-    tried.unwrap_or(Tried::Answered(record.connection))
+    let Some(tried) = tried else {
+        return Tried::Answered(record.connection);
+    };
+    // The wait for another try begins now, however long the client was silent before.
+    job.standing.progress.mark();
+    tried
 }
 
 /// Waits for `work`, unless the client leaves meanwhile.
@@ -192,7 +191,7 @@ async fn open(
             .await
             .map(Opened::Http1),
         UpstreamHttp::H2 | UpstreamHttp::Auto => {
-            let place = Box::pin(place(upstream, (endpoint, whose.host), timer, limit)).await?;
+            let place = Box::pin(place(upstream, (endpoint, wanted), timer, limit)).await?;
             Ok(match place {
                 Agreed::Http1(connection) => Opened::Http1(connection),
                 Agreed::Http2(place) => Opened::Http2(place),
@@ -382,6 +381,27 @@ fn fault_of(tried: Tried) -> Option<Seen> {
     }
 }
 
+/// Notes what it says about an endpoint that there is no connection to it.
+fn note_unopened(
+    job: &Job<'_>,
+    (upstream, endpoint): (&Upstream, usize),
+    fault: &ConnectFault,
+    retries: &Retries<'_>,
+) {
+    if matches!(fault, ConnectFault::Late | ConnectFault::Unanswered(_)) {
+        upstream.counters().timeouts.increment();
+    }
+    match *fault {
+        ConnectFault::Name(_) | ConnectFault::Overflow | ConnectFault::Late => return,
+        ConnectFault::Unanswered(since) if job.is_cut_short(since) => return,
+        ConnectFault::Unanswered(_) => upstream.endpoints[endpoint].note_reached(false),
+        ConnectFault::Failed(_) | ConnectFault::Tls(_) | ConnectFault::TimedOut => {}
+    }
+    if !retries.is_told_slow() {
+        upstream.failed(endpoint, Seen::Local, Duration::default);
+    }
+}
+
 fn connect_failed(fault: &ConnectFault) -> Tried {
     let reason = match fault {
         ConnectFault::Failed(error) => {
@@ -393,7 +413,9 @@ fn connect_failed(fault: &ConnectFault) -> Tried {
         ConnectFault::Name(fault) => return connect_failed(fault),
         ConnectFault::TimedOut => Reason::ConnectTimedOut,
         ConnectFault::Overflow => return Tried::Refused(Reason::Overflow),
-        ConnectFault::Late => return Tried::Refused(Reason::ResponseTimeout),
+        ConnectFault::Late | ConnectFault::Unanswered(_) => {
+            return Tried::Refused(Reason::ResponseTimeout);
+        }
     };
     Tried::Failed(Failure::Unsent, reason)
 }

@@ -77,7 +77,7 @@ impl Job<'_> {
     }
 
     /// Until when it may wait for a connection, or for its next try. Nobody reads a body meanwhile, so it cannot
-    /// arrive: the route's time counts from when it last moved.
+    /// arrive: the route's time counts from when the request came, or its last try with a connection ended.
     pub(super) fn wait_limit(&self) -> Option<Instant> {
         let is_unread = self.standing.finished.get().is_none();
         let timeout = self.timeout.filter(|_| is_unread);
@@ -113,19 +113,27 @@ impl Job<'_> {
 
     /// Whether it may be its caller's doing that a try that began then has no answer, but came to this.
     pub(super) fn is_callers_fault(&self, seen: Seen, began: Instant) -> bool {
-        let now = Instant::now();
-        let is_impatient = |end: Instant| end <= now && end < began + CALLER_PATIENCE;
         match seen {
-            Seen::Local => {
-                self.standing.awaits_client() || self.callers_end.is_some_and(is_impatient)
-            }
+            Seen::Local => self.standing.awaits_client() || self.is_cut_short(began),
             // Who withholds a body, or sends it byte by byte, sees any server give up at last. Whose turn it was just
             // then does not matter: a slow client can choose that, too.
             Seen::Broken => {
-                self.standing.finished.get().is_none() && now >= began + SERVER_PATIENCE
+                self.standing.finished.get().is_none() && began.elapsed() >= SERVER_PATIENCE
             }
             Seen::Status(_) => false,
         }
+    }
+
+    /// Whether its time is over, and its caller left little of it to an endpoint that was turned to then: by a short
+    /// deadline, or by taking most of the time for its body.
+    pub(super) fn is_cut_short(&self, began: Instant) -> bool {
+        let Some(end) = self.ends.filter(|end| *end <= Instant::now()) else {
+            return false;
+        };
+        let finished = self.standing.finished.get().unwrap_or(self.edits.started);
+        let left = end.saturating_duration_since(finished.max(began));
+        let is_chosen = self.callers_end == Some(end) || left < finished - self.edits.started;
+        is_chosen && left < CALLER_PATIENCE
     }
 
     pub(super) fn idle_limit(&self) -> Option<Instant> {

@@ -43,6 +43,8 @@ pub(crate) enum ConnectFault {
     Overflow,
     /// The caller's own limit passed.
     Late,
+    /// It did so while the endpoint had left this unanswered since then.
+    Unanswered(Instant),
 }
 
 /// The time limits of a request.
@@ -68,7 +70,7 @@ pub(crate) enum Wanted<'a> {
 }
 
 impl<'a> Wanted<'a> {
-    fn whose(self) -> Whose<'a> {
+    pub(super) fn whose(self) -> Whose<'a> {
         match self {
             Self::Any(whose) | Self::Fresh(whose) => whose,
         }
@@ -218,7 +220,8 @@ async fn open(
 ) -> Result<Connection, ConnectFault> {
     let counters = upstream.counters();
     counters.connections.increment();
-    let patience = Instant::now() + upstream.cluster.connect_timeout;
+    let began = Instant::now();
+    let patience = began + upstream.cluster.connect_timeout;
     let due = earlier(limit.0, Some(patience));
     let stands = Cell::new(false);
     let reached = reach(upstream, &upstream.endpoints[endpoint], whose, &stands);
@@ -242,7 +245,12 @@ async fn open(
                 false => fault,
             });
         }
-        Err(_) if limit.0.is_some_and(|at| at <= patience) => return Err(ConnectFault::Late),
+        Err(_) if limit.0.is_some_and(|at| at <= patience) => {
+            return Err(match may_lack_name() {
+                true => ConnectFault::Late,
+                false => ConnectFault::Unanswered(began),
+            });
+        }
         Err(_) => {
             counters.connect_failures.increment();
             counters.connect_timeouts.increment();

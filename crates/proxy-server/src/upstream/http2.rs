@@ -262,15 +262,15 @@ pub(crate) enum Agreed {
     Http2(Place),
 }
 
-/// A place for a stream to the endpoint of this number, called by this host: on a connection that is there, on one that
-/// is on its way, or on a new one.
+/// A place for a stream to the endpoint of this number: on a connection that is there, on one that
+/// is on its way, or on a new one. Whether a used one will do matters only where the endpoint speaks HTTP/1.1.
 pub(crate) async fn place(
     upstream: &Upstream,
-    (endpoint, host): (usize, Option<&str>),
+    (endpoint, wanted): (usize, Wanted<'_>),
     timer: &mut Timer,
     limit: Limit,
 ) -> Result<Agreed, ConnectFault> {
-    let whose = Whose { ends: None, host };
+    let whose @ Whose { host, .. } = wanted.whose();
     let known = &upstream.endpoints[endpoint];
     let streams = &known.streams;
     let most = upstream.cluster.connections.max_requests;
@@ -280,7 +280,7 @@ pub(crate) async fn place(
     let due = earlier(limit.0, Some(patience));
     loop {
         if known.speaks_http1.get() {
-            let connection = connect(upstream, endpoint, Wanted::Any(whose), timer, limit).await?;
+            let connection = connect(upstream, endpoint, wanted, timer, limit).await?;
             return agree(upstream, endpoint, connection, timer, limit).await;
         }
         if let Some(place) = streams.place(host) {

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use h2::server;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::rig::{
-    Backend, PATIENCE, Rig, config, fresh_address, ok, read_head, read_request, status,
+    Backend, Gone, PATIENCE, Rig, config, fresh_address, ok, read_head, read_request, status,
 };
 use crate::streams::{self, Call};
 
@@ -195,17 +196,65 @@ async fn who_is_slow_or_impatient_harms_no_endpoint() {
     .await;
     let cluster = format!("http: h2\n{cluster}");
     // With the first one the route decides how long is too long.
-    for (route, calls, ejected) in [("timeout: 20ms", 1, 1.0), ("timeout: 1h", 5, 0.0)] {
+    for (route, ejected) in [("timeout: 20ms", 1.0), ("timeout: 1h", 0.0)] {
         let rig = Rig::start(&config(route, &cluster, &[silent.address])).await;
         let client = streams::Client::connect(rig.address("edge")).await;
-        for _ in 0..calls {
+        let call = async || {
             let call = streams::ask("POST", "/a.B/C")
                 .header("content-type", "application/grpc")
                 .header("grpc-timeout", "40m");
-            let late = client.post(call, b"", None).await.unwrap();
-            assert_eq!(late.header("grpc-status"), "4", "{route}");
+            client.post(call, b"", None).await.unwrap()
+        };
+        assert_eq!(call().await.header("grpc-status"), "4", "{route}");
+        for _ in 0..10 {
+            call().await;
         }
         rig.counts(ENFORCED, "consecutive_5xx", ejected).await;
+    }
+}
+
+#[tokio::test]
+async fn who_ends_a_body_just_before_the_time_is_over_harms_no_endpoint() {
+    let silent = streams::upstream(server::Builder::new(), |call: Call, _| async move {
+        std::future::pending::<()>().await;
+        drop(call);
+    })
+    .await;
+    let cluster = "http: h2\npanic_threshold: 0\noutlier: { consecutive_5xx: 1 }";
+    let dawdle = async |route: &str, header: (&str, &str)| {
+        let rig = Rig::start(&config(route, cluster, &[silent.address])).await;
+        let client = streams::Client::connect(rig.address("edge")).await;
+        let call = streams::ask("POST", "/a.B/C").header("content-type", "application/grpc");
+        let (answer, mut body) = client.begin(call.header(header.0, header.1), false).await;
+        sleep(Duration::from_millis(1_200)).await;
+        // On a machine that holds this test up, the time is over already.
+        let _ = body.send_data(Bytes::new(), true);
+        streams::answer(answer).await.unwrap();
+        // It is judged before the client is told, and a judgement is carried out soon after.
+        sleep(Duration::from_millis(100)).await;
+        assert_eq!(rig.metric(ENFORCED, ""), 0.0, "{route}");
+    };
+    tokio::join!(
+        dawdle("timeout: 1h", ("grpc-timeout", "1500m")),
+        dawdle("max_stream_duration: 1500ms", ("te", "trailers")),
+    );
+}
+
+#[tokio::test]
+async fn an_endpoint_that_is_gone_is_blamed_though_the_route_ends_before_the_connect_timeout() {
+    let gone = Gone::new().await;
+    let cluster = "connect_timeout: 1h\noutlier: { consecutive_5xx: 1 }";
+    for request in ["GET", "POST"].map(|method| {
+        let length = usize::from(method == "POST");
+        format!("{method} / HTTP/1.1\r\nhost: a\r\ncontent-length: {length}\r\n\r\n")
+    }) {
+        let rig = Rig::start(&config("timeout: 200ms", cluster, &[gone.address])).await;
+        let mut client = rig.connect().await;
+        client.send(&request).await;
+        assert_eq!(client.response().await.status, 504);
+        rig.counts(ENFORCED, "", 1.0).await;
+        rig.counts("cluster_upstream_rq_timeout_total", "", 1.0)
+            .await;
     }
 }
 

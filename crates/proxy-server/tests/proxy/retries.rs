@@ -8,9 +8,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use proxy_server::ProxyOptions;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::Barrier;
-use tokio::time::{Instant, sleep};
+use tokio::sync::{Barrier, mpsc};
+use tokio::time::{Instant, sleep, timeout};
 
+use crate::certificates::Authority;
 use crate::rig::{
     Backend, Gone, PATIENCE, Rig, config, eventually, fresh_address, ok, read_request, status,
 };
@@ -175,12 +176,14 @@ async fn a_request_lost_on_an_idle_connection_goes_again_unless_retries_are_off(
 #[tokio::test]
 async fn a_request_is_not_lost_on_one_idle_connection_after_the_other() {
     const IDLE: usize = 5;
+    let ca = Authority::new();
+    let acceptor = ca.server(&ca.issue("own", &["a.example"]), false);
     let (count, all) = (Arc::new(AtomicUsize::new(0)), Arc::new(Barrier::new(IDLE)));
     let seen = count.clone();
-    let backend = Backend::raw(move |mut stream, _| {
-        let (seen, all) = (seen.clone(), all.clone());
+    let backend = Backend::raw(move |stream, _| {
+        let (seen, all, accept) = (seen.clone(), all.clone(), acceptor.accept(stream));
         async move {
-            let mut buffer = Vec::new();
+            let (mut stream, mut buffer) = (accept.await.unwrap(), Vec::new());
             while let Some(request) = read_request(&mut stream, &mut buffer, 0).await {
                 if request.head.starts_with("GET /deadly ") {
                     seen.fetch_add(1, Ordering::Relaxed);
@@ -188,23 +191,60 @@ async fn a_request_is_not_lost_on_one_idle_connection_after_the_other() {
                 }
                 all.wait().await;
                 stream.write_all(&ok("")).await.unwrap();
+                stream.flush().await.unwrap();
             }
         }
     })
     .await;
-    let options = ProxyOptions {
-        workers: 1,
-        ..ProxyOptions::default()
-    };
-    let policy = "retry: { when: [connect-failure], times: 1 }";
-    let outlier = "outlier: { consecutive_5xx: 1 }";
-    let rig = Rig::start_with(options, &config(policy, outlier, &[backend.address])).await;
-    join_all((0..IDLE).map(|_| rig.get("/"))).await;
-    assert_eq!(rig.get("/deadly").await.status, 502);
-    assert_eq!(count.load(Ordering::Relaxed), 2);
-    // The second time was on a new connection, where a failure is the endpoint's.
-    let ejected = "cluster_outlier_detection_ejections_enforced_total";
-    rig.counts(ejected, "", 1.0).await;
+    for http in ["h1", "auto"] {
+        let options = ProxyOptions {
+            workers: 1,
+            ..ProxyOptions::default()
+        };
+        let policy = "retry: { when: [connect-failure], times: 1 }";
+        let tls = format!(
+            "tls: {{ sni: a.example, trusted_ca: {} }}",
+            ca.ca().display()
+        );
+        let cluster = format!("http: {http}\n{tls}\noutlier: {{ consecutive_5xx: 1 }}");
+        let rig = Rig::start_with(options, &config(policy, &cluster, &[backend.address])).await;
+        join_all((0..IDLE).map(|_| rig.get("/"))).await;
+        assert_eq!(rig.get("/deadly").await.status, 502);
+        assert_eq!(count.swap(0, Ordering::Relaxed), 2, "{http}");
+        // The second time was on a new connection, where a failure is the endpoint's.
+        let ejected = "cluster_outlier_detection_ejections_enforced_total";
+        rig.counts(ejected, "", 1.0).await;
+    }
+}
+
+#[tokio::test]
+async fn the_pauses_of_a_client_in_its_body_do_not_count_against_a_retry() {
+    let (gave_up, mut given_up) = mpsc::channel(1);
+    let backend = Backend::raw(move |mut stream, connection| {
+        let gave_up = gave_up.clone();
+        async move {
+            let mut buffer = Vec::new();
+            let request = read_request(&mut stream, &mut buffer, connection);
+            if connection == 0 {
+                // For longer than the route's time.
+                let _ = timeout(Duration::from_millis(1_200), request).await;
+                return;
+            }
+            gave_up.send(()).await.unwrap();
+            request.await.unwrap();
+            stream.write_all(&ok("")).await.unwrap();
+        }
+    })
+    .await;
+    let rig = Rig::start(&config("timeout: 1s", "", &[backend.address])).await;
+    let mut client = rig.connect().await;
+    client
+        .send("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\r\nx")
+        .await;
+    let again = timeout(PATIENCE, given_up.recv()).await;
+    again.expect("another try");
+    client.send("y").await;
+    assert_eq!(client.response().await.status, 200);
 }
 
 #[tokio::test]
