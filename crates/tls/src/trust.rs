@@ -80,7 +80,8 @@ impl Expected {
 ///
 /// `openssl req -x509` makes certificates that say they are CAs, and one of them is often given to a
 /// server and to those who call it. webpki takes no CA for the end of a chain, and says so only after
-/// it looked at the time. Whoever has the key of a trusted CA could sign any other certificate.
+/// it looked at the time. Whoever has the key of a trusted CA could sign any other certificate, unless
+/// that is constrained to some names.
 fn or_itself(
     chain: Result<(), Error>,
     own: &CertificateDer<'_>,
@@ -92,8 +93,10 @@ fn or_itself(
         }
         _ => false,
     };
-    let is_trusted =
-        || webpki::anchor_from_trusted_cert(own).is_ok_and(|own| roots.roots.contains(&own));
+    let is_trusted = || {
+        let own = webpki::anchor_from_trusted_cert(own);
+        own.is_ok_and(|own| own.name_constraints.is_none() && roots.roots.contains(&own))
+    };
     chain.or_else(|fault| {
         if is_ca(&fault) && is_trusted() {
             Ok(())
@@ -241,7 +244,10 @@ impl ServerCertVerifier for Servers {
 mod tests {
     use std::time::Duration;
 
-    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, date_time_ymd};
+    use rcgen::{
+        BasicConstraints, CertificateParams, GeneralSubtree, IsCa, KeyPair, NameConstraints,
+        date_time_ymd,
+    };
 
     use super::*;
 
@@ -256,6 +262,26 @@ mod tests {
 
     fn year(year: u64) -> UnixTime {
         UnixTime::since_unix_epoch(Duration::from_secs((year - 1970) * 31_556_952 + 86_400))
+    }
+
+    #[test]
+    fn a_ca_that_may_sign_some_names_only_cannot_give_itself_others() {
+        let key = KeyPair::generate().unwrap();
+        let [trusted, forged] = ["partner.example", "admin.example"].map(|name| {
+            let mut parameters = CertificateParams::new(vec![name.to_owned()]).unwrap();
+            parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            parameters.name_constraints = Some(NameConstraints {
+                permitted_subtrees: vec![GeneralSubtree::DnsName("partner.example".into())],
+                excluded_subtrees: Vec::new(),
+            });
+            CertificateDer::from(parameters.self_signed(&key).unwrap())
+        });
+        let mut roots = RootCertStore::empty();
+        roots.add(trusted).unwrap();
+        let servers = Servers::new(Arc::new(roots), Expected::any());
+        let name = ServerName::try_from("admin.example").unwrap();
+        let verified = servers.verify_server_cert(&forged, &[], &name, &[], year(2026));
+        verified.unwrap_err();
     }
 
     #[test]
