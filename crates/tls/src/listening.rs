@@ -162,9 +162,8 @@ impl Source for ListenerTerms {
             not_after: pair.not_after,
         });
         let expiries = expiries.collect();
-        // A ticket stands for a check that was made: one of another CA's time must not count.
-        let kept = before.filter(|(known, _)| known.client_ca == contents.client_ca);
-        let kept = kept.map(|(_, made)| Arc::clone(&made.config.ticketer));
+        let kept = before.map(|(_, made)| Arc::clone(&made.config.ticketer));
+        let kept = kept.filter(|ticketer| ticketer.enabled());
         let clients = self.clients.as_ref().zip(contents.client_ca.as_ref());
         let clients = clients.map(|(terms, read)| terms.admitted(read));
         let admission = Admission {
@@ -216,9 +215,11 @@ impl ListenerTerms {
         // All that is needed to resume is in the ticket, which any worker can open.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         match ticketer.map_or_else(new_ticketer, Ok) {
-            Ok(ticketer) => config.ticketer = ticketer,
+            // A client's certificate is not checked again when it resumes, and each ticket is good for the next: one
+            // that has expired would be let in for ever.
+            Ok(ticketer) if admitted.is_none() => config.ticketer = ticketer,
             // Without randomness nothing can be resumed, nor begun.
-            Err(_) => config.send_tls13_tickets = 0,
+            _ => config.send_tls13_tickets = 0,
         }
         Ok(config)
     }

@@ -150,9 +150,9 @@ async fn clients_show_a_certificate_where_they_have_to() {
     assert!(!comes_in(Some(&strange)).await);
 }
 
-/// A ticket stands for a check: what that would find out now counts.
+/// A ticket would stand for a check of the past, and each one is good for the next: no certificate would ever end.
 #[tokio::test]
-async fn nobody_resumes_what_would_not_be_begun_any_more() {
+async fn who_has_to_show_a_certificate_does_so_in_every_handshake() {
     let (ca, next) = (Authority::new(), Authority::new());
     let own = ca.issue("own", &["a.example"]);
     let good = ca.issue("good", &["client.example"]);
@@ -176,21 +176,19 @@ async fn nobody_resumes_what_would_not_be_begun_any_more() {
         client.try_response().await?;
         client.stream.get_ref().1.handshake_kind()
     };
-    let clients = [(); 2].map(|()| Arc::new(ca.client(Some(&good))));
-    for known in &clients {
-        assert_eq!(comes(known).await, Some(HandshakeKind::Full));
-        assert_eq!(comes(known).await, Some(HandshakeKind::Resumed));
+    let known = Arc::new(ca.client(Some(&good)));
+    for _ in 0..2 {
+        assert_eq!(comes(&known).await, Some(HandshakeKind::Full));
     }
     // Other names are asked for.
     rig.apply(&asks("other.example")).await;
-    assert_eq!(comes(&clients[0]).await, None);
+    assert_eq!(comes(&known).await, None);
     rig.apply(&asks("client.example")).await;
-    assert_eq!(comes(&clients[1]).await, Some(HandshakeKind::Full));
-    assert_eq!(comes(&clients[1]).await, Some(HandshakeKind::Resumed));
+    assert_eq!(comes(&known).await, Some(HandshakeKind::Full));
     // Another CA is trusted.
     std::fs::copy(next.ca(), &trusted).unwrap();
     rig.counts("listener_ssl_reload_total", "", 1.0).await;
-    assert_eq!(comes(&clients[1]).await, None);
+    assert_eq!(comes(&known).await, None);
 }
 
 #[tokio::test]
