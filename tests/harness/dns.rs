@@ -27,6 +27,8 @@ pub enum Mood {
     Failing,
     /// It says that it cannot, to questions for IPv6 alone.
     FailingForIpv6,
+    /// The same for IPv4.
+    FailingForIpv4,
     /// It says nothing.
     Silent,
     /// It says over UDP that the answer is too long for that.
@@ -179,6 +181,7 @@ impl Zone {
             Mood::Garbage => return Some(vec![0xff; 64]),
             Mood::Failing => true,
             Mood::FailingForIpv6 => asked == AAAA,
+            Mood::FailingForIpv4 => asked == A,
             Mood::Good | Mood::Truncating => self.failing.contains(&name),
         };
         let truncates = self.mood == Mood::Truncating && is_udp;

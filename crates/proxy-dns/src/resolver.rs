@@ -227,7 +227,7 @@ impl Settled {
         if let Some(host) = self.known(name) {
             return Ok(host);
         }
-        let (v4, v6) = tokio::join!(
+        let (v4, mut v6) = tokio::join!(
             self.records(name, RecordType::A),
             self.records(name, RecordType::AAAA)
         );
@@ -236,6 +236,10 @@ impl Settled {
             (Ok(_), Err(_)) => Some(true),
             _ => None,
         };
+        if let (Err(_), Ok(v6)) = (&v4, &mut v6) {
+            // Addresses without a way to them are for hosts that surely have no others.
+            v6.data.retain(|data| data.ip_addr().is_some_and(is_routed));
+        }
         let (v4, v6) = match (v4, v6) {
             (Err(fault), Err(_)) => return Err(fault),
             // That there are none of one kind says nothing of the other.

@@ -245,6 +245,18 @@ async fn a_server_that_fails_for_ipv6_hides_no_other_address() {
 }
 
 #[tokio::test]
+async fn a_server_that_fails_for_ipv4_brings_no_address_that_there_is_no_way_to() {
+    let server = DnsServer::start(0);
+    // Without the name of an interface there is none to such a one.
+    server.host("api.test", &["10.0.0.1", "fe80::1"]);
+    let rig = Rig::start(&server, Vec::new(), &["api.test:80"]).await;
+    assert_eq!(rig.endpoints("api.test:80"), ["10.0.0.1:80"]);
+    server.be(Mood::FailingForIpv4);
+    rig.until_fault("Server Failure").await;
+    assert_eq!(rig.endpoints("api.test:80"), ["10.0.0.1:80"]);
+}
+
+#[tokio::test]
 async fn a_restart_begins_with_what_was_known_and_names_that_nobody_wants_are_forgotten() {
     let server = DnsServer::start(0);
     server.host("api.test", &["10.0.0.1"]);
