@@ -118,6 +118,29 @@ fn a_node_that_does_not_probe_knows_and_takes_over_when_a_prober_dies() {
     wait_verdict(&mesh, dies.address, "unhealthy");
 }
 
+/// Whoever does not have a cluster cannot probe it, so it is shared out among nobody.
+#[test]
+fn a_cluster_of_one_node_has_all_its_endpoints_probed() {
+    let mesh = Mesh::start(4);
+    let node = &mesh.nodes[0];
+    // One in four would be left to the three others.
+    let dead = (101..141).map(|last| (mesh.subnet.ip(last), 8000).into());
+    let dead: Vec<SocketAddr> = dead.collect();
+    let own = format!("nodes: [{}]\n", node.name);
+    let config = config(&dead).replace("---\n", &format!("{own}---\n"));
+    mesh.apply(&format!("{config}{own}"));
+    until("all are found unhealthy", || {
+        let explained = node.skein(&["explain", "/", "-o", "json"]).ok().json();
+        let endpoints = explained["chosen"]["targets"][0]["endpoints"]
+            .as_array()
+            .unwrap();
+        let found = endpoints
+            .iter()
+            .filter(|one| one["health"]["verdict"] == "unhealthy");
+        found.count() == dead.len()
+    });
+}
+
 #[test]
 fn when_all_endpoints_fail_their_probes_requests_are_tried_all_the_same() {
     let mesh = Mesh::start(1);

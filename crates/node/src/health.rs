@@ -131,14 +131,14 @@ fn reassign(
     (key, probes): (&Arc<str>, BTreeMap<EndpointKey, Probe>),
     (live, own): (&BTreeSet<NodeId>, NodeId),
 ) {
-    let (sockets, shared): (Vec<_>, Vec<_>) =
-        probes.iter().partition(|(_, probe)| probe.socket.is_some());
+    let (shared, unshared): (Vec<_>, Vec<_>) =
+        probes.iter().partition(|(_, probe)| probe.is_shared);
     assignment.replace(
         live,
         key,
         shared.iter().map(|(endpoint, _)| endpoint.address),
     );
-    for (endpoint, _) in sockets {
+    for (endpoint, _) in unshared {
         assignment.keep_own(own, endpoint.clone());
     }
     probe_share((prober, assignment), (key, probes), own);
@@ -172,16 +172,16 @@ async fn news<A, B, C>(
     }
 }
 
-/// Who probes what. A Unix socket is each node's own: what one finds there says nothing to others.
+/// Who probes what.
 fn assign(
     probes: &BTreeMap<EndpointKey, Probe>,
     live: &BTreeSet<NodeId>,
     own: NodeId,
 ) -> Assignment {
-    let (sockets, shared): (Vec<_>, Vec<_>) =
-        probes.iter().partition(|(_, probe)| probe.socket.is_some());
+    let (shared, unshared): (Vec<_>, Vec<_>) =
+        probes.iter().partition(|(_, probe)| probe.is_shared);
     let mut assignment = Assignment::new(live, shared.into_iter().map(|(key, _)| key.clone()));
-    for (key, _) in sockets {
+    for (key, _) in unshared {
         assignment.keep_own(own, key.clone());
     }
     assignment
@@ -215,6 +215,8 @@ fn probe(cluster: &Cluster, endpoint: &Endpoint) -> Option<(EndpointKey, Probe)>
     };
     let (socket, hostname) = (endpoint.socket.clone(), endpoint.hostname.clone());
     let probe = Probe {
+        // A Unix socket is each node's own: what one finds there says nothing to others.
+        is_shared: probe.is_shared && socket.is_none(),
         socket,
         hostname,
         ..probe
@@ -290,6 +292,7 @@ mod tests {
             socket: None,
             hostname: Some(hostname.into()),
             proxy_protocol: None,
+            is_shared: true,
             every: Duration::from_millis(10),
             timeout: Duration::from_secs(1),
             unhealthy_after: 1,

@@ -137,7 +137,10 @@ pub(crate) fn cluster(
     let service = |service: &Reference| Origin::Service(service.resolve(resource.namespace()));
     let services = spec.service.iter().map(service).map(Lookup::plain);
     let probe = match &spec.probe {
-        Some(given) => Some(probe_of(given, spec, tls.as_ref(), secrets)?),
+        Some(given) => Some(Probe {
+            is_shared: resource.metadata.nodes.is_none(),
+            ..probe_of(given, spec, tls.as_ref(), secrets)?
+        }),
         None => None,
     };
     Some(Cluster {
@@ -208,7 +211,9 @@ fn probe_of(
     };
     let tls = match &cluster.tls {
         Some(spec) if spoken != cluster.http => {
-            Some(Arc::new(tls::cluster(spec, spoken, secrets)?))
+            let mut spec = spec.clone();
+            spec.alpn = None;
+            Some(Arc::new(tls::cluster(&spec, spoken, secrets)?))
         }
         _ => tls.cloned(),
     };
@@ -248,6 +253,7 @@ fn probe(spec: &ProbeSpec) -> Probe {
         socket: None,
         hostname: None,
         proxy_protocol: None,
+        is_shared: true,
         every: time(spec.every, PROBE_EVERY),
         timeout: time(spec.timeout, PROBE_TIMEOUT),
         unhealthy_after: spec.unhealthy_after.unwrap_or(UNHEALTHY_AFTER),

@@ -26,6 +26,9 @@ pub struct Probe {
     pub hostname: Option<Arc<str>>,
     /// The version of the PROXY header to begin with, if any.
     pub proxy_protocol: Option<ProxyProtocolVersion>,
+    /// Whether the nodes share the work out. Not where only some of them have the cluster, or the endpoint is
+    /// something else on each.
+    pub is_shared: bool,
     /// The time between two probes of one prober.
     pub every: Duration,
     /// The time for an answer.

@@ -186,6 +186,12 @@ fn check_cluster(spec: &ClusterSpec, findings: &mut Findings) {
     });
     if let Some(tls) = &spec.tls {
         tls::check_cluster(tls, findings);
+        let offered = tls.alpn.as_ref();
+        let lacks_h2 = offered.is_some_and(|all| all.iter().all(|one| one.as_str() != "h2"));
+        let is_mute = spec.http == UpstreamHttp::H2 && lacks_h2;
+        findings.refuse_if(is_mute, "tls.alpn", || {
+            "HTTP/2 has to be agreed on, and is not offered; add h2, or leave this out".into()
+        });
         let has_name = tls.sni.is_some() || tls.auto_sni;
         let nameless = !has_name && tls.subject_alt_names.is_empty();
         let has_socket = spec

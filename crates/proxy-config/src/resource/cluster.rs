@@ -35,7 +35,7 @@ pub struct ClusterSpec {
     /// How an endpoint is chosen.
     #[serde(default, skip_serializing_if = "is_default")]
     pub balance: Balance,
-    /// The active health check; left out: none.
+    /// The active health check: by three nodes for all, or with `nodes` by each of those for itself. Left out: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<Box<ProbeSpec>>,
     /// Whether, and how, TLS is spoken with the endpoints, by probes too; left out: it is not.
@@ -249,7 +249,7 @@ pub struct ProbeSpec {
     /// `""`; SERVING is healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grpc: Option<String>,
-    /// `true`: it is enough that a connection can be made.
+    /// `true`: it is enough that a connection can be made: with TLS, unless only requests have a name for that (`auto_sni`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tcp: Option<bool>,
     /// For `http` and `grpc`: the `Host` header; left out: the endpoint's name, if it has one, or its

@@ -10,7 +10,8 @@ use crate::words::Reference;
 
 /// Copies requests to another cluster, whose answers nobody sees (Envoy's shadowing). A copy is made
 /// when the request has been received, never slows it, and is left out where its body is longer than
-/// 64 KiB, where a worker has 128 copies under way, or where the cluster's limits are reached.
+/// 64 KiB or was not read, because no endpoint could be reached for it, where a worker has 128 copies under way, or
+/// where the cluster's limits are reached.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MirrorSpec {
@@ -20,7 +21,7 @@ pub struct MirrorSpec {
     #[serde(default, skip_serializing_if = "is_default")]
     pub percent: Percent,
     /// `true`: the copy has the host of the request. Left out: `-shadow` behind its name, so that
-    /// whoever gets it can tell (as in Envoy).
+    /// whoever gets it can tell (as in Envoy). With `host_from_endpoint` it has that of its own endpoint either way.
     #[serde(default, skip_serializing_if = "is_default")]
     pub keep_host: bool,
 }

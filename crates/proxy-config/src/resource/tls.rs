@@ -78,8 +78,8 @@ pub struct ClusterTlsSpec {
     /// The oldest version that is spoken; left out: TLSv1_2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub minimum_version: Option<TlsVersion>,
-    /// What is spoken above TLS, the best first; left out: h2 if that is the cluster's `http`, else
-    /// nothing is said of it.
+    /// What is spoken above TLS, the best first; left out: what the cluster's `http` speaks, and for h1
+    /// nothing is said of it. Requests go by `http` all the same, so `h2` is offered in vain, and to their harm, with h1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alpn: Option<Vec<AlpnName>>,
 }
@@ -104,7 +104,7 @@ pub struct CertificateFiles {
     pub private_key: FilePath,
 }
 
-/// What clients have to show.
+/// What clients have to show. They do so in every handshake: sessions are not resumed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ClientCertificateSpec {

@@ -65,6 +65,10 @@ fn what_cannot_be_meant_is_refused_where_it_stands() {
             "http: which HTTP is spoken is agreed on in the TLS handshake; add `tls`, or give h1",
         ),
         (
+            "{kind: Cluster, name: a, http: h2, tls: {alpn: [http/1.1]}, endpoints: ['10.0.0.1:80']}".into(),
+            "tls.alpn: HTTP/2 has to be agreed on",
+        ),
+        (
             cluster("{ sni: 10.0.0.1 }"),
             "tls.sni: not the name of a host",
         ),

@@ -79,7 +79,7 @@ pub(super) async fn observe(
         if let Some(version) = probe.proxy_protocol {
             stream.write_all(&introduction(version, None)).await?;
         }
-        let stream = match &probe.tls {
+        let stream = match probe.tls.as_ref().filter(|tls| !is_nameless(probe, tls)) {
             None => Stream::from(stream),
             Some(tls) => {
                 let calling = callers.calling(tls).await?;
@@ -111,6 +111,12 @@ pub(super) async fn observe(
     tokio::time::timeout(probe.timeout, attempt)
         .await
         .unwrap_or(Err(ProbeFault::TimedOut))
+}
+
+/// Whether a probe only connects, and has no name that a certificate could be checked for.
+fn is_nameless(probe: &Probe, tls: &ClusterTls) -> bool {
+    let has_name = probe.hostname.is_some() || !tls.subject_alt_names.is_empty();
+    probe.kind == ProbeKind::Tcp && tls.auto_sni && !has_name
 }
 
 /// The host that a probe asks for, where requests say by which host an endpoint is called.
@@ -216,6 +222,7 @@ mod tests {
             socket: None,
             hostname: None,
             proxy_protocol: None,
+            is_shared: true,
             kind: ProbeKind::Http {
                 path: "/healthz".into(),
                 host: None,

@@ -16,6 +16,7 @@ fn tcp(unhealthy_after: u32) -> Probe {
         socket: None,
         hostname: None,
         proxy_protocol: None,
+        is_shared: true,
         kind: ProbeKind::Tcp,
         every: Duration::from_millis(20),
         timeout: Duration::from_secs(5),

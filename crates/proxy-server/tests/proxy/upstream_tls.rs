@@ -333,6 +333,25 @@ async fn which_http_is_spoken_can_be_agreed_on() {
     }
 }
 
+/// Waits until the probe of a cluster with these settings comes to this verdict.
+async fn is_found(expected: Verdict, cluster: &str, backend: &Backend) {
+    let compiled = crate::rig::compiled(&config("", cluster, &[backend.address]));
+    let cluster = compiled.clusters.values().next().unwrap();
+    let key = EndpointKey {
+        cluster: "default/web".into(),
+        address: backend.address,
+    };
+    let mut prober = Prober::new();
+    prober.assign([(key, cluster.probe.clone().unwrap())].into());
+    let reports = prober.reports();
+    eventually("a verdict", || {
+        let reports = reports.borrow();
+        let verdicts = reports.get("default/web").map(|report| &report.verdicts);
+        verdicts.and_then(|v| v.get(&backend.address)).copied() == Some(expected)
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn probes_speak_tls_too() {
     let (ca, foreign) = (Authority::new(), Authority::new());
@@ -343,29 +362,17 @@ async fn probes_speak_tls_too() {
             "tls: {{ {} }}\nprobe: {{ http: /, every: 50ms, unhealthy_after: 1, healthy_after: 1 }}",
             trusting(trusted)
         );
-        let probe = crate::rig::compiled(&config("", &cluster, &[backend.address]));
-        let probe = probe
-            .clusters
-            .values()
-            .next()
-            .unwrap()
-            .probe
-            .clone()
-            .unwrap();
-        let key = EndpointKey {
-            cluster: "default/web".into(),
-            address: backend.address,
-        };
-        let mut prober = Prober::new();
-        prober.assign([(key, probe)].into());
-        let reports = prober.reports();
-        eventually("a verdict", || {
-            let reports = reports.borrow();
-            let verdicts = reports.get("default/web").map(|report| &report.verdicts);
-            verdicts.and_then(|v| v.get(&backend.address)).copied() == Some(expected)
-        })
-        .await;
+        is_found(expected, &cluster, &backend).await;
     }
+}
+
+#[tokio::test]
+async fn a_probe_of_tcp_needs_no_name_where_only_requests_have_one() {
+    let ca = Authority::new();
+    let backend = saying_hi(ca.server(&ca.issue("own", &["api.example"]), false)).await;
+    let tls = format!("tls: {{ {}, auto_sni: true }}", trusting(&ca));
+    let cluster = format!("{tls}\nprobe: {{ tcp: true, every: 50ms }}");
+    is_found(Verdict::Healthy, &cluster, &backend).await;
 }
 
 #[tokio::test]
@@ -721,24 +728,10 @@ async fn a_probe_asks_the_health_service_over_tls() {
         })
         .await;
         let cluster = format!(
-            "http: h2\ntls: {{ {}, auto_sni: true }}\n\
+            "tls: {{ {}, auto_sni: true, alpn: [http/1.1] }}\n\
              probe: {{ grpc: shop, host: api.example, every: 50ms, unhealthy_after: 1, healthy_after: 1 }}",
             trusting(&ca)
         );
-        let compiled = crate::rig::compiled(&config("", &cluster, &[backend.address]));
-        let cluster = compiled.clusters.values().next().unwrap();
-        let key = EndpointKey {
-            cluster: "default/web".into(),
-            address: backend.address,
-        };
-        let mut prober = Prober::new();
-        prober.assign([(key, cluster.probe.clone().unwrap())].into());
-        let reports = prober.reports();
-        eventually("a verdict", || {
-            let reports = reports.borrow();
-            let verdicts = reports.get("default/web").map(|report| &report.verdicts);
-            verdicts.and_then(|v| v.get(&backend.address)).copied() == Some(expected)
-        })
-        .await;
+        is_found(expected, &cluster, &backend).await;
     }
 }

@@ -131,6 +131,7 @@ mod tests {
             socket: None,
             hostname: None,
             proxy_protocol: None,
+            is_shared: true,
             kind: ProbeKind::Grpc {
                 service: "a.B".into(),
                 host: None,
