@@ -294,6 +294,20 @@ fn in_one_form(made: String) -> Result<String, RewriteFault> {
     if made.len() > PATH_BYTES_MAX {
         return Err(RewriteFault::TooLong);
     }
+    // A client's dots that were part of a name would lead out of the folder that the config means.
+    let is_dots = |segment: &str| {
+        matches!(
+            &*segment.to_ascii_lowercase().replace("%2e", "."),
+            "." | ".."
+        )
+    };
+    if made
+        .split('/')
+        .filter(|segment| segment.starts_with(['.', '%']))
+        .any(is_dots)
+    {
+        return Err(RewriteFault::NoPath);
+    }
     // `%2F` is there only where Defaults keep it.
     let path = normalize_path(&made, EscapedSlashes::Keep).map_err(|_| RewriteFault::NoPath)?;
     Ok(match path {
@@ -335,7 +349,6 @@ mod tests {
             ("^/old", "", "/old/a", "/a"),
             ("^", "/pre", "/a", "/pre/a"),
             // What comes out is in the one form.
-            ("b", "../c", "/a/b", "/c"),
             ("b", "%2f%41", "/a/b", "/a/%2FA"),
         ] {
             let found = substituted(pattern, text, path);
@@ -353,6 +366,19 @@ mod tests {
             ("^.*$", "", "/a", RewriteFault::NoPath),
             ("a", "../..", "/a", RewriteFault::NoPath),
             ("a", "%zz", "/a", RewriteFault::NoPath),
+            // What was a part of a name does not lead out of the folder.
+            (
+                "^/my-(.*)$",
+                r"/public/\1",
+                "/my-../admin",
+                RewriteFault::NoPath,
+            ),
+            (
+                "^/my-(.*)5(.*)$",
+                r"/public/\1e\2",
+                "/my-.%25/admin",
+                RewriteFault::NoPath,
+            ),
         ] {
             let found = substituted(pattern, text, path);
             assert_eq!(found, Err(fault), "{pattern} {text}");
