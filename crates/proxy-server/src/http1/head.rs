@@ -154,12 +154,13 @@ fn find_end(buffer: &[u8], from: usize, ends: LineEnds) -> Result<Option<usize>,
 
 /// Refuses a request target whose path is too long, or that is no URI.
 pub(crate) fn check_target(target: &str) -> Result<(), HeadFault> {
-    if target.find('?').unwrap_or(target.len()) > PATH_BYTES_MAX {
+    let path = &target[..target.find('?').unwrap_or(target.len())];
+    if path.len() > PATH_BYTES_MAX {
         return Err(HeadFault::TargetTooLong);
     }
-    // `#` is never sent, `\` is taken for `/` by some, and the rest is no URI (RFC 3986).
-    let foreign = |byte: u8| !byte.is_ascii_graphic() || matches!(byte, b'#' | b'\\');
-    if target.bytes().any(foreign) {
+    // `#` is never sent, `\` in a path is taken for `/` by some, and the rest is no URI (RFC 3986).
+    let foreign = |byte: u8| !byte.is_ascii_graphic() || byte == b'#';
+    if target.bytes().any(foreign) || path.contains('\\') {
         return Err(HeadFault::Malformed(
             "the request target has a character that no URI has",
         ));
