@@ -101,7 +101,12 @@ fn may_pass(name: &HeaderName) -> bool {
             | header::UPGRADE
     ) && !matches!(
         name.as_str(),
-        "forwarded" | "keep-alive" | "proxy-connection" | "x-real-ip" | "x-request-id"
+        "forwarded"
+            | "keep-alive"
+            | "proxy-connection"
+            | "x-envoy-original-path"
+            | "x-real-ip"
+            | "x-request-id"
     ) && !name.as_str().starts_with("x-forwarded-")
 }
 
@@ -114,7 +119,7 @@ mod tests {
         let mut buffer = BytesMut::from(
             "x-sum: 1\r\nHost: evil\r\ncontent-length: 9\r\nX-Forwarded-For: 1.1.1.1\r\n\
              x-forwarded-proto: https\r\nforwarded: for=1.1.1.1\r\nx-request-id: a\r\n\
-             x_forwarded_for: 1.1.1.1\r\nContent-Type: a\r\ncontent_type: a\r\nx_sum: 2\r\n\r\nnext",
+             x_forwarded_for: 1.1.1.1\r\nx-envoy-original-path: /\r\nContent-Type: a\r\ncontent_type: a\r\nx_sum: 2\r\n\r\nnext",
         );
         let trailers = parse_trailers(&mut buffer).unwrap().unwrap();
         assert_eq!(&buffer[..], b"next");
