@@ -371,16 +371,15 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
     /// Makes the changes of the answer's headers that the config asks for.
     pub(super) fn dress(&mut self) {
         let job = self.job;
-        if let Some(cookie) = &job.affinity.cookie {
-            let headers = &mut self.client.answer.headers;
-            headers.append(http::header::SET_COOKIE, cookie.clone());
-        }
         let answered = Answered {
             status: self.record.status,
             endpoint: &self.upstream.endpoints[self.endpoint].label,
         };
-        job.edits
-            .response(&mut self.client.answer.headers, answered);
+        let headers = &mut self.client.answer.headers;
+        job.edits.response(headers, answered);
+        if let Some(cookie) = &job.affinity.cookie {
+            headers.append(http::header::SET_COOKIE, cookie.clone());
+        }
     }
 
     pub(super) fn cut(&mut self, flag: Flag, details: &'static str) -> End {

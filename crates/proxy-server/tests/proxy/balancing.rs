@@ -84,7 +84,8 @@ async fn the_same_header_leads_to_the_same_upstream_on_every_worker_and_node() {
 async fn a_cookie_that_was_made_leads_back() {
     let backends = backends().await;
     let rig = Rig::start(&config(
-        "hash: [{ cookie: { name: sid, ttl: 1h, path: / } }]",
+        // That is meant for the cookies of endpoints.
+        "hash: [{ cookie: { name: sid, ttl: 1h, path: / } }]\n    headers: { response: { remove: [set-cookie] } }",
         "balance: maglev",
         &addresses(&backends),
     ))
