@@ -162,7 +162,7 @@ enum Opened {
     Bytes(Connection),
 }
 
-/// `is_wary`: no idle connection of HTTP/1 will do.
+/// `is_wary`: no idle connection will do.
 async fn open(
     job: &Job<'_>,
     timer: &mut Timer,
@@ -393,7 +393,7 @@ fn note_unopened(
     }
     match *fault {
         ConnectFault::Name(_) | ConnectFault::Overflow | ConnectFault::Late => return,
-        ConnectFault::Unanswered(since) if job.is_cut_short(since) => return,
+        ConnectFault::Unanswered(since) if !job.has_waited_fairly(since) => return,
         ConnectFault::Unanswered(_) => upstream.endpoints[endpoint].note_reached(false),
         ConnectFault::Failed(_) | ConnectFault::Tls(_) | ConnectFault::TimedOut => {}
     }

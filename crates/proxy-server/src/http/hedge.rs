@@ -97,6 +97,8 @@ async fn race<C: ToClient, B: FromClient>(
     let body = match gather(job, client.timer, upload).await {
         Ok(Some(body)) => body,
         Ok(None) => {
+            // The wait for a connection begins only now.
+            job.standing.progress.mark();
             let target = (upstream, endpoint);
             return attempt(job, client, upload, target, retries, record).await;
         }

@@ -124,9 +124,17 @@ impl Job<'_> {
         }
     }
 
+    /// Whether an endpoint that was asked for a connection then has had enough time for it: most of the request's.
+    pub(super) fn has_waited_fairly(&self, since: Instant) -> bool {
+        let is_drained = self.cut_at().is_some_and(|at| at <= Instant::now());
+        let enough = CALLER_PATIENCE.min(since - self.edits.started);
+        let had_enough = self.wait_limit().is_some_and(|end| end - since >= enough);
+        had_enough && !is_drained && !self.is_cut_short(since)
+    }
+
     /// Whether its time is over, and its caller left little of it to an endpoint that was turned to then: by a short
     /// deadline, or by taking most of the time for its body.
-    pub(super) fn is_cut_short(&self, began: Instant) -> bool {
+    fn is_cut_short(&self, began: Instant) -> bool {
         let Some(end) = self.ends.filter(|end| *end <= Instant::now()) else {
             return false;
         };

@@ -139,10 +139,10 @@ impl<'a> Retries<'a> {
     fn claim_after(&mut self, failure: Failure, answer: &ResponseHead, job: &Job<'_>) -> bool {
         let after = retry_after(self.policy, answer);
         let late = after.is_some_and(|after| {
-            // The wait would begin now, and may be half as long again.
+            // The wait would begin now.
             job.standing.progress.mark();
             let limit = job.wait_limit();
-            limit.is_some_and(|limit| Instant::now() + after + after / 2 >= limit)
+            limit.is_some_and(|limit| Instant::now() + after >= limit)
         });
         let claimed = !late && self.claim(failure, job.standing);
         self.after = after.filter(|_| claimed);

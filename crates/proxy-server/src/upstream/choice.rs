@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::{Members, Seen, Upstream};
 
-/// So many endpoints that cannot be reached are passed by before one of them is tried all the same.
+/// So many endpoints that cannot be reached are passed by one after the other.
 const PASSED_BY_MAX: usize = 8;
 
 impl Upstream {
@@ -83,14 +83,27 @@ impl Upstream {
             };
             let other = self.draw(rng, group, ask)?;
             if avoid.contains(&other) {
-                break;
+                return Some(first);
             }
             if !self.endpoints[other].is_passed_by() {
                 return Some(other);
             }
             avoid.push(other);
         }
-        Some(first)
+        // They are many: all of them at once, which costs a look at each endpoint.
+        let now = Instant::now();
+        let places = self.endpoints.iter().enumerate();
+        avoid.extend(places.filter_map(|(at, one)| one.was_just_unreached(now).then_some(at)));
+        let avoid = &avoid;
+        let other = self.draw(rng, group, Ask { avoid, ..ask })?;
+        Some(if avoid.contains(&other) { first } else { other })
+    }
+
+    /// Whether the group of this number has an endpoint to choose but those at these places.
+    pub(crate) fn has_other_than(&self, group: usize, places: &[usize]) -> bool {
+        let groups = self.groups.borrow();
+        let group = groups.group(group);
+        group.is_some_and(|group| group.indices().any(|at| !places.contains(&at)))
     }
 
     fn draw(&self, rng: &mut SmallRng, group: usize, ask: Ask<'_>) -> Option<usize> {

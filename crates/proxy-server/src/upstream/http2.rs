@@ -263,7 +263,7 @@ pub(crate) enum Agreed {
 }
 
 /// A place for a stream to the endpoint of this number: on a connection that is there, on one that
-/// is on its way, or on a new one. Whether a used one will do matters only where the endpoint speaks HTTP/1.1.
+/// is on its way, or on a new one. One that is in use right now is as good as a fresh one.
 pub(crate) async fn place(
     upstream: &Upstream,
     (endpoint, wanted): (usize, Wanted<'_>),
@@ -273,6 +273,9 @@ pub(crate) async fn place(
     let whose @ Whose { host, .. } = wanted.whose();
     let known = &upstream.endpoints[endpoint];
     let streams = &known.streams;
+    if matches!(wanted, Wanted::Fresh(_)) {
+        streams.close_all_idle();
+    }
     let most = upstream.cluster.connections.max_requests;
     // Whoever opens it takes the first place.
     let each = most.map_or(STREAMS_MAX, |most| STREAMS_MAX.min(most as usize - 1));

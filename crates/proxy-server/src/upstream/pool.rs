@@ -207,6 +207,13 @@ impl Endpoint {
         self.unreached.set((!reached).then(Instant::now));
     }
 
+    /// Whether it could not be reached a moment before `now`.
+    pub(super) fn was_just_unreached(&self, now: Instant) -> bool {
+        self.unreached
+            .get()
+            .is_some_and(|then| now - then < PASSED_BY)
+    }
+
     /// Whether another one is to be tried before it: it could not be reached a moment ago. After that time one
     /// request finds out whether it can be again, and the others wait for what comes of that.
     pub(super) fn is_passed_by(&self) -> bool {

@@ -83,8 +83,6 @@ async fn a_wait_that_is_asked_for_is_kept_if_there_is_time_for_it() {
         ("503 Said\r\nretry-after: 0", true),
         // There is no time for it, so the answer is as good as it gets.
         ("503 Said\r\nretry-after: 3600", false),
-        // Nor for all that is added, lest everybody come at the same instant.
-        ("503 Said\r\nretry-after: 50", false),
     ] {
         let backend = at_first(answer).await;
         let route =

@@ -11,7 +11,8 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::rig::{
-    Backend, Gone, PATIENCE, Rig, config, fresh_address, ok, read_head, read_request, status,
+    Backend, Gone, PATIENCE, Rig, config, eventually, fresh_address, ok, read_head, read_request,
+    status,
 };
 use crate::streams::{self, Call};
 
@@ -226,6 +227,7 @@ async fn who_ends_a_body_just_before_the_time_is_over_harms_no_endpoint() {
         let client = streams::Client::connect(rig.address("edge")).await;
         let call = streams::ask("POST", "/a.B/C").header("content-type", "application/grpc");
         let (answer, mut body) = client.begin(call.header(header.0, header.1), false).await;
+        rig.counts("cluster_upstream_rq_total", "", 1.0).await;
         sleep(Duration::from_millis(1_200)).await;
         // On a machine that holds this test up, the time is over already.
         let _ = body.send_data(Bytes::new(), true);
@@ -248,7 +250,7 @@ async fn an_endpoint_that_is_gone_is_blamed_though_the_route_ends_before_the_con
         let length = usize::from(method == "POST");
         format!("{method} / HTTP/1.1\r\nhost: a\r\ncontent-length: {length}\r\n\r\n")
     }) {
-        let rig = Rig::start(&config("timeout: 200ms", cluster, &[gone.address])).await;
+        let rig = Rig::start(&config("timeout: 1s", cluster, &[gone.address])).await;
         let mut client = rig.connect().await;
         client.send(&request).await;
         assert_eq!(client.response().await.status, 504);
@@ -256,6 +258,33 @@ async fn an_endpoint_that_is_gone_is_blamed_though_the_route_ends_before_the_con
         rig.counts("cluster_upstream_rq_timeout_total", "", 1.0)
             .await;
     }
+}
+
+#[tokio::test]
+async fn an_endpoint_is_not_blamed_for_the_time_that_another_one_took() {
+    let silent = Backend::raw(|stream, _| async move {
+        std::future::pending::<()>().await;
+        drop(stream);
+    })
+    .await;
+    let gone = Gone::new().await;
+    let route = "timeout: 1s\n    retry: { when: [5xx], times: 1, per_try_timeout: 800ms }";
+    let standby = format!("{{ address: '{}', priority: 1 }}", gone.address);
+    let yaml = config(
+        route,
+        "outlier: { consecutive_5xx: 1, max_ejection_percent: 100 }",
+        &[silent.address, gone.address],
+    );
+    let rig = Rig::start(&yaml.replace(&format!("\"{}\"", gone.address), &standby)).await;
+    assert_eq!(rig.get("/").await.status, 504);
+    let is_ejected = |address| rig.proxy.ejection("default/web", address).is_some();
+    eventually("the one that took it is ejected", || {
+        is_ejected(silent.address)
+    })
+    .await;
+    // A judgement is carried out soon after it is made.
+    sleep(Duration::from_millis(100)).await;
+    assert!(!is_ejected(gone.address));
 }
 
 /// Sends half of a request, and waits for what comes of it.

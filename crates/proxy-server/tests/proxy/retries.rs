@@ -15,6 +15,7 @@ use crate::certificates::Authority;
 use crate::rig::{
     Backend, Gone, PATIENCE, Rig, config, eventually, fresh_address, ok, read_request, status,
 };
+use crate::streams;
 
 /// An upstream that reads each request and closes without an answer.
 async fn closing() -> (Backend, Arc<AtomicUsize>) {
@@ -463,4 +464,83 @@ async fn an_upstream_that_closes_idle_connections_costs_no_request() {
         rig.metric("cluster_upstream_rq_active", "") == 0.0
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_standby_is_reached_behind_however_many_endpoints_that_refuse() {
+    let standby = Backend::saying("standby").await;
+    let dead: Vec<_> = (0..16).map(|_| fresh_address()).collect();
+    let last = format!(", {{ address: '{}', priority: 1 }}]\n", standby.address);
+    let yaml = config("", "", &dead).replace("\"]\n\n", &format!("\"{last}"));
+    let options = ProxyOptions {
+        workers: 1,
+        ..ProxyOptions::default()
+    };
+    let rig = Rig::start_with(options, &yaml).await;
+    let deadline = Instant::now() + PATIENCE;
+    while rig.get("/").await.text() != "standby" {
+        assert!(Instant::now() < deadline, "it is never reached");
+    }
+}
+
+#[tokio::test]
+async fn a_retry_pauses_where_other_endpoints_are_not_for_its_route() {
+    let endpoint = |version| {
+        format!(
+            "{{ address: '{}', labels: {{ v: {version} }} }}",
+            fresh_address()
+        )
+    };
+    let route = "subset: { v: a }\n    timeout: 1s\n    \
+                 retry: { when: [connect-failure], times: 3, back_off: { base: 1h, max: 1h } }";
+    let endpoints = format!("endpoints: [{}, {}]", endpoint("a"), endpoint("b"));
+    let yaml = config(route, "subsets: { keys: [[v]] }", &[]).replace("endpoints: []", &endpoints);
+    let rig = Rig::start(&yaml).await;
+    // The pause is longer than the route's time.
+    assert_eq!(rig.get("/").await.status, 504);
+}
+
+#[tokio::test]
+async fn a_request_that_was_lost_takes_no_other_idle_connection_of_http2() {
+    let mut backends = Vec::new();
+    let lost = Arc::new(AtomicUsize::new(0));
+    for _ in 0..3 {
+        let lost = lost.clone();
+        // Each connection answers once, and ends at the next request.
+        let backend = Backend::raw(move |stream, _| {
+            let lost = lost.clone();
+            async move {
+                let mut connection = h2::server::handshake(stream).await.unwrap();
+                streams::say(connection.accept().await.unwrap().unwrap().1, "");
+                if let Some(Ok(_call)) = connection.accept().await {
+                    lost.fetch_add(1, Ordering::Relaxed);
+                    drop(connection);
+                }
+            }
+        });
+        backends.push(backend.await);
+    }
+    let addresses: Vec<_> = backends.iter().map(|one| one.address).collect();
+    let route = "retry: { when: [connect-failure], times: 1 }";
+    let rig = Rig::start(&config(route, "http: h2\nbalance: round_robin", &addresses)).await;
+    let mut client = rig.connect().await;
+    for _ in 0..4 {
+        client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+        assert_eq!(client.response().await.status, 200);
+    }
+    assert_eq!(lost.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test]
+async fn the_wait_for_a_body_to_hedge_with_does_not_count_against_its_connection() {
+    let backend = Backend::saying("ok").await;
+    let route = "timeout: 1s\n    retry: { when: [5xx], hedge: true, per_try_timeout: 1100ms }";
+    let rig = Rig::start(&config(route, "", &[backend.address])).await;
+    let mut client = rig.connect().await;
+    client
+        .send("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\r\nx")
+        .await;
+    rig.counts("cluster_upstream_rq_total", "", 1.0).await;
+    client.send("y").await;
+    assert_eq!(client.response().await.status, 200);
 }
