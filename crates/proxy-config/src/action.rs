@@ -181,7 +181,8 @@ impl Redirect {
             url.push(':');
             url.push_str(&port.to_string());
         }
-        url.push_str(&self.path.apply(asked.path)?);
+        // `OPTIONS *` asks for no path.
+        url.push_str(self.path.apply(asked.path)?.trim_start_matches('*'));
         if !self.strip_query && !asked.query.is_empty() {
             url.push('?');
             url.push_str(asked.query);

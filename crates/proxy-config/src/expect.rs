@@ -47,6 +47,7 @@ fn check(expectation: &Expectation, namespace: &Arc<str>, host: &VirtualHost) ->
         path: &path,
         query,
     };
+    let headers = headers.arrived(asked.host, asked.scheme, true);
     let request = RequestView {
         host: asked.host,
         path: &path.normal,

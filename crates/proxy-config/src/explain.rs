@@ -203,14 +203,6 @@ impl Explanation {
         let path = RequestPath::new(path, http.clients.escaped_slashes(&config.defaults))
             .map_err(|fault| format!("400: the path: {fault}"))?;
         self.path = path.normal.to_string();
-        let headers: HeaderList = ask.headers.iter().cloned().collect();
-        let request = RequestView {
-            host: &host,
-            path: &path.normal,
-            query,
-            method: &ask.method,
-            headers: &headers,
-        };
         // A Host header leaves out the usual port.
         let (scheme, usual_port) = if ask.https {
             ("https", 443)
@@ -220,6 +212,16 @@ impl Explanation {
         let host_header = match ask.port {
             Some(port) if port != usual_port && *ask.host == *host => format!("{host}:{port}"),
             _ => ask.host.clone(),
+        };
+        let headers: HeaderList = ask.headers.iter().cloned().collect();
+        let is_trusted = http.clients.trusted_hops(&config.defaults) > 0;
+        let headers = headers.arrived(&host_header, scheme, is_trusted);
+        let request = RequestView {
+            host: &host,
+            path: &path.normal,
+            query,
+            method: &ask.method,
+            headers: &headers,
         };
         let virtual_host = http
             .router

@@ -6,6 +6,7 @@
 mod affinity;
 mod answer;
 mod attempt;
+mod believed;
 mod connection;
 mod edits;
 mod ends;

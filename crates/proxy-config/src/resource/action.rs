@@ -64,7 +64,7 @@ pub struct RewriteSpec {
     /// The host, perhaps with a port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<HostPort>,
-    /// The host that this header of the request names; where it names none, the host stays.
+    /// The host that this header of the request names, after the changes of `headers`; where it names none, the host stays.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_from_header: Option<HeaderName>,
     /// `true`: the host is the name of the endpoint that it goes to, without a port: the one that DNS
@@ -74,7 +74,7 @@ pub struct RewriteSpec {
 }
 
 /// Replaces every place of the path (without the query) where an expression matches, 32 at most.
-/// What comes out is normalised; if it is no path, or longer than 16 KiB, the answer is 500.
+/// What comes out is normalised; if it is no path, has a segment `.` or `..`, or is longer than 16 KiB, the answer is 500.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RegexRewriteSpec {

@@ -40,7 +40,7 @@ fn unless_empty<'de, D: Deserializer<'de>>(
 }
 
 /// Changes of one head: first `remove`, then `set`, `add` and `add_if_absent`, each in the order of
-/// the names. Where the variables of a value have nothing to say, `set` takes the header away, and nothing
+/// the names. Where a value with variables comes out empty, or longer than 8 KiB, `set` takes the header away, and nothing
 /// is added.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

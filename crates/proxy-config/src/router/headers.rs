@@ -5,6 +5,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+const PROTO: &str = "x-forwarded-proto";
+
 /// The headers of a request. Names are in lower case.
 pub trait Headers {
     /// The value of a header. Several are one list, joined by `, ` (RFC 9110, 5.3): whoever saw only one of
@@ -18,6 +20,18 @@ pub trait Headers {
 /// The headers of a request that is only thought of. Collected from names, in any case, and values.
 #[derive(Debug, Clone, Default)]
 pub struct HeaderList(BTreeMap<String, String>);
+
+impl HeaderList {
+    /// With what every request has, whatever came: the host of its target, and how it came, unless a proxy that
+    /// `is_trusted` says that.
+    pub(crate) fn arrived(mut self, host: &str, scheme: &str, is_trusted: bool) -> Self {
+        self.0.insert("host".to_owned(), host.to_owned());
+        let said = self.0.remove(PROTO).filter(|_| is_trusted);
+        self.0
+            .insert(PROTO.to_owned(), said.unwrap_or_else(|| scheme.to_owned()));
+        self
+    }
+}
 
 impl<N: AsRef<str>, V: AsRef<str>> FromIterator<(N, V)> for HeaderList {
     fn from_iter<I: IntoIterator<Item = (N, V)>>(headers: I) -> Self {

@@ -8,18 +8,16 @@ use std::net::IpAddr;
 use std::time::SystemTime;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Version, header};
+use proxy_config::Headers as _;
 use proxy_config::compiled::{Cluster, HeaderChange, HeaderChanges, Route, Variable};
 use tokio::time::Instant;
 
 use super::affinity::Subject;
+use super::believed::{Believed, OPTIONS, SUPPLIED};
 use super::forwarded::{Vouched, X_FORWARDED_CLIENT_CERT, X_REQUEST_ID, client_address};
 use super::target::Target;
 use crate::clock::timestamp;
 use crate::http1::{RequestHead, connection_tokens, remove_lookalikes};
-
-/// What an upgrade, a kept connection and trailers need. What else is named in Connection is gone
-/// from a head that was changed, and so is its name.
-const OPTIONS: [&str; 4] = ["close", "keep-alive", "te", "upgrade"];
 
 /// The changes for one request, and what their values are made of.
 #[derive(Debug, Clone, Copy)]
@@ -32,6 +30,8 @@ pub(super) struct Edits<'a> {
     pub(super) head: &'a RequestHead,
     pub(super) target: &'a Target<'a>,
     pub(super) subject: Subject<'a>,
+    /// How the peer came.
+    pub(super) scheme: &'static str,
     /// What is known of the client's certificate.
     pub(super) vouched: Vouched<'a>,
     pub(super) started: Instant,
@@ -46,6 +46,17 @@ pub(super) struct Answered<'a> {
 }
 
 impl<'a> Edits<'a> {
+    /// The client's headers, as far as they count.
+    pub(super) fn believed(&self) -> Believed<'a> {
+        Believed {
+            headers: &self.head.headers,
+            host: self.target.host,
+            scheme: self.scheme,
+            is_trusted: self.subject.trusted_hops > 0,
+            vouched: self.vouched,
+        }
+    }
+
     /// From the listener to the cluster: the most specific one has the last word.
     fn levels(&self) -> impl Iterator<Item = &'a HeaderChanges> {
         let [host, route] = &self.route.headers;
@@ -163,6 +174,10 @@ impl<'a> Edits<'a> {
             }
             Variable::RequestHeader(name) if name == X_REQUEST_ID => {
                 out.extend_from_slice(self.request_id.as_bytes());
+            }
+            Variable::RequestHeader(name) if SUPPLIED.contains(&name.as_str()) => {
+                let believed = self.believed();
+                out.extend(believed.value(name.as_str()).unwrap_or_default().bytes());
             }
             Variable::RequestHeader(name) if self.vouched.hides(name.as_str()) => {}
             Variable::RequestHeader(name) => {

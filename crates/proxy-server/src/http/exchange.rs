@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep};
 use super::affinity::{Affinity, Subject};
 use super::answer::Reason;
 use super::attempt::{Client, Tried, unless_gone};
+use super::believed::Believed;
 use super::edits::Edits;
 use super::ends::{FromClient, ToClient};
 use super::flow::{OUTLIVED, is_outlived};
@@ -64,6 +65,13 @@ pub(super) struct Scene<'a> {
     pub(super) standing: &'a Standing,
 }
 
+impl Scene<'_> {
+    /// How the client came.
+    pub(super) fn scheme(&self) -> &'static str {
+        if self.is_tls { "https" } else { "http" }
+    }
+}
+
 /// How a request ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
@@ -95,7 +103,15 @@ pub(super) async fn exchange<'l, C: ToClient, B: FromClient>(
         Ok(target) => target,
         Err(fault) => return Outcome::Answer(Reason::Head(fault)),
     };
-    let Some(route) = route(http, head, &target, scene.vouched) else {
+    let trusted_hops = http.clients.trusted_hops(defaults);
+    let believed = Believed {
+        headers: &head.headers,
+        host: target.host,
+        scheme: scene.scheme(),
+        is_trusted: trusted_hops > 0,
+        vouched: scene.vouched,
+    };
+    let Some(route) = route(http, head, &target, believed) else {
         return Outcome::Answer(Reason::NoRoute);
     };
     record.route = Some(route);
@@ -110,8 +126,9 @@ pub(super) async fn exchange<'l, C: ToClient, B: FromClient>(
             headers: &head.headers,
             query: target.query,
             peer: scene.peer,
-            trusted_hops: http.clients.trusted_hops(defaults),
+            trusted_hops,
         },
+        scheme: scene.scheme(),
         vouched: scene.vouched,
         started: record.started,
         request_id: &request_id,
@@ -152,8 +169,7 @@ async fn follow<'l, C: ToClient, B: FromClient>(
         Wish::Granted(switch) => Some(switch),
         Wish::Refused(reason) => return Outcome::Answer(reason),
     };
-    let is_trusted = edits.subject.trusted_hops > 0;
-    let split = match Way::of(route, scene, (is_trusted, target)) {
+    let split = match Way::of(route, edits.believed(), target) {
         Way::Forward(split) => split,
         Way::Own(own) => {
             record.own = Some(own);
@@ -173,14 +189,15 @@ async fn follow<'l, C: ToClient, B: FromClient>(
         return Outcome::Answer(Reason::NoCluster);
     };
     record.upstream = Some(upstream.clone());
-    let Ok(sent) = rewritten(target, &route.rewrite, &head.headers) else {
-        return Outcome::Answer(Reason::Rewrite);
-    };
     let edits = Edits {
         cluster: Some(&upstream.cluster),
         ..edits
     };
     let edited = edits.request();
+    let headers = &edited.as_ref().unwrap_or(head).headers;
+    let Ok(sent) = rewritten(target, &route.rewrite, headers) else {
+        return Outcome::Answer(Reason::Rewrite);
+    };
     let mut job = job(scene, defaults, &edits, (edited.as_ref(), &sent));
     job.gone = Some(&*upstream.gone);
     job.subset = way.subset.as_ref();
@@ -252,7 +269,7 @@ pub(super) fn job<'a>(
             original: (route.rewrite.path != PathChange::Keep).then_some(edits.target),
             framing: scene.framing,
             peer: scene.peer,
-            scheme: if scene.is_tls { "https" } else { "http" },
+            scheme: scene.scheme(),
             trusted: edits.subject.trusted_hops > 0,
             vouched: Vouched {
                 came: scene.vouched.came || edited.is_some(),

@@ -198,6 +198,7 @@ impl Copy {
                 peer: &self.peer,
                 trusted_hops: self.slot.trusted_hops(defaults),
             },
+            scheme: scene.scheme(),
             vouched,
             started: now,
             request_id: &self.request_id,

@@ -9,7 +9,7 @@ use http::{Method, header};
 use proxy_config::compiled::{AnswerVerdict, BackOff, RetryPolicy};
 use rand::{Rng, RngExt as _};
 
-use super::routed::listed;
+use super::believed::listed;
 use crate::http1::ResponseHead;
 
 /// How a try failed.

@@ -2,18 +2,16 @@
 //!
 //! Owns where the parts of another URL come from. Never sends anything.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName};
 use proxy_config::compiled::{
     Action, Asked, HostChange, HttpListener, Rewrite, RewriteFault, Route, Split,
 };
-use proxy_config::{Headers, RequestPath, RequestView};
+use proxy_config::{RequestPath, RequestView};
 
 use super::answer::Reason;
-use super::exchange::Scene;
-use super::forwarded::{Vouched, X_FORWARDED_PROTO};
+use super::believed::Believed;
 use super::job::Job;
 use super::own::Own;
 use super::target::Target;
@@ -25,51 +23,16 @@ pub(super) fn route<'a>(
     http: &'a HttpListener,
     head: &RequestHead,
     target: &Target<'_>,
-    vouched: Vouched<'_>,
+    believed: Believed<'_>,
 ) -> Option<&'a Arc<Route>> {
-    let headers = &head.headers;
     let found = http.router.route(&RequestView {
         host: target.host,
         path: &target.path.normal,
         query: target.query.strip_prefix('?').unwrap_or_default(),
         method: head.method.as_str(),
-        headers: &Believed { headers, vouched },
+        headers: &believed,
     });
     found.map(|found| found.route)
-}
-
-/// The headers of a request without those that nobody believes.
-struct Believed<'a> {
-    headers: &'a HeaderMap,
-    vouched: Vouched<'a>,
-}
-
-impl Headers for Believed<'_> {
-    fn value(&self, name: &str) -> Option<Cow<'_, str>> {
-        match self.vouched.hides(name) {
-            true => None,
-            false => listed(self.headers, name),
-        }
-    }
-
-    fn names(&self, visit: &mut dyn FnMut(&str)) {
-        let names = self.headers.keys().map(HeaderName::as_str);
-        names
-            .filter(|name| !self.vouched.hides(name))
-            .for_each(visit);
-    }
-}
-
-/// A header as routes see it: all its values, also those that are no text.
-pub(super) fn listed<'a>(headers: &'a HeaderMap, name: &str) -> Option<Cow<'a, str>> {
-    let text = |value: &'a HeaderValue| String::from_utf8_lossy(value.as_bytes());
-    let mut values = headers.get_all(name).iter();
-    let mut list = text(values.next()?);
-    for value in values {
-        list.to_mut().push_str(", ");
-        list.to_mut().push_str(&text(value));
-    }
-    Some(list)
 }
 
 /// Where a request goes.
@@ -84,22 +47,16 @@ pub(super) enum Way<'a> {
 }
 
 impl<'a> Way<'a> {
-    pub(super) fn of(
-        route: &'a Route,
-        scene: &Scene<'_>,
-        (is_trusted, target): (bool, &Target<'_>),
-    ) -> Self {
+    pub(super) fn of(route: &'a Route, believed: Believed<'_>, target: &Target<'_>) -> Self {
         match &route.action {
             Action::Forward(split) => Self::Forward(split),
-            Action::Redirect(redirect) => {
-                match redirect.location(&asked(scene, is_trusted, target)) {
-                    Ok(location) => Self::Own(Own::Redirect {
-                        status: redirect.status,
-                        location,
-                    }),
-                    Err(_) => Self::Fault(Reason::Rewrite),
-                }
-            }
+            Action::Redirect(redirect) => match redirect.location(&asked(believed, target)) {
+                Ok(location) => Self::Own(Own::Redirect {
+                    status: redirect.status,
+                    location,
+                }),
+                Err(_) => Self::Fault(Reason::Rewrite),
+            },
             Action::Respond(respond) => Self::Own(Own::Respond(respond)),
         }
     }
@@ -136,15 +93,10 @@ pub(super) fn own_host<'a>(job: &Job<'_>, endpoint: &'a Endpoint) -> Option<&'a 
     }
 }
 
-/// The URL that the client asked for. Its scheme is what a trusted proxy before us says, if it does.
-fn asked<'a>(scene: &Scene<'_>, is_trusted: bool, target: &'a Target<'a>) -> Asked<'a> {
-    let said = scene.head.headers.get(X_FORWARDED_PROTO);
-    let said = said.filter(|_| is_trusted);
-    let is_https = said.map_or(scene.is_tls, |value| {
-        value.as_bytes().eq_ignore_ascii_case(b"https")
-    });
+/// The URL that the client asked for.
+fn asked<'a>(believed: Believed<'_>, target: &'a Target<'a>) -> Asked<'a> {
     Asked {
-        scheme: if is_https { "https" } else { "http" },
+        scheme: believed.first_scheme(),
         host: target.host,
         path: &target.path,
         query: target.query.strip_prefix('?').unwrap_or_default(),

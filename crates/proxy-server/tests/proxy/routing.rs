@@ -166,3 +166,70 @@ async fn a_route_whose_cluster_is_gone_says_so() {
     rig.counts("http_downstream_rq_flags_total", "\"NC\"", 1.0)
         .await;
 }
+
+#[tokio::test]
+async fn routes_and_variables_see_what_the_upstream_is_told() {
+    let backend = Backend::saying("ok").await;
+    let yaml = "
+- { respond: { status: 403 }, match: { headers: [{ name: host, prefix: admin. }] } }
+- { respond: { status: 201 }, match: { headers: [{ name: x-forwarded-proto, exact: https }] } }
+- { respond: { status: 202 }, match: { headers: [{ name: x-mode, exact: readonly }] } }
+- to: web
+  match: { headers: [{ name: x-forwarded-proto, exact: http }] }
+  headers: { request: { set: { x-url: '%REQ(x-forwarded-proto)%://%REQ(host)%' } } }
+";
+    let rig = Rig::start(&routes(yaml, &backend)).await;
+    let mut client = rig.connect().await;
+    for (target, fields, status) in [
+        ("http://admin.a/", "", 403),
+        ("/", "x-mode: readonly\r\n", 202),
+        ("/", "x-mode: readonly\r\nconnection: x-mode\r\n", 200),
+        ("http://b/", "x-forwarded-proto: https\r\n", 200),
+    ] {
+        let text = format!("GET {target} HTTP/1.1\r\nhost: a\r\n{fields}\r\n");
+        client.send(&text).await;
+        assert_eq!(client.response().await.status, status, "{text}");
+    }
+    assert_eq!(backend.seen()[1].header("x-url"), ["http://b"]);
+}
+
+#[tokio::test]
+async fn a_host_is_taken_from_a_header_as_the_config_leaves_it() {
+    let backend = Backend::saying("ok").await;
+    let yaml = "
+- to: web
+  rewrite: { host_from_header: x-host }
+  headers: { request: { set: { x-host: safe.test } } }
+";
+    let rig = Rig::start(&routes(yaml, &backend)).await;
+    let mut client = rig.connect().await;
+    client
+        .send("GET / HTTP/1.1\r\nhost: a\r\nx-host: evil.test\r\n\r\n")
+        .await;
+    assert_eq!(client.response().await.status, 200);
+    assert_eq!(backend.seen()[0].header("host"), ["safe.test"]);
+}
+
+/// Browsers do not escape one there.
+#[tokio::test]
+async fn a_query_may_have_a_backslash() {
+    let backend = Backend::saying("ok").await;
+    let rig = Rig::start(&routes("- to: web", &backend)).await;
+    assert_eq!(rig.get(r"/a\b?c").await.status, 400);
+    assert_eq!(rig.get(r"/a?b\c").await.status, 200);
+    assert!(backend.seen()[0].head.starts_with(r"GET /a?b\c "));
+}
+
+#[tokio::test]
+async fn a_redirect_keeps_the_scheme_of_the_first_of_several_proxies_and_makes_no_path_of_a_star() {
+    let backend = Backend::saying("ok").await;
+    let yaml =
+        routes("- redirect: { host: b }", &backend) + "---\nkind: Defaults\ntrusted_hops: 2\n";
+    let rig = Rig::start(&yaml).await;
+    let mut client = rig.connect().await;
+    for (asked, location) in [("GET /x", "https://b/x"), ("OPTIONS *", "https://b")] {
+        let text = format!("{asked} HTTP/1.1\r\nhost: a\r\nx-forwarded-proto: https, http\r\n\r\n");
+        client.send(&text).await;
+        assert_eq!(client.response().await.header("location"), [location]);
+    }
+}

@@ -70,7 +70,7 @@ impl<'a> Stay<'a> {
             return false;
         };
         let edits = &self.job.edits;
-        let Some(route) = route(http, edits.head, edits.target, edits.vouched) else {
+        let Some(route) = route(http, edits.head, edits.target, edits.believed()) else {
             return false;
         };
         ptr::eq(&**route, edits.route) || self.leads_there(route)

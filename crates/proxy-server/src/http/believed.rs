@@ -1,0 +1,80 @@
+//! The headers of a request as routes and variables see them: as its upstream would be told.
+//!
+//! Owns that a client cannot show the config one thing and the upstream another. Never changes a header.
+
+use std::borrow::Cow;
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+use proxy_config::Headers;
+
+use super::forwarded::{Vouched, X_FORWARDED_PROTO};
+use crate::http1::connection_tokens;
+
+/// What an upgrade, a kept connection and trailers need. What else is named in Connection goes no further.
+pub(super) const OPTIONS: [&str; 4] = ["close", "keep-alive", "te", "upgrade"];
+/// Every request has these, whatever came.
+pub(super) const SUPPLIED: [&str; 2] = ["host", X_FORWARDED_PROTO];
+
+/// What came, and what decides how far it counts.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Believed<'a> {
+    pub(super) headers: &'a HeaderMap,
+    /// That of the target, which wins over the header (RFC 9112, 3.2.2).
+    pub(super) host: &'a str,
+    /// How the peer came.
+    pub(super) scheme: &'static str,
+    /// Whether the peer is a proxy that is believed how its own client came.
+    pub(super) is_trusted: bool,
+    pub(super) vouched: Vouched<'a>,
+}
+
+impl Believed<'_> {
+    /// How the client came to the first of the proxies.
+    pub(super) fn first_scheme(&self) -> &'static str {
+        let said = self.value(X_FORWARDED_PROTO).unwrap_or_default();
+        let first = said.split(',').next().unwrap_or_default();
+        match first.trim().eq_ignore_ascii_case("https") {
+            true => "https",
+            false => "http",
+        }
+    }
+
+    /// Whether this header is as if it had not come.
+    fn hides(&self, name: &str) -> bool {
+        let is_named =
+            || connection_tokens(self.headers).any(|token| token.eq_ignore_ascii_case(name));
+        self.vouched.hides(name) || (!OPTIONS.contains(&name) && is_named())
+    }
+}
+
+impl Headers for Believed<'_> {
+    fn value(&self, name: &str) -> Option<Cow<'_, str>> {
+        let came = || listed(self.headers, name).filter(|_| !self.hides(name));
+        match name {
+            "host" => Some(self.host.into()),
+            X_FORWARDED_PROTO => {
+                let said = self.is_trusted.then(came).flatten();
+                Some(said.unwrap_or_else(|| self.scheme.into()))
+            }
+            _ => came(),
+        }
+    }
+
+    fn names(&self, visit: &mut dyn FnMut(&str)) {
+        let names = self.headers.keys().map(HeaderName::as_str);
+        let came = names.filter(|name| !SUPPLIED.contains(name) && !self.hides(name));
+        came.chain(SUPPLIED).for_each(visit);
+    }
+}
+
+/// A header with all its values, also those that are no text.
+pub(super) fn listed<'a>(headers: &'a HeaderMap, name: &str) -> Option<Cow<'a, str>> {
+    let text = |value: &'a HeaderValue| String::from_utf8_lossy(value.as_bytes());
+    let mut values = headers.get_all(name).iter();
+    let mut list = text(values.next()?);
+    for value in values {
+        list.to_mut().push_str(", ");
+        list.to_mut().push_str(&text(value));
+    }
+    Some(list)
+}
