@@ -266,8 +266,9 @@ async fn over_http2<C: ToClient, B: FromClient>(
             .until(|| job.head_limit(began), told)
             .await
         {
-            // A body would be taken for the first bytes of the other protocol.
-            Ok(true) if job.additions.framing == Framing::Empty => {}
+            // A body would be taken for the first bytes of the other protocol, and any method for GET.
+            Ok(true)
+                if job.additions.framing == Framing::Empty && job.head.method == Method::GET => {}
             Ok(_) => return (End::Declined, before),
             Err(_) => return (End::Late(Late::Route), before),
         }

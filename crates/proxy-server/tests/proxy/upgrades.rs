@@ -415,6 +415,16 @@ async fn other_protocols_may_begin_with_a_body() {
     reads(&mut client, b"more").await;
 }
 
+/// HTTP/2 has one method for it: the upstream would act on another one than the route was chosen by.
+#[tokio::test]
+async fn nothing_but_get_goes_over_at_an_upstream_of_http2() {
+    let backend = new_echo().await;
+    let rig = rig(&backend, WEBSOCKET, "http: h2").await;
+    let mut client = rig.connect().await;
+    client.send(&ASK.replace("GET", "OPTIONS")).await;
+    assert_eq!(client.response().await.status, 502);
+}
+
 /// Else anybody could have sound endpoints ejected.
 #[tokio::test]
 async fn an_upstream_that_goes_over_before_the_body_came_is_not_blamed() {
