@@ -16,6 +16,8 @@ use super::{Members, Seen, Upstream};
 
 /// So many endpoints that cannot be reached are passed by one after the other.
 const PASSED_BY_MAX: usize = 8;
+/// And then so many at once; a balancer compares each endpoint with each of them.
+const AVOIDED_MAX: usize = 64;
 
 impl Upstream {
     /// Takes over what changed about who may be chosen, if anything did. Where the endpoints
@@ -90,10 +92,11 @@ impl Upstream {
             }
             avoid.push(other);
         }
-        // They are many: all of them at once, which costs a look at each endpoint.
+        // They are many: more of them at once.
         let now = Instant::now();
         let places = self.endpoints.iter().enumerate();
-        avoid.extend(places.filter_map(|(at, one)| one.was_just_unreached(now).then_some(at)));
+        let unreached = places.filter_map(|(at, one)| one.was_just_unreached(now).then_some(at));
+        avoid.extend(unreached.take(AVOIDED_MAX));
         let avoid = &avoid;
         let other = self.draw(rng, group, Ask { avoid, ..ask })?;
         Some(if avoid.contains(&other) { first } else { other })

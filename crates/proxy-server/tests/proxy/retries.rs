@@ -467,7 +467,7 @@ async fn an_upstream_that_closes_idle_connections_costs_no_request() {
 }
 
 #[tokio::test]
-async fn a_standby_is_reached_behind_however_many_endpoints_that_refuse() {
+async fn a_standby_is_reached_behind_many_endpoints_that_refuse() {
     let standby = Backend::saying("standby").await;
     let dead: Vec<_> = (0..16).map(|_| fresh_address()).collect();
     let last = format!(", {{ address: '{}', priority: 1 }}]\n", standby.address);
