@@ -209,6 +209,9 @@ impl FromStr for TemplateText {
         if let Err(why) = normalize_path(&texts.join("x"), EscapedSlashes::Keep) {
             return Err(fault(&format!("{why}; correct that")));
         }
+        if has_dots(&texts.join("x")) {
+            return Err(fault("it has a segment of dots; write where that leads"));
+        }
         Ok(Self {
             text: text.into(),
             parts: parts.into(),
@@ -290,22 +293,21 @@ impl Place {
     }
 }
 
+/// Whether a segment of a path is `.` or `..`.
+fn has_dots(path: &str) -> bool {
+    let segments = path
+        .split('/')
+        .filter(|segment| segment.starts_with(['.', '%']));
+    let mut segments = segments.map(|segment| segment.to_ascii_lowercase().replace("%2e", "."));
+    segments.any(|segment| segment == "." || segment == "..")
+}
+
 fn in_one_form(made: String) -> Result<String, RewriteFault> {
     if made.len() > PATH_BYTES_MAX {
         return Err(RewriteFault::TooLong);
     }
     // A client's dots that were part of a name would lead out of the folder that the config means.
-    let is_dots = |segment: &str| {
-        matches!(
-            &*segment.to_ascii_lowercase().replace("%2e", "."),
-            "." | ".."
-        )
-    };
-    if made
-        .split('/')
-        .filter(|segment| segment.starts_with(['.', '%']))
-        .any(is_dots)
-    {
+    if has_dots(&made) {
         return Err(RewriteFault::NoPath);
     }
     // `%2F` is there only where Defaults keep it.
@@ -419,7 +421,16 @@ mod tests {
         }
         let odd: TemplateText = "/{id}/{name}".parse().unwrap();
         assert_eq!(TemplateChange::new(&odd, &from), Err("name"));
-        for bad in ["a", "/{", "/{}", "/{*}", "/a?{id}", "/}", "/a b"] {
+        for bad in [
+            "a",
+            "/{",
+            "/{}",
+            "/{*}",
+            "/a?{id}",
+            "/}",
+            "/a b",
+            "/a/../{id}",
+        ] {
             assert!(bad.parse::<TemplateText>().is_err(), "{bad}");
         }
     }
