@@ -59,7 +59,7 @@ pub(crate) fn welcome(layout: &Layout, pids: &[Option<u32>], took: Duration) -> 
         layout.nodes[0].bootstrap.display()
     ));
     line(format_args!(
-        "\nCtrl-C ends everything. Addresses and process ids: {dir}/demo.json"
+        "\nCtrl-C ends everything but a node that you started yourself. Addresses and process ids: {dir}/demo.json"
     ));
     text
 }
