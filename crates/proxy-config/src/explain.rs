@@ -14,14 +14,16 @@ mod text;
 mod tls;
 mod upgrades;
 
+use http::HeaderName;
 use serde::{Deserialize, Serialize};
 
 use crate::compiled::{
-    Asked, Cluster, CompiledConfig, Endpoint, HttpListener, Listener, Protocol, Rewrite, Route,
+    Asked, Cluster, CompiledConfig, Endpoint, HeaderChanges, HostChange, HttpListener, Listener,
+    Protocol, Rewrite, Route,
 };
 use crate::host::normalize_host;
 use crate::path::RequestPath;
-use crate::router::{HeaderList, RequestView, VirtualHost};
+use crate::router::{HeaderList, Headers as _, RequestView, VirtualHost, first_scheme};
 use crate::units::Time;
 
 pub use ask::{Ask, AskFault};
@@ -188,6 +190,18 @@ fn listener<'a>(config: &'a CompiledConfig, ask: &Ask) -> Result<&'a Listener, S
     })
 }
 
+/// Whether this header of a request is changed on its way along this route.
+fn is_changed(http: &HttpListener, route: &Route, name: &HeaderName) -> bool {
+    let [host, own] = &route.headers;
+    let targets = route.action.to().into_iter().flat_map(|to| &to.targets);
+    let levels: [&HeaderChanges; 3] = [&http.headers, host, own];
+    let levels = levels
+        .into_iter()
+        .chain(targets.map(|to| &to.cluster.headers));
+    let mut changes = levels.flat_map(|level| &level.request);
+    changes.any(|change| change.name() == name)
+}
+
 impl Explanation {
     /// Follows the request through a router. Either way the result is the outcome.
     fn walk(
@@ -239,14 +253,8 @@ impl Explanation {
             trusted_hops: http.clients.trusted_hops(&config.defaults),
         };
         self.chosen = Some(Chosen::new(http, route, &hashable, live));
-        // What a trusted proxy before us says of it counts.
-        let is_trusted = hashable.trusted_hops > 0;
-        let said = ask.header("x-forwarded-proto").filter(|_| is_trusted);
-        let scheme = match said {
-            Some(said) if said.eq_ignore_ascii_case("https") => "https",
-            Some(_) => "http",
-            None => scheme,
-        };
+        let said = headers.value("x-forwarded-proto").unwrap_or_default();
+        let scheme = first_scheme(&said);
         let asked = Asked {
             scheme,
             host: &host_header,
@@ -256,7 +264,12 @@ impl Explanation {
         let mut told = route.action.told(&asked);
         if *route.rewrite != Rewrite::default() {
             let change = &route.rewrite.host;
-            let host = change.apply(&host_header, |name| ask.header(name.as_str()));
+            let host = match change {
+                HostChange::FromHeader(name) if is_changed(http, route, name) => {
+                    &format!("{name} as its changes leave it")
+                }
+                _ => change.apply(&host_header, |name| ask.header(name.as_str())),
+            };
             match route.rewrite.path.apply(&path) {
                 Ok(path) => told.push_str(&format!(", as {path} for host {host}{change}")),
                 Err(fault) => told = format!("but answers 500: {fault}"),

@@ -69,7 +69,7 @@ pub use resource::{Kind, ParseKindError, RESOURCE_BYTES_MAX, Resource, ResourceI
 pub use rewrite::{RewriteFault, SearchPattern, TemplateText};
 pub use router::{
     Conditions, HeaderCondition, HeaderList, Headers, Mismatch, PathCondition, QueryCondition,
-    RequestView, RouteMatch, Router, ValueCondition, VirtualHost,
+    RequestView, RouteMatch, Router, ValueCondition, VirtualHost, first_scheme,
 };
 pub use schema::json_schema;
 pub use set::{Change, ConfigSet};

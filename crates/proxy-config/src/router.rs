@@ -24,7 +24,7 @@ use crate::compiled::{ResourceName, Route};
 use crate::host::{Authority, Domain, split_host};
 
 pub use conditions::{Conditions, Mismatch, PathCondition};
-pub use headers::{HeaderList, Headers};
+pub use headers::{HeaderList, Headers, first_scheme};
 use table::RouteTable;
 pub use value::{HeaderCondition, QueryCondition, ValueCondition};
 

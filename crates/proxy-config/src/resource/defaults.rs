@@ -51,8 +51,8 @@ pub struct DefaultsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_timeout: Option<Time>,
     /// The time that open requests get when their listener closes or asks more of its clients, or their cluster is
-    /// gone; connections that went over to another protocol, and those of TCP, when no route leads there any more,
-    /// too. Left out: 30s.
+    /// gone; connections that went over to another protocol, and those of TCP, when no route leads to their cluster any more,
+    /// too (another subset of it, or a weight of 0, ends none). Left out: 30s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_timeout: Option<Time>,
 }

@@ -129,8 +129,8 @@ pub struct MatchSpec {
     /// One of these methods.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     pub methods: Box<[Method]>,
-    /// All of these headers, as the upstream would be told: `host` is the target's, `x-forwarded-proto` how the client came
-    /// (or what a trusted proxy says), and what `connection` names is not there.
+    /// All of these headers. Two are always there, as the upstream is told: `host` is the target's, and `x-forwarded-proto`
+    /// how the client came, or what a trusted proxy says.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     pub headers: Box<[HeaderSpec]>,
     /// All of these query parameters.

@@ -17,6 +17,15 @@ pub trait Headers {
     fn names(&self, visit: &mut dyn FnMut(&str));
 }
 
+/// The scheme by which a client came to the first of the proxies that made this `x-forwarded-proto`.
+pub fn first_scheme(said: &str) -> &'static str {
+    let first = said.split(',').next().unwrap_or_default();
+    match first.trim().eq_ignore_ascii_case("https") {
+        true => "https",
+        false => "http",
+    }
+}
+
 /// The headers of a request that is only thought of. Collected from names, in any case, and values.
 #[derive(Debug, Clone, Default)]
 pub struct HeaderList(BTreeMap<String, String>);

@@ -69,7 +69,8 @@ fn what_a_rewrite_makes_is_explained() {
       {match: {path_prefix: /s}, to: a, rewrite: {path_regex: {pattern: '^/s/([^/]+)(.*)$', substitution: '\2/i/\1'}}},
       {match: {path_template: '/u/{id}/{*rest}'}, to: a, rewrite: {path_template: '/{rest}/of/{id}', host_from_header: x-host}},
       {match: {path_prefix: /bad}, to: a, rewrite: {path_regex: {pattern: '^/bad', substitution: bad}}},
-      {match: {path_prefix: /old}, redirect: {path_regex: {pattern: '/old/(.*)', substitution: '/new/\1'}}}";
+      {match: {path_prefix: /old}, redirect: {path_regex: {pattern: '/old/(.*)', substitution: '/new/\1'}}},
+      {match: {headers: [{name: x-forwarded-proto, exact: http}]}, to: a, rewrite: {host_from_header: x-host}, headers: {request: {set: {x-host: b}}}}";
     let config = compiled(&with(&set(BASE), &host(routes))).config;
     for (path, outcome) in [
         (
@@ -87,6 +88,10 @@ fn what_a_rewrite_makes_is_explained() {
         (
             "/old/x?q",
             "routes[3] takes it, redirect 301 to http://shop.test/new/x?q",
+        ),
+        (
+            "/",
+            "routes[4] takes it, to a, as / for host x-host as its changes leave it",
         ),
     ] {
         let mut ask = Ask::get(&format!("http://shop.test{path}")).unwrap();

@@ -1,17 +1,14 @@
-//! The headers of a request as routes and variables see them: as its upstream would be told.
+//! The headers of a request as routes and variables see them.
 //!
-//! Owns that a client cannot show the config one thing and the upstream another. Never changes a header.
+//! Owns that a client cannot show the config one host, scheme or certificate, and the upstream another. Never changes a header.
 
 use std::borrow::Cow;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use proxy_config::Headers;
+use proxy_config::{Headers, first_scheme};
 
 use super::forwarded::{Vouched, X_FORWARDED_PROTO};
-use crate::http1::connection_tokens;
 
-/// What an upgrade, a kept connection and trailers need. What else is named in Connection goes no further.
-pub(super) const OPTIONS: [&str; 4] = ["close", "keep-alive", "te", "upgrade"];
 /// Every request has these, whatever came.
 pub(super) const SUPPLIED: [&str; 2] = ["host", X_FORWARDED_PROTO];
 
@@ -31,25 +28,13 @@ pub(super) struct Believed<'a> {
 impl Believed<'_> {
     /// How the client came to the first of the proxies.
     pub(super) fn first_scheme(&self) -> &'static str {
-        let said = self.value(X_FORWARDED_PROTO).unwrap_or_default();
-        let first = said.split(',').next().unwrap_or_default();
-        match first.trim().eq_ignore_ascii_case("https") {
-            true => "https",
-            false => "http",
-        }
-    }
-
-    /// Whether this header is as if it had not come.
-    fn hides(&self, name: &str) -> bool {
-        let is_named =
-            || connection_tokens(self.headers).any(|token| token.eq_ignore_ascii_case(name));
-        self.vouched.hides(name) || (!OPTIONS.contains(&name) && is_named())
+        first_scheme(&self.value(X_FORWARDED_PROTO).unwrap_or_default())
     }
 }
 
 impl Headers for Believed<'_> {
     fn value(&self, name: &str) -> Option<Cow<'_, str>> {
-        let came = || listed(self.headers, name).filter(|_| !self.hides(name));
+        let came = || listed(self.headers, name).filter(|_| !self.vouched.hides(name));
         match name {
             "host" => Some(self.host.into()),
             X_FORWARDED_PROTO => {
@@ -62,7 +47,7 @@ impl Headers for Believed<'_> {
 
     fn names(&self, visit: &mut dyn FnMut(&str)) {
         let names = self.headers.keys().map(HeaderName::as_str);
-        let came = names.filter(|name| !SUPPLIED.contains(name) && !self.hides(name));
+        let came = names.filter(|name| !SUPPLIED.contains(name) && !self.vouched.hides(name));
         came.chain(SUPPLIED).for_each(visit);
     }
 }

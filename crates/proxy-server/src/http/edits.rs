@@ -13,11 +13,15 @@ use proxy_config::compiled::{Cluster, HeaderChange, HeaderChanges, Route, Variab
 use tokio::time::Instant;
 
 use super::affinity::Subject;
-use super::believed::{Believed, OPTIONS, SUPPLIED};
+use super::believed::{Believed, SUPPLIED};
 use super::forwarded::{Vouched, X_FORWARDED_CLIENT_CERT, X_REQUEST_ID, client_address};
 use super::target::Target;
 use crate::clock::timestamp;
 use crate::http1::{RequestHead, connection_tokens, remove_lookalikes};
+
+/// What an upgrade, a kept connection and trailers need. What else is named in Connection is gone
+/// from a head that was changed, and so is its name.
+const OPTIONS: [&str; 4] = ["close", "keep-alive", "te", "upgrade"];
 
 /// The changes for one request, and what their values are made of.
 #[derive(Debug, Clone, Copy)]

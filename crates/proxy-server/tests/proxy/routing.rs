@@ -182,15 +182,15 @@ async fn routes_and_variables_see_what_the_upstream_is_told() {
     let mut client = rig.connect().await;
     for (target, fields, status) in [
         ("http://admin.a/", "", 403),
-        ("/", "x-mode: readonly\r\n", 202),
-        ("/", "x-mode: readonly\r\nconnection: x-mode\r\n", 200),
+        // Nobody gets past a route by saying that a header is for this hop alone.
+        ("/", "x-mode: readonly\r\nconnection: x-mode\r\n", 202),
         ("http://b/", "x-forwarded-proto: https\r\n", 200),
     ] {
         let text = format!("GET {target} HTTP/1.1\r\nhost: a\r\n{fields}\r\n");
         client.send(&text).await;
         assert_eq!(client.response().await.status, status, "{text}");
     }
-    assert_eq!(backend.seen()[1].header("x-url"), ["http://b"]);
+    assert_eq!(backend.seen()[0].header("x-url"), ["http://b"]);
 }
 
 #[tokio::test]
