@@ -321,8 +321,9 @@ async fn a_connection_that_was_not_given_the_whole_request_serves_no_other() {
     let address = listener.local_addr().unwrap();
     let heads: Arc<Mutex<Vec<(usize, String)>>> = Arc::default();
     let seen = heads.clone();
+    let (answered, is_answered) = tokio::sync::watch::channel(false);
     let serving = tokio::spawn(async move {
-        let mut open = Vec::new();
+        let mut open = tokio::task::JoinSet::new();
         for connection in 0.. {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut buffer = Vec::new();
@@ -335,9 +336,19 @@ async fn a_connection_that_was_not_given_the_whole_request_serves_no_other() {
                 }
                 continue;
             }
-            // The answer comes early, and the rest of the body is never read.
+            // The answer comes early, and the rest of the body is not read before the client has it.
             stream.write_all(&ok("early")).await.unwrap();
-            open.push(stream);
+            let (seen, mut is_answered) = (seen.clone(), is_answered.clone());
+            open.spawn(async move {
+                is_answered.wait_for(|is| *is).await.ok()?;
+                while buffer.len() < BODY {
+                    stream.read_buf(&mut buffer).await.ok().filter(|n| *n > 0)?;
+                }
+                // The kernel had room for all of it after all, so the connection is good for another request.
+                let head = read_head(&mut stream, &mut buffer.split_off(BODY)).await?;
+                seen.lock().unwrap().push((connection, head));
+                stream.write_all(&ok("early")).await.ok()
+            });
         }
     });
     let rig = Rig::start(&config("", "", &[address])).await;
@@ -345,6 +356,7 @@ async fn a_connection_that_was_not_given_the_whole_request_serves_no_other() {
     let put = format!("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: {BODY}\r\n\r\n");
     client.send(&(put + &"x".repeat(BODY))).await;
     assert_eq!(client.response().await.text(), "early");
+    answered.send_replace(true);
     // On that connection this would be read as the rest of the body.
     let mut other = rig.connect().await;
     other.send("GET /next HTTP/1.1\r\nhost: a\r\n\r\n").await;
