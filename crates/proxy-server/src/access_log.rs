@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// A worker hands its buffer over when it has so many bytes.
 const BUFFER_BYTES: usize = 32 * 1024;
+/// Most lines are shorter.
+const LINE_BYTES: usize = 512;
 /// So many buffers may wait for the writer; more are dropped.
 const QUEUE_BUFFERS: usize = 64;
 
@@ -25,7 +27,7 @@ pub(crate) struct Line(String);
 impl Line {
     /// A line with its time stamp.
     pub(crate) fn new(time: &str) -> Self {
-        let mut line = String::with_capacity(512);
+        let mut line = String::with_capacity(LINE_BYTES);
         line.push_str("{\"time\":\"");
         line.push_str(time);
         line.push('"');
@@ -36,6 +38,16 @@ impl Line {
     pub(crate) fn text(&mut self, name: &str, value: &str) {
         self.name(name);
         self.0.push('"');
+        // Without a branch for each byte, so that many are looked at together.
+        let is_odd = |byte| !matches!(byte, b' '..=b'~') | (byte == b'"') | (byte == b'\\');
+        match value.bytes().fold(false, |any, byte| any | is_odd(byte)) {
+            true => self.escape(value),
+            false => self.0.push_str(value),
+        }
+        self.0.push('"');
+    }
+
+    fn escape(&mut self, value: &str) {
         for c in value.chars() {
             match c {
                 '"' => self.0.push_str("\\\""),
@@ -46,20 +58,22 @@ impl Line {
                 c => self.0.push(c),
             }
         }
-        self.0.push('"');
     }
 
     /// Adds a number.
     pub(crate) fn number(&mut self, name: &str, value: u64) {
         self.name(name);
-        write!(self.0, "{value}").expect("a String takes every write");
+        self.0.push_str(itoa::Buffer::new().format(value));
     }
 
     /// Adds a duration in milliseconds, to the microsecond.
     pub(crate) fn millis(&mut self, name: &str, value: Duration) {
-        self.name(name);
-        let millis = value.as_secs_f64() * 1000.0;
-        write!(self.0, "{millis:.3}").expect("a String takes every write");
+        let micros = u64::try_from(value.as_micros()).unwrap_or(u64::MAX);
+        self.number(name, micros / 1000);
+        self.0.push('.');
+        // The leading 1 keeps the zeros behind it.
+        self.0
+            .push_str(&itoa::Buffer::new().format(1000 + micros % 1000)[1..]);
     }
 
     fn name(&mut self, name: &str) {
@@ -133,6 +147,10 @@ impl AccessLog {
     /// Adds a line.
     pub(crate) fn write(&self, line: Line) {
         let mut buffer = self.buffer.borrow_mut();
+        if buffer.lines == 0 {
+            // With the line that fills it.
+            buffer.bytes.reserve(BUFFER_BYTES + LINE_BYTES);
+        }
         buffer.bytes.extend_from_slice(line.0.as_bytes());
         buffer.bytes.extend_from_slice(b"}\n");
         buffer.lines += 1;
@@ -181,10 +199,15 @@ mod tests {
         let mut line = Line::new("now");
         line.text("a", "q\"b\\s\n\u{1}é");
         line.number("n", 7);
-        line.millis("d", Duration::from_micros(1500));
+        line.millis("d", Duration::from_micros(1050));
+        for odd in ["\"", "\\", "\n", "\u{7f}", "\u{85}"] {
+            let before = line.0.len();
+            line.text("odd", odd);
+            assert!(line.0[before..].starts_with(",\"odd\":\"\\"), "{odd:?}");
+        }
         let parsed: serde_json::Value = serde_json::from_str(&format!("{}}}", line.0)).unwrap();
         assert_eq!(parsed["a"], "q\"b\\s\n\u{1}é");
-        assert_eq!((&parsed["n"], &parsed["d"]), (&7.into(), &1.5.into()));
+        assert_eq!((&parsed["n"], &parsed["d"]), (&7.into(), &1.05.into()));
     }
 
     #[test]
