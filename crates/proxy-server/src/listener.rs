@@ -4,9 +4,10 @@
 //! (that is `bind`) and never speaks a protocol.
 
 use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,8 +74,10 @@ pub(crate) struct Slot {
     routing: RefCell<Option<Rc<Routing>>>,
     drain_began: Cell<Option<Instant>>,
     cut_at: Cell<Option<Instant>>,
-    /// Wakes the connections when a drain begins, or its end comes nearer.
+    /// Wakes the connections when a drain begins, its end comes nearer, or it is called off.
     pub(crate) drain: Notify,
+    /// How often it did.
+    told: Cell<u32>,
     /// Those without a request for a while.
     pub(crate) resting: Resting,
 }
@@ -89,6 +92,7 @@ impl Slot {
             drain_began: Cell::new(None),
             cut_at: Cell::new(None),
             drain: Notify::new(),
+            told: Cell::new(0),
             resting: Resting::default(),
         }
     }
@@ -141,13 +145,48 @@ impl Slot {
         self.resting.call_all();
     }
 
+    /// Its address is served again, by this. Calls the drain off if there is time left, and all who are still
+    /// connected would be let in; whether it did.
+    pub(crate) fn resume(&self, serving: &Serving) -> bool {
+        let is_in_time = self.cut_at().is_none_or(|at| Instant::now() < at);
+        let resumes = is_in_time && self.may_serve(serving);
+        if resumes {
+            self.drain_began.set(None);
+            self.cut_at.set(None);
+            self.routing.replace(None);
+            self.replace(serving);
+            self.tell();
+        }
+        resumes
+    }
+
     /// What is under way has no longer than this from now on.
     pub(crate) fn hasten(&self, limit: Duration) {
         self.cut_at.set(earlier(
             self.cut_at.get(),
             Instant::now().checked_add(limit),
         ));
+        self.tell();
+    }
+
+    fn tell(&self) {
+        self.told.set(self.told.get().wrapping_add(1));
         self.drain.notify_waiters();
+    }
+
+    /// Runs `work`, which any news of a drain wakes, wherever it waits. That costs a poll one comparison.
+    pub(crate) async fn heeded<F: Future>(&self, mut work: Pin<&mut F>) -> F::Output {
+        let mut news = pin!(self.drain.notified());
+        let mut heard = None;
+        poll_fn(|cx| {
+            let told = self.told.get();
+            if heard.replace(told) != Some(told) {
+                news.set(self.drain.notified());
+                let _ = news.as_mut().poll(cx);
+            }
+            work.as_mut().poll(cx)
+        })
+        .await
     }
 
     /// Waits until all has ended, or the time of the drain is over; whether all has ended.
@@ -163,9 +202,9 @@ impl Slot {
             tokio::select! {
                 biased;
                 () = &mut ended => return true,
-                () = is_cut => return false,
-                // It may have come nearer.
+                // It may have come nearer, or be called off.
                 () = self.drain.notified() => {}
+                () = is_cut => return false,
             }
         }
     }

@@ -233,6 +233,8 @@ pub(crate) async fn see_it_go(
     loop {
         if let Some(end) = slot.cut_at() {
             over.set(earlier(over.get(), Some(end)));
+            // The drain may be called off.
+            judged = None;
             slot.drain.notified().await;
             continue;
         }

@@ -162,13 +162,6 @@ async fn attend(
     }: Waiting,
     accepted: Instant,
 ) -> Option<Waiting> {
-    // A drain wakes this task, wherever it waits; it need not be asked each time.
-    let mut drain = pin!(slot.drain.notified());
-    poll_fn(|cx| {
-        let _ = drain.as_mut().poll(cx);
-        Poll::Ready(())
-    })
-    .await;
     let is_tls = stream.is_tls();
     let identity = stream.session().and_then(Session::peer_identity);
     let (reader, writer) = stream.split();
@@ -187,7 +180,7 @@ async fn attend(
     };
     let last = match leaves {
         true => Next::Close,
-        false => downstream.serve(since, served).await,
+        false => slot.heeded(pin!(downstream.serve(since, served))).await,
     };
     match last {
         Next::Rest(since) => Some(Waiting {
@@ -197,7 +190,7 @@ async fn attend(
             leaves: false,
         }),
         last => {
-            downstream.end(last, accepted).await;
+            slot.heeded(pin!(downstream.end(last, accepted))).await;
             None
         }
     }

@@ -127,7 +127,17 @@ impl Listeners {
         let Some(serving) = self.snapshot.serving.get(&place) else {
             return;
         };
-        let slot = Rc::new(Slot::new(self.worker.index, serving.clone()));
+        // Those who still drain here belong to it again. (Sessions of UDP had to give their socket up.)
+        let drains_here = |one: &&Draining| one.place == place && place.transport == Transport::Tcp;
+        let mut before = self
+            .draining
+            .iter()
+            .filter(drains_here)
+            .map(|one| &one.slot);
+        let slot = match before.find(|slot| slot.resume(serving)) {
+            Some(slot) => slot.clone(),
+            None => Rc::new(Slot::new(self.worker.index, serving.clone())),
+        };
         let (close, closing) = oneshot::channel();
         let (worker, share) = (self.worker.clone(), slot.clone());
         let task = match socket {
@@ -146,7 +156,10 @@ impl Listeners {
                     task,
                 });
             }
-            Err(error) => tracing::error!(%error, %place, "a worker cannot watch its socket"),
+            Err(error) => {
+                tracing::error!(%error, %place, "a worker cannot watch its socket");
+                slot.begin_drain(self.snapshot.config.defaults.drain_timeout);
+            }
         }
     }
 

@@ -475,3 +475,41 @@ async fn ipv6_on_both_sides() {
     assert_eq!(seen.header("host"), [edge.to_string()]);
     assert_eq!(seen.header("x-forwarded-for"), ["::1"]);
 }
+
+#[tokio::test]
+async fn a_request_goes_on_where_its_listener_comes_back_in_time() {
+    let backend = endless().await;
+    let (here, there) = (fresh_address(), fresh_address());
+    let at = |address, drain| listeners(&[("web", address)], backend.address, drain);
+    let mut rig = Rig::start(&at(here, "2s")).await;
+    let mut long = Client::connect(here).await;
+    long.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    rig.counts("cluster_upstream_rq_total", "", 1.0).await;
+    rig.apply(&at(there, "2s")).await;
+    let mut witness = Client::connect(there).await;
+    witness.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    rig.counts("cluster_upstream_rq_total", "", 2.0).await;
+    // The drain there begins later than the one here did, and nothing calls it off.
+    rig.apply(&at(here, "2500ms")).await;
+    assert_eq!(witness.response().await.status, 503);
+    rig.counts("http_downstream_rq_active", "", 1.0).await;
+    // It belongs to the listener as any other, and goes with it.
+    rig.apply(&at(there, "20ms")).await;
+    assert_eq!(long.response().await.status, 503);
+}
+
+#[tokio::test]
+async fn a_connection_hears_of_a_drain_after_one_that_was_called_off() {
+    let backend = Backend::saying("hi").await;
+    let (here, there) = (fresh_address(), fresh_address());
+    let at = |address| listeners(&[("web", address)], backend.address, "1h\nhead_timeout: 1h");
+    let mut rig = Rig::start(&at(here)).await;
+    let mut silent = Client::connect(here).await;
+    rig.counts("http_downstream_cx_active", "", 1.0).await;
+    rig.apply(&at(there)).await;
+    rig.apply(&at(here)).await;
+    // By now the second that a drain gives it has passed, and nothing else would wake it.
+    sleep(Duration::from_millis(1300)).await;
+    rig.apply(&at(there)).await;
+    assert!(silent.ends().await);
+}

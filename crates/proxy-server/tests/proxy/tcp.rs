@@ -261,3 +261,29 @@ async fn a_connection_whose_cluster_is_led_to_no_more_has_the_time_of_a_drain() 
     stream.write_all(b"hi").await.unwrap();
     stream.read_exact(&mut echoed).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_connection_goes_on_where_its_listener_comes_back_in_time() {
+    let backend = reversing().await;
+    let at = |address: SocketAddr, drain: &str| {
+        config("", "", &[backend.address])
+            .replace("EDGE", &address.to_string())
+            .replace("access_log: json", &format!("drain_timeout: {drain}"))
+    };
+    let (here, there) = (fresh_address(), fresh_address());
+    let mut rig = Rig::start(&at(here, "2s")).await;
+    let mut stream = TcpStream::connect(here).await.unwrap();
+    stream.write_all(b"one").await.unwrap();
+    rig.counts("cluster_upstream_rq_total", "", 1.0).await;
+    rig.apply(&at(there, "2s")).await;
+    let mut witness = TcpStream::connect(there).await.unwrap();
+    rig.counts("cluster_upstream_rq_total", "", 2.0).await;
+    // The drain there begins later than the one here did, and nothing calls it off.
+    rig.apply(&at(here, "2500ms")).await;
+    let ended = timeout(PATIENCE, witness.read(&mut [0])).await;
+    assert!(matches!(ended.expect("an end in time"), Ok(0) | Err(_)));
+    stream.shutdown().await.unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await.unwrap();
+    assert_eq!(answer, "eno");
+}
