@@ -100,6 +100,7 @@ pub(super) async fn attempt<C: ToClient, B: FromClient>(
     };
     job.standing.progress.restart(began);
     job.standing.delivered.set(false);
+    retries.note_sent();
     upstream.counters().requests.increment();
     let flow = Flow {
         job,

@@ -6,13 +6,10 @@ use std::future::{Future as _, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use http::{Version, header};
 use proxy_balance::Ask;
-use proxy_config::compiled::{
-    BackOff, Defaults, HttpListener, PathChange, Route, Split, SplitTarget,
-};
+use proxy_config::compiled::{Defaults, HttpListener, PathChange, Route, Split, SplitTarget};
 use rand::RngExt as _;
 use tokio::time::{Instant, sleep};
 
@@ -32,7 +29,7 @@ use super::mirror::{Kept, copy};
 use super::own::Own;
 use super::record::Record;
 use super::retries::Retries;
-use super::retry::{Failure, back_off, is_idempotent};
+use super::retry::{Failure, is_idempotent};
 use super::routed::{Way, rewritten, route};
 use super::target::Target;
 use super::upgrade::{Switching, Wish};
@@ -422,22 +419,9 @@ pub(super) async fn run<C: ToClient, B: FromClient>(
 
 /// Waits before the next try; false when the route's time is over before.
 async fn pause(job: &Job<'_>, timer: &mut Timer, retries: &Retries<'_>) -> bool {
-    let (least, pauses, retry) = match retries.after {
-        Some(after) => {
-            let left = job.wait_limit().map(|limit| limit - Instant::now());
-            (after, BackOff::constant(spread(after, left)), 1)
-        }
-        None => (Duration::ZERO, retries.policy.back_off, retries.made),
-    };
-    let pause = least + back_off(pauses, retry, &mut *job.worker.rng());
+    let pause = retries.pause(job);
     let limit = || job.wait_limit();
     timer.until(limit, sleep(pause)).await.is_ok()
-}
-
-/// How much longer than it is asked to a retry may wait, so that not all come at the same instant: a half (as in
-/// Envoy), but no more than half of what is `left` of the request's time by then.
-fn spread(after: Duration, left: Option<Duration>) -> Duration {
-    left.map_or(after, |left| after.min(left.saturating_sub(after))) / 2
 }
 
 /// What a request that Skein answers is flagged with.
@@ -446,21 +430,5 @@ pub(super) fn flag_of(outcome: Outcome) -> Option<(Flag, &'static str)> {
         Outcome::Answered | Outcome::Own => None,
         Outcome::Answer(reason) => Some((reason.flag(), reason.details())),
         Outcome::Gone => Some((Flag::DownstreamTermination, "the client went away")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_wait_that_is_asked_for_is_not_drawn_out_beyond_the_time_that_is_left() {
-        let spread = |left: Option<u64>| {
-            spread(Duration::from_secs(10), left.map(Duration::from_secs)).as_secs()
-        };
-        assert_eq!(spread(None), 5);
-        assert_eq!(spread(Some(60)), 5);
-        assert_eq!(spread(Some(12)), 1);
-        assert_eq!(spread(Some(5)), 0);
     }
 }

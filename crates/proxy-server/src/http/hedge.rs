@@ -36,13 +36,33 @@ pub(super) struct Race {
     under_way: Cell<usize>,
     /// The number of the one that answers.
     winner: Cell<Option<usize>>,
-    /// The number of the one whose endpoint was told to be slow.
-    pub(super) slow: Cell<Option<usize>>,
+    /// By their numbers.
+    pub(super) entrants: [Cell<Entrant>; 2],
     /// The request's retries, those of this race included.
     pub(super) made: Cell<u32>,
 }
 
+/// How far one try of a race is.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Entrant {
+    endpoint: usize,
+    /// From when its time counts: from its start, and anew once it has a connection.
+    since: Option<Instant>,
+    is_sent: bool,
+    /// Its endpoint was told to be slow.
+    pub(super) is_told_slow: bool,
+}
+
 impl Race {
+    /// The try of this number has a connection now.
+    pub(super) fn note_sent(&self, number: usize) {
+        self.entrants[number].update(|entrant| Entrant {
+            since: Some(Instant::now()),
+            is_sent: true,
+            ..entrant
+        });
+    }
+
     /// Whether a try leaves the answer to another one: that has begun, or this one's is bad and the other
     /// may have a better one.
     pub(super) fn leaves(&self, is_bad: bool) -> bool {
@@ -62,7 +82,7 @@ struct Ended<'r> {
     record: Record<'static>,
 }
 
-/// The first try, and the one beside it.
+/// The tries under way, by their numbers.
 type Tries<F> = [Option<Pin<Box<F>>>; 2];
 
 /// One try at the endpoint of this number; where the route wants it and it is safe, with another one beside
@@ -85,7 +105,8 @@ pub(super) async fn try_at<C: ToClient, B: FromClient>(
 }
 
 /// As [`attempt`] at the endpoint of this number. If that has not answered when a try's time is over,
-/// another endpoint of the group is asked, too; the first good answer is relayed.
+/// another endpoint of the group is asked, too, and so whenever a slow try is left alone; the first good answer
+/// is relayed.
 async fn race<C: ToClient, B: FromClient>(
     job: &Job<'_>,
     client: &mut Client<'_, C>,
@@ -113,37 +134,37 @@ async fn race<C: ToClient, B: FromClient>(
         race: Rc::default(),
         started: record.started,
     };
-    let began = Instant::now();
-    let mut due = job.slow_from(began);
     let own = retries.beside(&track.race, 0);
-    let first = track.start(endpoint, record.tries, own);
+    let first = track.start((0, endpoint), record.tries, own);
     let mut tries: Tries<_> = [Some(Box::pin(first)), None];
+    let (mut hedges, mut is_first) = (true, true);
+    let mut paused = track.started;
     loop {
-        let late = async {
-            match due {
-                Some(due) => sleep_until(due).await,
-                None => pending().await,
-            }
-        };
+        let alone = tries.iter().position(Option::is_none).map(|free| 1 - free);
+        let alone = alone.filter(|_| hedges && retries.made < retries.policy.times);
         let ended = tokio::select! {
             biased;
             ended = track.next(&mut tries) => ended,
-            () = late => {
-                due = None;
-                if let Some((other, own)) = track.other(endpoint, (began, group), retries) {
+            slow = track.slow(alone, paused) => {
+                let other = track.other((slow, is_first), group, retries);
+                (hedges, is_first) = (other.is_some(), false);
+                if let Some((other, own)) = other {
                     record.tries += 1;
-                    let second = track.start(other, record.tries, own);
-                    tries[1] = Some(Box::pin(second));
+                    let beside = track.start((1 - slow, other), record.tries, own);
+                    tries[1 - slow] = Some(Box::pin(beside));
                 }
                 continue;
             }
         };
-        // One that finds no room leaves the other one alone.
+        // One that finds no room leaves the other one alone, and so would the next.
+        let is_shut_out = ended.tried == Tried::Refused(Reason::Overflow);
         let failed = matches!(
             ended.tried,
-            Tried::Failed(..) | Tried::Stale(..) | Tried::Again | Tried::Refused(Reason::Overflow)
+            Tried::Failed(..) | Tried::Stale(..) | Tried::Again
         );
-        if failed && tries.iter().any(Option::is_some) {
+        if (failed || is_shut_out) && tries.iter().any(Option::is_some) {
+            hedges &= !is_shut_out;
+            paused = Instant::now() + ended.retries.pause(job);
             continue;
         }
         retries.take_over(ended.retries);
@@ -190,30 +211,67 @@ struct Track<'t, 'c, C, B> {
 }
 
 impl<C: ToClient, B: FromClient> Track<'_, '_, C, B> {
-    /// The endpoint for a second try, now that the first one's time is over: if none answers yet, and the
-    /// budget has room. With it the second try's place there.
+    /// Waits until the time of the try of this number is over, if there is one, and so is the pause after the last
+    /// failure; its number.
+    async fn slow(&self, number: Option<usize>, paused: Instant) -> usize {
+        while let Some(number) = number
+            && let Some(since) = self.race.entrants[number].get().since
+            && let Some(due) = self.job.slow_from(since)
+        {
+            let due = due.max(paused);
+            if due <= Instant::now() {
+                return number;
+            }
+            sleep_until(due).await;
+        }
+        pending().await
+    }
+
+    /// Tells that the time of a try is over, once. The wait at a limit of ours is not its endpoint's.
+    fn tell_slow(&self, number: usize) {
+        let entrant = self.race.entrants[number].get();
+        if entrant.is_told_slow || (!entrant.is_sent && self.upstream.has_waiting()) {
+            return;
+        }
+        self.upstream.counters().per_try_timeouts.increment();
+        let took = || {
+            entrant
+                .since
+                .map(|since| since.elapsed())
+                .unwrap_or_default()
+        };
+        self.upstream.failed(entrant.endpoint, Seen::Local, took);
+        self.race.entrants[number].set(Entrant {
+            is_told_slow: true,
+            ..entrant
+        });
+    }
+
+    /// The endpoint for a try beside the slow one of this number: if none answers yet, and the budget has room.
+    /// With it that try's place there.
     fn other<'r>(
         &self,
-        slow: usize,
-        (began, group): (Instant, usize),
+        (number, is_first): (usize, bool),
+        group: usize,
         retries: &mut Retries<'r>,
     ) -> Option<(usize, Retries<'r>)> {
         let (job, upstream) = (self.job, self.upstream);
         if self.race.winner.get().is_some() {
             return None;
         }
-        upstream.counters().per_try_timeouts.increment();
-        upstream.failed(slow, Seen::Local, || began.elapsed());
-        self.race.slow.set(Some(0));
+        self.tell_slow(number);
+        let slow = self.race.entrants[number].get().endpoint;
         retries.fail_at(slow);
         let ask = Ask {
             key: job.affinity.key,
             avoid: &retries.failed,
         };
-        let other = upstream.pick(&mut job.worker.rng(), group, ask);
-        // The same one would be as slow.
-        let other = other.filter(|other| *other != slow)?;
-        let mut own = retries.beside(&self.race, 1);
+        let other = upstream.pick(&mut job.worker.rng(), group, ask)?;
+        // The same one would be as slow; and in one race, once is enough for any.
+        if other == slow || (!is_first && retries.failed.contains(&other)) {
+            return None;
+        }
+        let mut own = retries.beside(&self.race, 1 - number);
         if !own.claim(Failure::TimedOut, job.standing) {
             return None;
         }
@@ -226,10 +284,15 @@ impl<C: ToClient, B: FromClient> Track<'_, '_, C, B> {
     /// A try that counts from now on.
     fn start<'r>(
         &self,
-        endpoint: usize,
+        (number, endpoint): (usize, usize),
         tries: u32,
         retries: Retries<'r>,
     ) -> impl Future<Output = Ended<'r>> {
+        self.race.entrants[number].set(Entrant {
+            endpoint,
+            since: Some(Instant::now()),
+            ..Entrant::default()
+        });
         self.race.under_way.set(self.race.under_way.get() + 1);
         self.run(endpoint, tries, retries)
     }

@@ -6,13 +6,13 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use proxy_config::compiled::RetryPolicy;
+use proxy_config::compiled::{BackOff, RetryPolicy};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::hedge::Race;
 use super::job::Job;
-use super::retry::{Failure, Replayable, failure_of, retry_after, wants_retry};
+use super::retry::{Failure, Replayable, back_off, failure_of, retry_after, wants_retry};
 use super::upload::Standing;
 use crate::flags::Flag;
 use crate::http1::ResponseHead;
@@ -32,7 +32,7 @@ pub(super) struct Retries<'a> {
     /// The endpoints that it failed at: others are asked first.
     pub(super) failed: SmallVec<[usize; 4]>,
     /// How long the last answer asks to wait.
-    pub(super) after: Option<Duration>,
+    after: Option<Duration>,
     /// A place in the cluster's budget, from the decision to the end of the try.
     permit: Option<Permit>,
     /// Where there is another try at the same time: what they know of each other, and this one's number.
@@ -104,7 +104,14 @@ impl<'a> Retries<'a> {
     /// once.
     pub(super) fn is_told_slow(&self) -> bool {
         let race = self.race.as_ref();
-        race.is_some_and(|(race, number)| race.slow.get() == Some(*number))
+        race.is_some_and(|(race, number)| race.entrants[*number].get().is_told_slow)
+    }
+
+    /// Notes that this try has a connection now.
+    pub(super) fn note_sent(&self) {
+        if let Some((race, number)) = &self.race {
+            race.note_sent(*number);
+        }
     }
 
     /// Decides for sending the request again, after an idle connection turned out to be closed; that is no retry. What
@@ -123,6 +130,7 @@ impl<'a> Retries<'a> {
         let failure = failure_of(self.policy, answer);
         if let Some((race, number)) = self.race.clone() {
             if race.leaves(failure.is_some()) {
+                self.after = retry_after(self.policy, answer);
                 return true;
             }
             // The other one was a retry, too.
@@ -178,6 +186,18 @@ impl<'a> Retries<'a> {
         true
     }
 
+    /// How long to wait before the next try.
+    pub(super) fn pause(&self, job: &Job<'_>) -> Duration {
+        let (least, pauses, retry) = match self.after {
+            Some(after) => {
+                let left = job.wait_limit().map(|limit| limit - Instant::now());
+                (after, BackOff::constant(spread(after, left)), 1)
+            }
+            None => (Duration::ZERO, self.policy.back_off, self.made.max(1)),
+        };
+        least + back_off(pauses, retry, &mut *job.worker.rng())
+    }
+
     /// Gives the place in the budget back, for what goes on for long.
     pub(super) fn release(&mut self) {
         self.permit = None;
@@ -189,5 +209,27 @@ impl<'a> Retries<'a> {
             self.upstream.counters().retry_successes.increment();
         }
         self.permit = None;
+    }
+}
+
+/// How much longer than it is asked to a retry may wait, so that not all come at the same instant: a half (as in
+/// Envoy), but no more than half of what is `left` of the request's time by then.
+fn spread(after: Duration, left: Option<Duration>) -> Duration {
+    left.map_or(after, |left| after.min(left.saturating_sub(after))) / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_that_is_asked_for_is_not_drawn_out_beyond_the_time_that_is_left() {
+        let spread = |left: Option<u64>| {
+            spread(Duration::from_secs(10), left.map(Duration::from_secs)).as_secs()
+        };
+        assert_eq!(spread(None), 5);
+        assert_eq!(spread(Some(60)), 5);
+        assert_eq!(spread(Some(12)), 1);
+        assert_eq!(spread(Some(5)), 0);
     }
 }

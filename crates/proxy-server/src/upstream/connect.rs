@@ -189,6 +189,13 @@ async fn wait(
     }
 }
 
+impl Upstream {
+    /// Whether requests of this worker wait at the limit of connections.
+    pub(crate) fn has_waiting(&self) -> bool {
+        self.waiting.get() > 0
+    }
+}
+
 /// Counts a request of this worker that waits at the limit of connections. Other workers give up idle ones for it.
 pub(super) struct Waiting<'a> {
     upstream: &'a Upstream,

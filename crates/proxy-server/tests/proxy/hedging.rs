@@ -14,6 +14,8 @@ use tokio::time::{sleep, timeout};
 use crate::rig::{Backend, PATIENCE, Rig, config, eventually, ok, read_request, status};
 use crate::streams::{self, Call, ask, upstream};
 
+const ENFORCED: &str = "cluster_outlier_detection_ejections_enforced_total";
+
 /// What an upstream saw.
 #[derive(Default)]
 struct Seen {
@@ -220,7 +222,6 @@ async fn each_try_holds_one_place_in_the_budget() {
 
 #[tokio::test]
 async fn a_slow_request_counts_once_against_its_endpoint() {
-    const ENFORCED: &str = "cluster_outlier_detection_ejections_enforced_total";
     let backends = Troupe::playing(2, &[(200, 503); 6]).await;
     let outlier = "outlier: { consecutive_5xx: 3 }";
     let rig = Rig::start(&config(&hedged(""), outlier, &backends.addresses())).await;
@@ -241,4 +242,65 @@ async fn no_try_goes_where_another_one_failed() {
     let rig = Rig::start(&config(&route, hashing, &backends.addresses())).await;
     assert_eq!(rig.get("/").await.status, 200);
     assert_eq!(backends.requests(), [1; 4]);
+}
+
+#[tokio::test]
+async fn a_second_try_that_fails_makes_room_for_a_third() {
+    let route = hedged("").replace("times: 1", "times: 2") + "\n    timeout: 1h";
+    let backends = Troupe::playing(3, &[(3_600_000, 200), (0, 503)]).await;
+    let rig = Rig::start(&config(&route, "", &backends.addresses())).await;
+    assert_eq!(rig.get("/").await.status, 200);
+    assert_eq!(backends.requests(), [1; 3]);
+}
+
+#[tokio::test]
+async fn a_second_try_that_is_left_alone_and_slow_gets_another_beside_it() {
+    let route = hedged("").replace("times: 1", "times: 2") + "\n    timeout: 1h";
+    let backends = Troupe::playing(3, &[(150, 503), (3_600_000, 200)]).await;
+    let rig = Rig::start(&config(&route, "", &backends.addresses())).await;
+    assert_eq!(rig.get("/").await.status, 200);
+    assert_eq!(backends.requests(), [1; 3]);
+}
+
+#[tokio::test]
+async fn the_wait_at_a_limit_of_connections_counts_against_no_endpoint() {
+    let backends = Troupe::playing(2, &[(3_600_000, 200)]).await;
+    let narrow = "limits: { connections: 1 }\nconnect_timeout: 1h\noutlier: { consecutive_5xx: 1 }";
+    let route = hedged("") + "\n    timeout: 1h";
+    let mut rig = Rig::start(&config("timeout: 1h", narrow, &backends.addresses())).await;
+    let mut holder = rig.connect().await;
+    holder.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    eventually("it arrives", || backends.requests().contains(&1)).await;
+    rig.apply(&config(&route, narrow, &backends.addresses()))
+        .await;
+    let mut client = rig.connect().await;
+    client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    rig.counts("cluster_upstream_rq_retry_total", "", 1.0).await;
+    drop(holder);
+    assert_eq!(client.response().await.status, 200);
+    assert_eq!(
+        rig.metric("cluster_upstream_rq_per_try_timeout_total", ""),
+        0.0
+    );
+    assert_eq!(rig.metric(ENFORCED, ""), 0.0);
+}
+
+#[tokio::test]
+async fn the_next_try_beside_a_slow_one_waits_as_long_as_the_last_answer_asks() {
+    let asked = Arc::new(AtomicUsize::new(0));
+    let mut backends = Vec::new();
+    for _ in 0..3 {
+        let asked = asked.clone();
+        let busy = b"HTTP/1.1 503 Busy\r\nretry-after: 600\r\ncontent-length: 0\r\n\r\n";
+        let next = move || match asked.fetch_add(1, Ordering::Relaxed) {
+            0 => (500, ok("late")),
+            _ => (0, busy.to_vec()),
+        };
+        backends.push(answering(next).await.0);
+    }
+    let endpoints: Vec<_> = backends.iter().map(|backend| backend.address).collect();
+    let route = hedged(", retry_after: 10m").replace("times: 1", "times: 2") + "\n    timeout: 1h";
+    let rig = Rig::start(&config(&route, "", &endpoints)).await;
+    assert_eq!(rig.get("/").await.text(), "late");
+    assert_eq!(asked.load(Ordering::Relaxed), 2);
 }
