@@ -244,7 +244,7 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
         }
     }
 
-    fn whose_time(&self, began: Instant) -> Late {
+    fn whose_time(&mut self, began: Instant) -> Late {
         let now = Instant::now();
         let passed = |limit: Option<Instant>| limit.is_some_and(|limit| limit <= now);
         let job = self.job;
@@ -253,7 +253,7 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
             Late::Drain
         } else if job.is_overdue() || (awaits_client && !grpc::is_call(job.head)) {
             Late::Client
-        } else if passed(job.route_limit()) {
+        } else if passed(job.answer_limit()) {
             // Whoever calls by gRPC is told so, too, if its own time is over.
             Late::Route
         } else if passed(job.try_limit(began)) {
@@ -261,6 +261,8 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
         } else if awaits_client {
             Late::Client
         } else {
+            let details = "the upstream was silent for the idle timeout";
+            self.record.blame(Flag::StreamIdleTimeout, details);
             Late::Route
         }
     }

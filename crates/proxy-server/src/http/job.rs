@@ -108,7 +108,27 @@ impl Job<'_> {
 
     /// When a try that began then has no time left, if tries have a limit.
     pub(super) fn try_limit(&self, began: Instant) -> Option<Instant> {
-        self.slow_from(began).filter(|_| !self.hedges)
+        let time = self.per_try_timeout.filter(|_| !self.hedges)?;
+        // A large body goes in bursts, between which an upstream that reads on and on may seem to stand still.
+        let held_back = || {
+            self.held_back_for(time)
+                .filter(|_| self.standing.kept.get())
+        };
+        self.slow_from(began).or_else(held_back)
+    }
+
+    /// When the route's time for a response head is over.
+    pub(super) fn answer_limit(&self) -> Option<Instant> {
+        let held_back = self.timeout.and_then(|time| self.held_back_for(time));
+        earlier(self.route_limit(), held_back)
+    }
+
+    /// When the upstream will have taken nothing of the body for so long. That keeps the body from arriving, and so
+    /// the times that count from its last byte from running.
+    fn held_back_for(&self, time: Duration) -> Option<Instant> {
+        let standing = self.standing;
+        let is_held_back = standing.finished.get().is_none() && !standing.awaits_client();
+        is_held_back.then(|| standing.progress.limit(time))
     }
 
     /// Whether it may be its caller's doing that a try that began then has no answer, but came to this.
@@ -151,7 +171,7 @@ impl Job<'_> {
 
     /// Until when a try that began then may wait for its response head.
     pub(super) fn head_limit(&self, began: Instant) -> Option<Instant> {
-        let hard = earlier(self.route_limit(), self.try_limit(began));
+        let hard = earlier(self.answer_limit(), self.try_limit(began));
         earlier(hard, self.slow_limit())
     }
 

@@ -39,7 +39,7 @@ pub(super) enum Waiting {
 /// What others may see of an upload while it goes on.
 #[derive(Debug)]
 pub(super) struct Standing {
-    /// When the last byte was handed to an upstream for the first time.
+    /// When the last byte was taken from the client.
     pub(super) finished: Cell<Option<Instant>>,
     /// Whether the upstream of this try was handed the whole request, its head included. If not,
     /// its connection cannot be used again, however well it answered.
@@ -155,15 +155,15 @@ impl<'a, B: FromClient> Upload<'a, B> {
                 Err(fault) => return Err(UploadFault::Client(fault)),
             }
         }
-        if let Some(trailers) = self.body.take_trailers() {
-            self.trailers = Some(trailers);
-        }
         self.arrived();
         Ok(true)
     }
 
     /// Notes that all of the body has arrived.
-    fn arrived(&self) {
+    fn arrived(&mut self) {
+        if let Some(trailers) = self.body.take_trailers() {
+            self.trailers = Some(trailers);
+        }
         if self.standing.finished.get().is_none() {
             self.standing.finished.set(Some(Instant::now()));
             if self.standing.wanted.get() {
@@ -178,7 +178,6 @@ impl<'a, B: FromClient> Upload<'a, B> {
         if let Err(fault) = self.give(upstream).await {
             return fault;
         }
-        self.arrived();
         self.standing.delivered.set(true);
         poll_fn(|cx| self.body.poll_gone(cx)).await;
         UploadFault::ClientGone
@@ -211,9 +210,7 @@ impl<'a, B: FromClient> Upload<'a, B> {
                 Err(fault) => return Err(UploadFault::Client(fault)),
             }
         }
-        if let Some(trailers) = self.body.take_trailers() {
-            self.trailers = Some(trailers);
-        }
+        self.arrived();
         self.standing.waiting.set(Waiting::Upstream);
         let finished = upstream.finish(self.trailers.clone()).await;
         finished.map_err(sent_failed)

@@ -544,3 +544,21 @@ async fn the_wait_for_a_body_to_hedge_with_does_not_count_against_its_connection
     client.send("y").await;
     assert_eq!(client.response().await.status, 200);
 }
+
+#[tokio::test]
+async fn the_time_of_a_try_does_not_run_while_a_large_body_is_held_back() {
+    const LENGTH: usize = 32 << 20;
+    let backend = Backend::raw(|mut stream, _| async move {
+        // Longer than a try has.
+        sleep(Duration::from_millis(1500)).await;
+        read_request(&mut stream, &mut Vec::new(), 0).await;
+        let _ = stream.write_all(&ok("all")).await;
+    })
+    .await;
+    let route = "timeout: 1h\n    retry: { when: [reset], per_try_timeout: 1s }";
+    let rig = Rig::start(&config(route, "", &[backend.address])).await;
+    let mut client = rig.connect().await;
+    let head = format!("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: {LENGTH}\r\n\r\n");
+    client.send(&(head + &"x".repeat(LENGTH))).await;
+    assert_eq!(client.response().await.text(), "all");
+}
