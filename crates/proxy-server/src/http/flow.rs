@@ -392,10 +392,16 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
     }
 }
 
-/// Both framings at once: chunks count, but who else saw this answer may have thought otherwise.
+/// Whether the upstream may think that the answer ends elsewhere, so that more of it would pass for the next one: it
+/// has both framings at once, or is a 204 that announces a body.
 fn is_doubtful(answer: &ResponseHead) -> bool {
     use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
-    answer.headers.contains_key(TRANSFER_ENCODING) && answer.headers.contains_key(CONTENT_LENGTH)
+    let is_coded = answer.headers.contains_key(TRANSFER_ENCODING);
+    let lengths = || answer.headers.get_all(CONTENT_LENGTH).into_iter();
+    match answer.status {
+        StatusCode::NO_CONTENT => is_coded || lengths().any(|length| length != "0"),
+        _ => is_coded && lengths().next().is_some(),
+    }
 }
 
 /// What is said of a request that [`is_outlived`].

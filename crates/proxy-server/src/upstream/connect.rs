@@ -169,9 +169,11 @@ async fn wait(
             if let Some(permit) = upstream.shared.connection(limits) {
                 return Place::New(permit);
             }
-            // An idle connection to another endpoint only holds a place.
-            if upstream.endpoints.iter().any(|other| other.close_oldest()) {
-                continue;
+            // An idle connection to another endpoint only holds a place. One of HTTP/2 gives it up a moment later.
+            if upstream.endpoints.iter().any(|other| other.close_oldest())
+                && let Some(permit) = upstream.shared.connection(limits)
+            {
+                return Place::New(permit);
             }
             tokio::select! {
                 () = upstream.freed.notified() => {}

@@ -227,3 +227,38 @@ async fn a_worker_gives_up_no_connection_in_use_for_another_one_that_has_none() 
         sleep(Duration::from_millis(100)).await;
     }
 }
+
+#[tokio::test]
+async fn at_the_limit_no_more_idle_connections_go_than_there_is_need_of() {
+    let mut backends = Vec::new();
+    for _ in 0..4 {
+        backends.push(numbering().await);
+    }
+    let limit = "http: h2\nbalance: round_robin\nlimits: { connections: 3 }";
+    let endpoints: Vec<_> = backends.iter().map(|backend| backend.address).collect();
+    let rig = Rig::start(&config("", limit, &endpoints)).await;
+    let mut client = rig.connect().await;
+    for _ in &backends {
+        number(&mut client).await;
+    }
+    rig.counts("cluster_upstream_cx_active", "", 3.0).await;
+}
+
+#[tokio::test]
+async fn a_connection_whose_204_announces_a_body_is_not_used_again() {
+    for (field, expected) in [
+        ("content-length: 42", [0, 1]),
+        ("transfer-encoding: chunked", [0, 1]),
+        ("content-length: 0", [0, 0]),
+    ] {
+        let answer = format!("HTTP/1.1 204 No Content\r\n{field}\r\n\r\n");
+        let backend = Backend::http(move |_| answer.clone().into_bytes()).await;
+        let rig = Rig::start(&config("", "", &[backend.address])).await;
+        let mut client = rig.connect().await;
+        for _ in 0..2 {
+            client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+            assert!(client.head().await.unwrap().starts_with("HTTP/1.1 204"));
+        }
+        assert_eq!(connections(&backend), expected, "{field}");
+    }
+}

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use h2::server;
+use proxy_server::ProxyOptions;
 use socket2::SockRef;
 use tokio::io::AsyncWriteExt as _;
 use tokio::task::JoinSet;
 
-use crate::rig::{Backend, Rig, config, held_back};
+use crate::rig::{Backend, Rig, config, held_back, ok};
 use crate::streams::{
-    CONTINUATION, Call, Client, END_HEADERS, END_STREAM, Frame, HEADERS, Raw, SETTINGS, answer,
-    ask, block, packed, say, upstream,
+    CONTINUATION, Call, Client, DATA, END_HEADERS, END_STREAM, Frame, GET, HEADERS, Raw, SETTINGS,
+    answer, ask, block, packed, say, upstream,
 };
 
 /// More than all buffers between two sockets hold.
@@ -141,4 +142,63 @@ async fn those_who_wait_in_vain_for_a_connection_on_its_way_go_elsewhere() {
         let answer = answers.join_next().await.unwrap().unwrap().unwrap();
         assert_eq!((answer.status.as_u16(), answer.text()), (200, "x"));
     }
+}
+
+/// An upstream that greets and then stands still, as after SIGSTOP.
+async fn frozen() -> Backend {
+    Backend::raw(|stream, _| async move {
+        let _raw = Raw::accept(stream).await;
+        pending::<()>().await;
+    })
+    .await
+}
+
+/// The status of the answer to a PUT with so many bytes.
+async fn put(rig: &Rig, length: usize) -> u16 {
+    let mut client = rig.connect().await;
+    let body = "x".repeat(length);
+    let head = format!("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: {length}\r\n\r\n");
+    client.send(&(head + &body)).await;
+    client.response().await.status
+}
+
+#[tokio::test]
+async fn time_runs_out_for_a_body_that_the_upstream_does_not_take() {
+    let backend = frozen().await;
+    let per_try = "timeout: 1h\n    retry: { when: [reset], per_try_timeout: 100ms }";
+    for (route, most) in [("timeout: 100ms", 70_000), (per_try, 60_000)] {
+        let options = ProxyOptions {
+            workers: 1,
+            ..ProxyOptions::default()
+        };
+        let rig = Rig::start_with(options, &config(route, "http: h2", &[backend.address])).await;
+        // The first two are more than the window of the connection, which leaves none for the third.
+        for length in [most, 10_000, 10] {
+            assert_eq!(put(&rig, length).await, 504, "{route}: {length}");
+        }
+        rig.counts("cluster_upstream_rq_active", "", 0.0).await;
+    }
+}
+
+#[tokio::test]
+async fn interim_answers_without_an_end_are_not_all_kept_for_a_client() {
+    const HINTS: usize = 200;
+    let backend = Backend::http(|_| {
+        let link = "x".repeat(8000);
+        let hint = format!("HTTP/1.1 103 Early Hints\r\nlink: {link}\r\n\r\n");
+        [hint.repeat(HINTS).into_bytes(), ok("x")].concat()
+    })
+    .await;
+    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let mut client = Raw::connect(rig.address("edge")).await;
+    client.get(1, &GET).await;
+    let mut heads = 0;
+    loop {
+        match client.next().await.expect("an answer").kind {
+            HEADERS => heads += 1,
+            DATA => break,
+            _ => {}
+        }
+    }
+    assert!((10..HINTS / 4).contains(&heads), "{heads}");
 }

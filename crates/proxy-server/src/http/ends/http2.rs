@@ -197,17 +197,29 @@ impl FromClient for Streamed {
     }
 }
 
+/// Interim answers beyond so many bytes are left out: no window holds them back, so they would pile up for a client
+/// that does not read.
+const INTERIM_BYTES_MAX: usize = 128 * 1024;
+/// What a field, or an answer without one, takes beside its text (RFC 7541, 4.1).
+const FIELD_OVERHEAD: usize = 32;
+
 /// The way back to a client on its stream.
 #[derive(Debug)]
 pub(in crate::http) struct Responding {
     stream: SendResponse<Bytes>,
     /// Bytes of body sent.
     pub(in crate::http) sent: u64,
+    /// Bytes of interim answers that came.
+    interim: usize,
 }
 
 impl Responding {
     pub(in crate::http) fn new(stream: SendResponse<Bytes>) -> Self {
-        Self { stream, sent: 0 }
+        Self {
+            stream,
+            sent: 0,
+            interim: 0,
+        }
     }
 
     /// Begins a response, with which the stream ends if `whole`.
@@ -350,6 +362,14 @@ impl ToClient for Responding {
     async fn interim(&mut self, head: &ResponseHead) -> io::Result<()> {
         let mut headers = HeaderMap::new();
         interim_fields(&mut headers, head);
+        let fields = headers.iter();
+        let sizes = fields.map(|(name, value)| name.as_str().len() + value.len() + FIELD_OVERHEAD);
+        self.interim = self
+            .interim
+            .saturating_add(FIELD_OVERHEAD + sizes.sum::<usize>());
+        if self.interim > INTERIM_BYTES_MAX {
+            return Ok(());
+        }
         self.informational(head.status, headers)
     }
 
