@@ -497,6 +497,7 @@ const HASHING: &str = "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: htt
     kind: VirtualHost\nname: shop\ndomains: [\"*\"]\nroutes:\n\
     - { match: { path: /ring }, to: ring, hash: [{ header: x-user }] }\n\
     - { match: { path: /maglev }, to: maglev, hash: [{ header: x-user }] }\n\
+    - { match: { path: /changed }, to: ring, hash: [{ header: x-user }], headers: { request: { set: { x-user: a } } } }\n\
     - { match: { path: /address }, to: ring, hash: [{ source_ip: true }] }\n\
     - { match: { path: /cookie }, to: ring, hash: [{ cookie: { name: id, ttl: 1h } }] }\n";
 
@@ -537,6 +538,7 @@ fn explain_names_the_endpoint_that_a_hash_leads_to() {
         ("/ring", "the request has nothing of what is hashed"),
         ("/address", "the client's address is hashed"),
         ("/cookie", "a cookie would be made"),
+        ("/changed", "a header is hashed that is changed"),
     ] {
         let text = mesh.skein(&["explain", path]).ok().stdout;
         let line = format!("no endpoint can be named: {why}");

@@ -14,12 +14,11 @@ mod text;
 mod tls;
 mod upgrades;
 
-use http::HeaderName;
 use serde::{Deserialize, Serialize};
 
 use crate::compiled::{
-    Asked, Cluster, CompiledConfig, Endpoint, HeaderChanges, HostChange, HttpListener, Listener,
-    Protocol, Rewrite, Route,
+    Asked, Cluster, CompiledConfig, Endpoint, HashOn, HeaderChanges, HostChange, HttpListener,
+    Listener, Protocol, Rewrite, Route,
 };
 use crate::host::normalize_host;
 use crate::path::RequestPath;
@@ -190,8 +189,19 @@ fn listener<'a>(config: &'a CompiledConfig, ask: &Ask) -> Result<&'a Listener, S
     })
 }
 
+/// Checks that a listener of HTTP can read what comes by the URL's scheme, if the URL has one.
+fn speaks_alike(listener: &Listener, ask: &Ask) -> Result<(), String> {
+    match &listener.tls {
+        None if ask.https => Err("closed: the listener speaks no TLS; ask with http://".into()),
+        Some(tls) if ask.plain && !tls.is_optional => {
+            Err("closed: the listener speaks TLS only; ask with https://".into())
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Whether this header of a request is changed on its way along this route.
-fn is_changed(http: &HttpListener, route: &Route, name: &HeaderName) -> bool {
+fn is_changed(http: &HttpListener, route: &Route, name: &str) -> bool {
     let [host, own] = &route.headers;
     let targets = route.action.to().into_iter().flat_map(|to| &to.targets);
     let levels: [&HeaderChanges; 3] = [&http.headers, host, own];
@@ -199,7 +209,13 @@ fn is_changed(http: &HttpListener, route: &Route, name: &HeaderName) -> bool {
         .into_iter()
         .chain(targets.map(|to| &to.cluster.headers));
     let mut changes = levels.flat_map(|level| &level.request);
-    changes.any(|change| change.name() == name)
+    changes.any(|change| change.name().as_str() == name)
+}
+
+/// Whether a route hashes a header that is changed on its way.
+fn hashes_what_is_changed(http: &HttpListener, route: &Route) -> bool {
+    let mut hashed = route.hash.iter().map(|policy| &policy.on);
+    hashed.any(|on| matches!(on, HashOn::Header(name) if is_changed(http, route, name)))
 }
 
 impl Explanation {
@@ -247,6 +263,7 @@ impl Explanation {
         let route = chosen.ok_or("404: none of the routes takes it")?;
         let hashable = Hashable {
             policies: &route.hash,
+            is_changed: hashes_what_is_changed(http, route),
             host: &host_header,
             headers: &ask.headers,
             query,
@@ -265,7 +282,7 @@ impl Explanation {
         if *route.rewrite != Rewrite::default() {
             let change = &route.rewrite.host;
             let host = match change {
-                HostChange::FromHeader(name) if is_changed(http, route, name) => {
+                HostChange::FromHeader(name) if is_changed(http, route, name.as_str()) => {
                     &format!("{name} as its changes leave it")
                 }
                 _ => change.apply(&host_header, |name| ask.header(name.as_str())),

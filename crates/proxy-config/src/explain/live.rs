@@ -12,6 +12,8 @@ use crate::compiled::{Cluster, Endpoint, HashPolicy, Labels};
 pub struct Hashable<'a> {
     /// The route's `hash`.
     pub policies: &'a [HashPolicy],
+    /// Whether the config changes a header that they look at.
+    pub is_changed: bool,
     /// The `Host` header.
     pub host: &'a str,
     /// The other headers.

@@ -12,7 +12,7 @@ use proxy_config::compiled::{Balance, Cluster, HashOn, HashPolicy, NewCookie};
 use rand::{Rng, RngExt as _};
 use smallvec::SmallVec;
 
-use super::forwarded::client_address;
+use super::forwarded::{X_FORWARDED_FOR, client_address};
 
 /// The longest text of an address.
 const ADDRESS_BYTES_MAX: usize = 48;
@@ -29,7 +29,10 @@ pub(super) struct Affinity {
 /// What of a request can be hashed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Subject<'a> {
+    /// As they came.
     pub(super) headers: &'a HeaderMap,
+    /// As the config leaves them.
+    pub(super) edited: &'a HeaderMap,
     /// With its question mark; empty if there is none.
     pub(super) query: &'a str,
     /// The address of whom the request came from.
@@ -105,8 +108,13 @@ impl Affinity {
 impl Subject<'_> {
     /// Of several values the order does not matter: proxies on the way may change it.
     fn header(&self, name: &str) -> Option<u64> {
-        let values = self.headers.get_all(name).iter();
-        let mut values: SmallVec<[&[u8]; 4]> = values.map(HeaderValue::as_bytes).collect();
+        // What the config takes away is hashed as it came: nothing else could be meant.
+        let is_left = self.edited.contains_key(name);
+        let values = if is_left { self.edited } else { self.headers }.get_all(name);
+        let mut values: SmallVec<[&[u8]; 4]> = values.iter().map(HeaderValue::as_bytes).collect();
+        if values.is_empty() && name == X_FORWARDED_FOR {
+            values.push(self.peer.as_bytes());
+        }
         if values.is_empty() {
             return None;
         }
@@ -163,8 +171,6 @@ pub(crate) fn address_key(address: IpAddr) -> u64 {
 /// adds: claims for `fuzz/`.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn is_known_by(bytes: &[u8]) {
-    use super::forwarded::X_FORWARDED_FOR;
-
     let mut headers = HeaderMap::new();
     let lines = bytes.split(|byte| *byte == b'\n');
     for value in lines.filter_map(|line| HeaderValue::from_bytes(line).ok()) {
@@ -174,6 +180,7 @@ pub(crate) fn is_known_by(bytes: &[u8]) {
     headers.append(X_FORWARDED_FOR, HeaderValue::from_static("192.0.2.7"));
     let subject = Subject {
         headers: &headers,
+        edited: &headers,
         query: &String::from_utf8_lossy(bytes),
         peer: "10.0.0.1",
         trusted_hops: 2,

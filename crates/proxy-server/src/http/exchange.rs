@@ -121,6 +121,7 @@ pub(super) async fn exchange<'l, C: ToClient, B: FromClient>(
         target: &target,
         subject: Subject {
             headers: &head.headers,
+            edited: &head.headers,
             query: target.query,
             peer: scene.peer,
             trusted_hops,
@@ -186,12 +187,13 @@ async fn follow<'l, C: ToClient, B: FromClient>(
         return Outcome::Answer(Reason::NoCluster);
     };
     record.upstream = Some(upstream.clone());
-    let edits = Edits {
+    let mut edits = Edits {
         cluster: Some(&upstream.cluster),
         ..edits
     };
     let edited = edits.request();
     let headers = &edited.as_ref().unwrap_or(head).headers;
+    edits.subject.edited = headers;
     let Ok(sent) = rewritten(target, &route.rewrite, headers) else {
         return Outcome::Answer(Reason::Rewrite);
     };

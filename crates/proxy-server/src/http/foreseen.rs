@@ -4,13 +4,14 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use proxy_config::Hashable;
-use proxy_config::compiled::Cluster;
+use proxy_config::compiled::{Balance, Cluster};
 
 use super::affinity::{Affinity, Subject};
 
 const BY_ADDRESS: &str = "the client's address is hashed, which is not known here";
 const BY_NEW_COOKIE: &str = "a cookie would be made at random, and is hashed";
 const BY_NOTHING: &str = "the request has nothing of what is hashed, so one is drawn at random";
+const BY_CHANGED: &str = "a header is hashed that is changed on its way";
 const MALFORMED: &str = "a header is malformed";
 
 /// The key that `cluster` would choose by, or why that is not known. Without a request it is asked
@@ -20,12 +21,16 @@ pub(crate) fn foreseen_key(
     request: Option<&Hashable<'_>>,
 ) -> Result<u64, &'static str> {
     let request = request.ok_or(BY_ADDRESS)?;
+    if request.is_changed && cluster.balance != Balance::IpHash {
+        return Err(BY_CHANGED);
+    }
     let headers = header_map(request).ok_or(MALFORMED)?;
     let query = format!("?{}", request.query);
     // The peer is not known: it plays no part if two different ones have the same key.
     let [one, other] = ["192.0.2.1", "192.0.2.2"].map(|peer| {
         let subject = Subject {
             headers: &headers,
+            edited: &headers,
             query: &query,
             peer,
             trusted_hops: request.trusted_hops,

@@ -194,6 +194,7 @@ impl Copy {
             target: &target,
             subject: Subject {
                 headers: &self.head.headers,
+                edited: &self.head.headers,
                 query: &self.query,
                 peer: &self.peer,
                 trusted_hops: self.slot.trusted_hops(defaults),

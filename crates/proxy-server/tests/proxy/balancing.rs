@@ -278,3 +278,26 @@ async fn it_is_told_how_far_a_new_endpoint_is() {
     rig.apply(&config("timeout: 0s", "", &at)).await;
     assert_eq!(rig.proxy.starting("default/web", at[0]), None);
 }
+
+#[tokio::test]
+async fn a_header_is_hashed_as_the_config_sets_it() {
+    let backends = backends().await;
+    let set = "hash: [{ header: x-user }]\n    \
+               headers: { request: { set: { x-user: '%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%' } } }";
+    let yaml = |route| config(route, "balance: maglev", &addresses(&backends));
+    let mut rig = Rig::start(&yaml("hash: [{ header: x-user }]")).await;
+    let expected = home(&rig, "/", "x-user: 127.0.0.1").await;
+    let behind = home(&rig, "/", "x-user: 192.0.2.1").await;
+    rig.apply(&yaml(set)).await;
+    for user in 0..16 {
+        assert_eq!(home(&rig, "/", &format!("x-user: {user}")).await, expected);
+    }
+    rig.apply(&yaml("hash: [{ header: x-forwarded-for }]"))
+        .await;
+    assert_eq!(only_home(&rig, "/", "").await, expected);
+    let field = "x-forwarded-for: 192.0.2.1";
+    assert_eq!(only_home(&rig, "/", field).await, behind);
+    let removed = "hash: [{ header: x-user }]\n    headers: { request: { remove: [x-user] } }";
+    rig.apply(&yaml(removed)).await;
+    assert_eq!(only_home(&rig, "/", "x-user: 192.0.2.1").await, behind);
+}

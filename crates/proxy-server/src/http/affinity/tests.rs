@@ -26,6 +26,7 @@ fn affinity(policies: &[(HashOn, bool)], fields: &[(&'static str, &str)], query:
     let headers = headers(fields);
     let subject = Subject {
         headers: &headers,
+        edited: &headers,
         query,
         peer: "10.0.0.1",
         trusted_hops: 0,
@@ -132,6 +133,7 @@ fn the_client_is_who_the_trusted_hops_say() {
     let headers = headers(&[("x-forwarded-for", "1.1.1.1, 2.2.2.2")]);
     let subject = |trusted_hops| Subject {
         headers: &headers,
+        edited: &headers,
         query: "",
         peer: "9.9.9.9",
         trusted_hops,
