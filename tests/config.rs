@@ -594,6 +594,14 @@ fn explain_and_graph_tell_what_the_proxy_would_do() {
     assert!(told.contains("3s"), "{told}");
     let none = mesh.skein(&["explain", "http://other.test:8080/"]).ok();
     assert!(none.stdout.contains("404"), "{}", none.stdout);
+    let by_header = [
+        "explain",
+        "http://other.test:8080/api/x",
+        "-H",
+        "Host: shop.test",
+    ];
+    let text = mesh.skein(&by_header).ok().stdout;
+    assert!(text.contains("routes[1] takes it"), "{text}");
 
     let graph = mesh.skein(&["graph", "-o", "json"]).ok().json();
     let edges = graph["edges"].as_array().unwrap();

@@ -152,12 +152,13 @@ pub fn explain_live(config: &CompiledConfig, ask: &Ask, live: &dyn Live) -> Expl
                 Protocol::Tcp(tcp) => explanation.pass(&tcp.to, tcp.idle_timeout, live),
                 Protocol::Udp(udp) => explanation.pass(&udp.to, udp.idle_timeout, live),
                 Protocol::TlsPassthrough(tls) => explanation.pass_tls(tls, ask, live),
-                Protocol::Http(http) => explanation
-                    .walk(config, http, ask, live)
+                Protocol::Http(http) => speaks_alike(listener, ask)
+                    .and_then(|()| explanation.walk(config, http, ask, live))
                     .unwrap_or_else(|end| end),
             }
         }
     };
+    explanation.tell_dead_ends();
     explanation
 }
 
@@ -298,6 +299,22 @@ impl Explanation {
         Ok(format!("routes[{}] takes it, {told}", route.index))
     }
 
+    /// Adds the clusters to the outcome that have their share and nobody to give it to.
+    fn tell_dead_ends(&mut self) {
+        let Some(chosen) = &self.chosen else {
+            return;
+        };
+        let end = if chosen.is_of_connection() {
+            "closed"
+        } else {
+            "503"
+        };
+        for target in chosen.targets.iter().filter(|target| target.is_dead_end()) {
+            let cluster = &target.cluster;
+            self.outcome += &format!("; {end}: no endpoint of {cluster} can be used");
+        }
+    }
+
     fn try_routes(&mut self, host: &VirtualHost, request: &RequestView<'_>, chosen: Option<usize>) {
         let count = chosen.map_or_else(|| host.routes().len(), |index| index + 1);
         for (index, (conditions, _)) in host.routes().enumerate().take(count) {
@@ -326,6 +343,11 @@ impl ExplainedHost {
 }
 
 impl Chosen {
+    /// Whether it is the way of a connection or session, not of a request.
+    fn is_of_connection(&self) -> bool {
+        self.retry.is_none()
+    }
+
     fn new(http: &HttpListener, route: &Route, request: &Hashable<'_>, live: &dyn Live) -> Self {
         let [host, own] = &route.headers;
         let levels = [

@@ -109,6 +109,7 @@ fn routes(bytes: &[u8]) {
             .collect(),
         udp: false,
         https: false,
+        plain: false,
     };
     for listener in compiled.config.listeners.values() {
         let hosts = listener
@@ -187,6 +188,7 @@ fn plainest(listener: String, domains: &[Authority], wanted: &Conditions) -> Ask
             .collect(),
         udp: false,
         https: false,
+        plain: false,
     }
 }
 

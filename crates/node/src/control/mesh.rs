@@ -198,14 +198,19 @@ impl MeshService {
 fn ask(request: v1::ExplainRequest) -> Result<Ask, Status> {
     let mut ask = Ask::get(&request.url)
         .map_err(|fault| Status::invalid_argument(format!("skein: {fault}")))?;
-    if !request.host.is_empty() {
-        ask.host = request.host;
+    let is_host = |header: &v1::Header| header.name.eq_ignore_ascii_case("host");
+    let (hosts, headers): (Vec<_>, Vec<_>) = request.headers.into_iter().partition(is_host);
+    let mut hosts = hosts
+        .into_iter()
+        .map(|header| header.value)
+        .chain([request.host]);
+    if let Some(host) = hosts.rfind(|host| !host.is_empty()) {
+        ask.host = host;
     }
     if !request.method.is_empty() {
         ask.method = request.method.to_uppercase();
     }
-    ask.headers = request
-        .headers
+    ask.headers = headers
         .into_iter()
         .map(|header| (header.name, header.value))
         .collect();

@@ -23,6 +23,9 @@ pub struct Ask {
     /// Whether it comes over TLS.
     #[serde(default)]
     pub https: bool,
+    /// Whether it is said to come without; a URL without a scheme says neither.
+    #[serde(default)]
+    pub plain: bool,
 }
 
 /// The text is not a URL that can be explained.
@@ -92,8 +95,9 @@ impl Ask {
             path,
             method: "GET".to_owned(),
             headers: Vec::new(),
+            plain: url.starts_with("http://"),
             udp: url.starts_with("udp://"),
-            https: url.starts_with("https://"),
+            https: url.starts_with("https://") || url.starts_with("tls://"),
         })
     }
 }

@@ -19,6 +19,9 @@ pub struct ExplainedListener {
     /// Where its certificates come from: Secrets, or files of the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<String>,
+    /// Whether a client is turned away that asks for a name which none of them has.
+    #[serde(default)]
+    pub strict_sni: bool,
     /// How long a TLS handshake may take, where it speaks that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handshake_timeout: Option<Time>,
@@ -53,6 +56,12 @@ pub struct ExplainedClients {
 /// What is told below its name.
 impl fmt::Display for ExplainedListener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.strict_sni {
+            writeln!(
+                f,
+                "  who asks for a name that none of them has is turned away"
+            )?;
+        }
         if let Some(clients) = &self.clients {
             write!(
                 f,
@@ -95,6 +104,7 @@ impl ExplainedListener {
             bind: listener.bind.to_string(),
             protocol: listener.spoken().to_owned(),
             certificates: certificates.map(ToString::to_string).collect(),
+            strict_sni: listener.tls.as_ref().is_some_and(|tls| tls.strict_sni),
             handshake_timeout: (listener.tls.as_ref()).map(|tls| Time(tls.handshake_timeout)),
             clients: clients.map(|clients| {
                 let times = clients.times(defaults);

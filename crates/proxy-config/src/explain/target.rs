@@ -167,6 +167,17 @@ pub enum Verdict {
     Unhealthy,
 }
 
+impl ExplainedTarget {
+    /// Whether none of its endpoints can be used. Where none is sound, any threshold of panic lets all be.
+    pub(super) fn is_dead_end(&self) -> bool {
+        !self.endpoints.iter().any(|endpoint| {
+            let health = &endpoint.health;
+            let is_sound = health.verdict != Verdict::Unhealthy && health.ejected.is_none();
+            !endpoint.left_out && (is_sound || self.panic_threshold > 0)
+        })
+    }
+}
+
 pub(super) fn targets(
     split: &Split,
     request: Option<&Hashable<'_>>,

@@ -55,9 +55,10 @@ impl fmt::Display for Chosen {
         if self.targets.is_empty() {
             return Ok(());
         }
+        let idle = if self.is_of_connection() { "idle " } else { "" };
         match self.timeout {
-            Some(timeout) => writeln!(f, "timeout {timeout}")?,
-            None => writeln!(f, "no timeout")?,
+            Some(timeout) => writeln!(f, "{idle}timeout {timeout}")?,
+            None => writeln!(f, "no {idle}timeout")?,
         }
         match self.idle_timeout {
             Some(time) if time.0.is_zero() => writeln!(f, "no idle timeout")?,

@@ -537,3 +537,54 @@ fn https_is_asked_of_a_listener_with_tls() {
         assert!(text.contains(part), "{text}\nshould have {part}");
     }
 }
+
+#[test]
+fn a_request_that_its_listener_cannot_read_is_not_followed() {
+    let tls = "{kind: Listener, name: safe, bind: ':8443', protocol: http,
+        tls: {certificates: [{certificate_chain: /c.pem, private_key: /k.pem}], strict_sni: true}}";
+    let config = compiled(&with(&set(BASE), tls)).config;
+    let told = |url| explain(&config, &Ask::get(url).unwrap(), &health);
+    let outcome = told("https://a.test:80/").outcome;
+    assert!(outcome.contains("speaks no TLS"), "{outcome}");
+    let outcome = told("http://a.test:8443/").outcome;
+    assert!(outcome.contains("TLS only"), "{outcome}");
+    let text = told("https://a.test:8443/").to_string();
+    assert!(text.contains("a name that none of them has is turned away"));
+    assert!(!text.contains("=> closed"), "{text}");
+    assert!(!told("a.test:8443/").outcome.starts_with("closed"));
+}
+
+#[test]
+fn the_outcome_says_so_where_no_endpoint_can_be_used() {
+    let ill = |_: &Cluster, _: &Endpoint| EndpointHealth {
+        verdict: Verdict::Unhealthy,
+        ..EndpointHealth::default()
+    };
+    let more = "{kind: Cluster, name: a, endpoints: ['10.0.0.1:80'], panic_threshold: 0}
+---
+{kind: VirtualHost, name: shop, domains: [shop.test], routes: [{match: {path: /only}, to: a}, {to: b}]}
+---
+{kind: Listener, name: raw, bind: ':9000', protocol: tcp, to: a}";
+    let config = compiled(&with(&set(BASE), more)).config;
+    let told = |url| explain(&config, &Ask::get(url).unwrap(), &ill).outcome;
+    let outcome = told("http://shop.test/only");
+    assert!(
+        outcome.ends_with("; 503: no endpoint of a can be used"),
+        "{outcome}"
+    );
+    let outcome = told("tcp://a:9000");
+    assert!(
+        outcome.ends_with("; closed: no endpoint of a can be used"),
+        "{outcome}"
+    );
+    assert_eq!(told("http://shop.test/"), "routes[1] takes it, to b");
+    let sound = explain(&config, &Ask::get("tcp://a:9000").unwrap(), &health);
+    assert_eq!(sound.outcome, "the connection goes to a");
+}
+
+#[test]
+fn the_time_of_a_connection_is_told_as_one_of_silence() {
+    let text = explained("tcp://a:9000").to_string();
+    assert!(text.contains("\nidle timeout 1h\n"), "{text}");
+    assert!(!text.contains("\ntimeout"), "{text}");
+}
