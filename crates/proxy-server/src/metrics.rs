@@ -127,7 +127,7 @@ const LISTENER_COUNTERS: &[Of<ListenerCounters>] = &[
     ("http_downstream_cx_rx_bytes", "Body bytes received", |c| {
         &c.bytes_received
     }),
-    ("http_downstream_cx_tx_bytes", "Bytes sent", |c| {
+    ("http_downstream_cx_tx_bytes", "Body bytes sent", |c| {
         &c.bytes_sent
     }),
 ];

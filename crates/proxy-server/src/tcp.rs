@@ -111,8 +111,9 @@ async fn turn_away((reader, mut writer): (Reader, Writer), timer: &mut Timer, is
 struct Story {
     received: Cell<u64>,
     sent: Cell<u64>,
-    /// The cluster and, once it is chosen, the number of the endpoint.
-    upstream: RefCell<Option<(Rc<Upstream>, usize)>>,
+    upstream: RefCell<Option<Rc<Upstream>>>,
+    /// The number of the endpoint that was tried last.
+    endpoint: Cell<Option<usize>>,
     /// What it asked for, where TLS is passed on.
     server_name: RefCell<Option<Box<str>>>,
 }
@@ -132,9 +133,11 @@ impl Story {
         if let Some(name) = self.server_name.into_inner() {
             line.text("requested_server_name", &name);
         }
-        if let Some((upstream, endpoint)) = self.upstream.into_inner() {
+        if let Some(upstream) = self.upstream.into_inner() {
             line.text("cluster", &upstream.cluster.name.to_string());
-            line.text("upstream", &upstream.endpoints[endpoint].label);
+            if let Some(endpoint) = self.endpoint.get() {
+                line.text("upstream", &upstream.endpoints[endpoint].label);
+            }
         }
         line
     }
@@ -154,10 +157,11 @@ async fn join(
     let Some(upstream) = &routing.upstream(&way.cluster) else {
         return Some(Flag::NoCluster);
     };
+    story.upstream.replace(Some(upstream.clone()));
     let counters = upstream.counters();
     let _active = Active::count(&counters.requests_active);
     let (mut connection, endpoint) =
-        match open(worker, (upstream, way.subset.as_ref()), ends, timer).await {
+        match open(worker, (upstream, way.subset.as_ref()), ends, timer, story).await {
             Ok(opened) => opened,
             Err(flag) => {
                 // A reset tells the client more than an end would.
@@ -165,7 +169,6 @@ async fn join(
                 return Some(flag);
             }
         };
-    story.upstream.replace(Some((upstream.clone(), endpoint)));
     let _in_use = upstream.endpoints[endpoint].enter();
     counters.requests.increment();
 
@@ -273,6 +276,7 @@ async fn open(
     (upstream, subset): (&Rc<Upstream>, Option<&Labels>),
     ends: &Ends,
     timer: &mut Timer,
+    story: &Story,
 ) -> Result<(Connection, usize), Flag> {
     let hashes = upstream.cluster.balance.is_hashing();
     let key = hashes.then(|| address_key(ends.client.ip()));
@@ -286,6 +290,7 @@ async fn open(
             upstream.counters().none_healthy.increment();
             return Err(Flag::NoHealthyUpstream);
         };
+        story.endpoint.set(Some(endpoint));
         let began = Instant::now();
         match connect(
             upstream,

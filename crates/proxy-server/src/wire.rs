@@ -64,6 +64,8 @@ pub(crate) struct Writer {
     pub(crate) pending: Vec<u8>,
     /// Bytes written so far; of TLS, those in records of which at least a part was written.
     pub(crate) written: u64,
+    /// Bytes of body among what it was given; whoever gives them counts them.
+    pub(crate) body_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -96,6 +98,7 @@ fn split(stream: Stream) -> (Reader, Writer) {
         half: write,
         pending: Vec::new(),
         written: 0,
+        body_bytes: 0,
     };
     (reader, writer)
 }

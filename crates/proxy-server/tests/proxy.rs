@@ -51,6 +51,8 @@ mod listeners;
 mod mirrors;
 #[path = "proxy/named.rs"]
 mod named;
+#[path = "proxy/observability.rs"]
+mod observability;
 #[path = "proxy/outliers.rs"]
 mod outliers;
 #[path = "proxy/pairings.rs"]

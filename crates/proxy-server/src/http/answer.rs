@@ -335,7 +335,7 @@ impl Wording {
     }
 }
 
-/// Writes the whole answer for a request of this method, for HTTP/1.
+/// Writes the whole answer for a request of this method, for HTTP/1; the bytes of its body.
 pub(super) fn write_answer(
     out: &mut Vec<u8>,
     reason: Reason,
@@ -343,7 +343,7 @@ pub(super) fn write_answer(
     request_id: &str,
     (connection, date): (ConnectionOption, &str),
     changes: &[HeaderChange],
-) {
+) -> u64 {
     let status = reason.status();
     out.extend_from_slice(b"HTTP/1.1 ");
     out.extend_from_slice(status.as_str().as_bytes());
@@ -358,9 +358,9 @@ pub(super) fn write_answer(
         ConnectionOption::KeptOld => b"connection: keep-alive\r\n\r\n",
         ConnectionOption::Close => b"connection: close\r\n\r\n",
     });
-    if method != Method::HEAD {
-        out.extend_from_slice(body.as_bytes());
-    }
+    let body = if method == Method::HEAD { "" } else { &body };
+    out.extend_from_slice(body.as_bytes());
+    body.len() as u64
 }
 
 /// Writes an answer's fields; its body.

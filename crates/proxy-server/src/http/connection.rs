@@ -336,7 +336,6 @@ impl Downstream {
         let counters = serving.counters(slot.worker);
         counters.requests.increment();
         let _active = Active::count(&counters.requests_active);
-        let written_before = self.writer.written;
         let mut record = Record::new(started);
 
         let checked = request_framing(&self.head);
@@ -378,7 +377,7 @@ impl Downstream {
             Outcome::Answer(reason) => self.answer(reason, received, &mut record).await,
             Outcome::Own => self.answer_own(received, &mut record).await,
         };
-        record.sent = self.writer.written - written_before;
+        record.sent = std::mem::take(&mut self.writer.body_bytes);
         let ended = match (outcome, record.ended) {
             (Outcome::Answered, Some(ended)) => ended,
             _ => Instant::now(),

@@ -60,7 +60,7 @@ impl Own<'_> {
         out.add("date", date.as_bytes());
     }
 
-    /// Writes the whole answer to a request of this method, for HTTP/1.
+    /// Writes the whole answer to a request of this method, for HTTP/1; the bytes of its body.
     pub(super) fn write(
         &self,
         out: &mut Vec<u8>,
@@ -68,7 +68,7 @@ impl Own<'_> {
         request_id: &str,
         (connection, date): (ConnectionOption, &str),
         changes: &[HeaderChange],
-    ) {
+    ) -> u64 {
         let status = self.status();
         let phrase = StatusCode::from_u16(status).ok();
         let phrase = phrase.and_then(|status| status.canonical_reason());
@@ -80,9 +80,13 @@ impl Own<'_> {
             ConnectionOption::KeptOld => b"connection: keep-alive\r\n\r\n",
             ConnectionOption::Close => b"connection: close\r\n\r\n",
         });
-        if *method != Method::HEAD {
-            out.extend_from_slice(self.body());
-        }
+        let body = if *method == Method::HEAD {
+            &[]
+        } else {
+            self.body()
+        };
+        out.extend_from_slice(body);
+        body.len() as u64
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::rig::{Backend, Client, Rig, config, eventually, ok};
+use crate::streams;
 
 #[tokio::test]
 async fn hosts_and_paths_lead_to_their_clusters() {
@@ -335,4 +336,39 @@ async fn a_second_value_of_a_header_is_seen_by_routes() {
             .await;
         assert_eq!(client.response().await.text(), by, "{roles}");
     }
+}
+
+#[tokio::test]
+async fn the_bytes_that_are_logged_as_sent_are_those_of_the_body() {
+    let chunks = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n";
+    let backend = Backend::http(|_| chunks.to_vec()).await;
+    let others =
+        "match: { path: /far }\n  - { match: { path: /own }, respond: { status: 200, body: ok } }";
+    let yaml = config(others, "", &[backend.address]) + "---\nkind: Defaults\naccess_log: json\n";
+    let rig = Rig::start(&yaml).await;
+    let other = streams::Client::connect(rig.address("edge")).await;
+    let mut lengths = BTreeMap::new();
+    for path in ["/far", "/own", "/none"] {
+        lengths.insert(path, rig.get(path).await.text().len());
+        assert_eq!(other.get(path).await.text().len(), lengths[path]);
+    }
+    eventually("all lines", || rig.log.lines().len() == 6).await;
+    for line in rig.log.lines() {
+        let length = lengths[line["path"].as_str().unwrap()];
+        assert_eq!(line["bytes_sent"], length, "{line}");
+    }
+}
+
+#[tokio::test]
+async fn an_upstream_that_is_silent_for_the_idle_timeout_is_flagged_so() {
+    let backend = Backend::raw(|stream, _| async move {
+        let _open = stream;
+        std::future::pending::<()>().await;
+    })
+    .await;
+    let yaml = config("idle_timeout: 50ms", "", &[backend.address]);
+    let rig = Rig::start(&(yaml + "---\nkind: Defaults\naccess_log: json\n")).await;
+    assert_eq!(rig.get("/").await.status, 504);
+    eventually("a line", || rig.log.lines().len() == 1).await;
+    assert_eq!(rig.log.lines()[0]["flags"], "SI");
 }

@@ -101,12 +101,18 @@ impl Rig {
         client.response().await
     }
 
-    /// The value of a metric, added up over its label sets that contain `labels`.
-    pub(crate) fn metric(&self, name: &str, labels: &str) -> f64 {
+    /// The page of metrics.
+    pub(crate) fn metrics(&self) -> String {
         let mut registry = prometheus_client::registry::Registry::default();
         self.proxy.metrics().register(&mut registry);
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+        text
+    }
+
+    /// The value of a metric, added up over its label sets that contain `labels`.
+    pub(crate) fn metric(&self, name: &str, labels: &str) -> f64 {
+        let text = self.metrics();
         let of_name = |line: &&str| line.split(['{', ' ']).next() == Some(name);
         let lines = text.lines().filter(of_name);
         let values = lines.filter(|line| line.contains(labels)).map(|line| {

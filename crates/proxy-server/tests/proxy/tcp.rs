@@ -192,7 +192,8 @@ async fn a_dead_endpoint_is_passed_over() {
 
 #[tokio::test]
 async fn without_an_upstream_the_client_is_reset() {
-    let rig = Rig::start(&config("", "", &[fresh_address()])).await;
+    let nobody = fresh_address();
+    let rig = Rig::start(&config("", "", &[nobody])).await;
     // The reset may come before the client noticed that it is connected.
     if let Ok(mut stream) = TcpStream::connect(rig.address("edge")).await {
         let read = timeout(PATIENCE, stream.read(&mut [0; 1])).await.unwrap();
@@ -202,6 +203,10 @@ async fn without_an_upstream_the_client_is_reset() {
         rig.metric("http_downstream_rq_flags_total", "\"UF\"") == 1.0
     })
     .await;
+    eventually("a line", || rig.log.lines().len() == 1).await;
+    let line = &rig.log.lines()[0];
+    assert_eq!(line["cluster"], "db");
+    assert_eq!(line["upstream"], nobody.to_string());
 }
 
 #[tokio::test]

@@ -39,7 +39,7 @@ impl Downstream {
         record.connection = connection;
         {
             let mut clock = self.worker.clock();
-            write_answer(
+            self.writer.body_bytes += write_answer(
                 &mut self.writer.pending,
                 reason,
                 &self.head.method,
@@ -60,7 +60,7 @@ impl Downstream {
             let mut clock = self.worker.clock();
             let end = (connection, clock.date());
             let out = &mut self.writer.pending;
-            own.write(
+            self.writer.body_bytes += own.write(
                 out,
                 &self.head.method,
                 &record.request_id,
@@ -96,12 +96,11 @@ impl Downstream {
         let serving = self.slot.serving();
         let counters = serving.counters(self.slot.worker);
         counters.requests.increment();
-        let written_before = self.writer.written;
         let mut record = Record::new(Instant::now());
         record.blame(reason.flag(), reason.details());
         self.head = RequestHead::default();
         self.answer(reason, false, &mut record).await;
-        record.sent = self.writer.written - written_before;
+        record.sent = std::mem::take(&mut self.writer.body_bytes);
         let now = Instant::now();
         record.count(counters, now);
         if self.worker.routing().config.defaults.access_log == AccessLog::Json {

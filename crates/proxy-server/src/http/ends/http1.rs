@@ -157,6 +157,7 @@ impl<'a> Sent<'a> {
 
 impl Sink for Sent<'_> {
     async fn send(&mut self, data: &[u8], _last: bool) -> io::Result<()> {
+        self.writer.body_bytes += data.len() as u64;
         if self.framing != Framing::Chunked {
             return self.writer.send(data).await;
         }
