@@ -338,8 +338,13 @@ impl Eq for HeaderTemplate {}
 
 text_form!(
     HeaderTemplate,
-    "The value of a header, in which `%PROTOCOL%`, `%REQ(name)%` and other variables stand for what \
-     differs from request to request, and `%%` for a percent sign.",
+    "The value of a header, in which variables stand for what differs from request to request, and `%%` for a \
+     percent sign. They have Envoy's names: `%REQ(name)%` (a header as it came; also `:authority`, `:path`, \
+     `:method`), `%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%` (the client, through trusted hops), \
+     `%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%` (the peer), `%PROTOCOL%`, `%START_TIME%`, \
+     `%VIRTUAL_HOST_NAME%`, `%UPSTREAM_CLUSTER%`; of the client's certificate `%DOWNSTREAM_PEER_SUBJECT%`, \
+     `%DOWNSTREAM_PEER_FINGERPRINT_256%`, `%DOWNSTREAM_PEER_URI_SAN%`, `%DOWNSTREAM_PEER_DNS_SAN%`; and in \
+     responses only `%UPSTREAM_HOST%`, `%RESPONSE_CODE%`.",
     "^([!-~]([\\t -~]*[!-~])?)?$"
 );
 

@@ -32,7 +32,7 @@ pub struct ClusterSpec {
     /// Which HTTP the endpoints are spoken to, whatever the clients speak; left out: `h1`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub http: UpstreamHttp,
-    /// How an endpoint is chosen.
+    /// How an endpoint is chosen. Left out: `least_request`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub balance: Balance,
     /// The active health check: by three nodes for all, or with `nodes` by each of those for itself. Left out: none.

@@ -15,7 +15,8 @@ use crate::words::{HeaderName, PathText, WordFault, is_token, text_form};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct HashSpec {
-    /// The value of this header; of all its values, in whatever order, if it has several.
+    /// The value of this header: as the config sets it, else as it came; of all its values, in whatever order, if it
+    /// has several. Without an `x-forwarded-for` that is the peer's address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub header: Option<HeaderName>,
     /// The value of a cookie.

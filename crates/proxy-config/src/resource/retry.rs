@@ -19,7 +19,7 @@ pub struct RetrySpec {
     /// The conditions, in Envoy's words; to be left out only where `times` is 0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub when: Vec<RetryWord>,
-    /// Retries after the first try, 0 to 10. 0: never more than one try.
+    /// Retries after the first try, 0 to 10. 0: never more than one try. Left out: 1.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub times: u32,
     /// The time for each try; left out: only the route's timeout.
@@ -43,9 +43,10 @@ pub struct RetrySpec {
     #[serde(default, skip_serializing_if = "is_default")]
     pub non_idempotent: bool,
     /// `true`: a try whose `per_try_timeout` is over goes on, and another endpoint is asked beside it; the
-    /// first good answer counts, and the other try is given up. At most two at a time. A request that may not
-    /// be sent again is not hedged, nor one whose body is larger than 64 KiB or takes longer than
-    /// `per_try_timeout` to arrive: its try goes on alone, until the route's `timeout`.
+    /// first good answer counts, and the other try is given up. At most two at a time: where one fails, the next
+    /// may take its place. A request that may not be sent again is not hedged, nor an upgrade, one that expects
+    /// 100 Continue, or one whose body is larger than 64 KiB or takes longer than `per_try_timeout` to arrive: its
+    /// try goes on alone, until the route's `timeout`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hedge: bool,
 }

@@ -57,7 +57,8 @@ pub struct RouteSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub respond: Option<Box<RespondSpec>>,
     /// The whole time for a request, retries included, from its last byte. A body is read when there is a connection
-    /// for it, and the wait for that may take as long. `0s`: no limit. Left out: Defaults' `route_timeout`, 15s.
+    /// for it and the upstream takes it, and each wait for that may take as long. `0s`: no limit. Left out: Defaults'
+    /// `route_timeout`, 15s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<Time>,
     /// A request without a byte in either direction for so long is ended; `0s`: never. Left out: the
