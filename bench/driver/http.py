@@ -18,21 +18,21 @@ from .table import OURS, Figure, Section, medians, percentile
 
 PEERS = ["nginx", "HAProxy", "Envoy"]
 SETTLE = 15
+# So many rounds of a second stand for one of the others.
+SHORT_ROUNDS = 20
 # Bytes of a large body.
 LARGE = 100_000_000
 
 
 def measure(run):
     """HTTP/1.1, 48 bytes, 64 connections."""
-    found = _closed_loop(run, "http", Job(), direct=True)
-    cpu = _cpu(found).reach("≤ 1.2 × nginx", 1.2, of="nginx").reach("≤ 0.35 × Envoy", 0.35, of="Envoy")
+    found, cpu = _second_by_second(run, "http", Job(), {"nginx": 1.2, "Envoy": 0.35}, direct=True)
     return Section("HTTP/1.1", ["direct", *PEERS], [cpu, *_rates(found)])
 
 
 def measure_log(run):
     """The same with a line of JSON for each request."""
-    found = _closed_loop(run, "log", Job(log=True))
-    cpu = _cpu(found).reach("≤ 1.2 × nginx", 1.2, of="nginx").reach("≤ 0.4 × Envoy", 0.4, of="Envoy")
+    found, cpu = _second_by_second(run, "log", Job(log=True), {"nginx": 1.2, "Envoy": 0.4})
     return Section("HTTP/1.1 with an access log", PEERS, [cpu, *_rates(found)])
 
 
@@ -208,12 +208,38 @@ def measure_connections(run):
     return Section(f"{IDLE:,} idle connections", PEERS, [figure.reach("≤ HAProxy", 1, of="HAProxy")])
 
 
-def _closed_loop(run, name, job, direct=False):
+def _second_by_second(run, name, job, goals, direct=False):
+    """What wrk finds through each proxy in many rounds of a second, and the figure of their CPU. What a request costs
+    moves by a fifth within seconds, so a goal (a multiple, by peer) goes by the ratios within each round."""
+    rounds = run.rounds * SHORT_ROUNDS
+    with run.stage() as stage:
+        lineup = Lineup(run, stage, name, job)
+        entrants = {**({"direct": (None, lineup.upstream)} if direct else {}), **lineup.proxies}
+        found = {one: [] for one in entrants}
+        for _, port in entrants.values():
+            _wrk(run, job.url(port), 1)
+        for turn in range(rounds):
+            run.say(f"{name}: round {turn + 1} of {rounds}")
+            for one in sorted(entrants, reverse=turn % 2 == 1):
+                process, port = entrants[one]
+                found[one].append(undisturbed(lambda: _costs(
+                    process, lambda: _wrk(run, job.url(port), 1)), run.say))
+    middle = {one: medians(each) for one, each in found.items()}
+    cpu = _cpu(middle)
+    for peer, most in goals.items():
+        words = f"≤ {most} × {peer}"
+        if peer in found:
+            ratios = [ours["cpu"] / theirs["cpu"] for ours, theirs in zip(found[OURS], found[peer])]
+            cpu.reach_by_rounds(words, ratios, most)
+        else:
+            cpu.reach(words, most, of=peer)
+    return middle, cpu
+
+
+def _closed_loop(run, name, job):
     """What wrk finds through each proxy."""
     with run.stage() as stage:
         lineup = Lineup(run, stage, name, job)
-        if direct:
-            lineup.proxies = {"direct": (None, lineup.upstream), **lineup.proxies}
         return _rounds(run, lineup, lambda process, port: _with_cpu(
             process, lambda seconds: _wrk(run, job.url(port), seconds), run.seconds))
 
@@ -253,9 +279,14 @@ def _all_rounds(run, lineups, measure):
 def _with_cpu(process, load, seconds):
     """One run of a load against one proxy, after a short one that warms up."""
     load(1)
+    return _costs(process, lambda: load(seconds))
+
+
+def _costs(process, load):
+    """What a load finds, and what it costs the process, if there is one."""
     before = cpu_seconds([process]) if process else 0
     began, busy = time.monotonic(), busy_seconds()
-    found = load(seconds)
+    found = load()
     if process:
         found["cores"] = (busy_seconds() - busy) / (time.monotonic() - began)
         found["cpu"] = (cpu_seconds([process]) - before) / found["requests"] * 1e6

@@ -27,11 +27,11 @@ class Figure:
         self.goals.append({"goal": words, "met": met})
         return self
 
-    def reach_by_rounds(self, words, ratios):
-        """Adds the goal that ours is no more than a peer's, of which each round gave a ratio. It is neither met nor
-        missed while chance could explain the difference."""
+    def reach_by_rounds(self, words, ratios, most=1):
+        """Adds the goal that ours is no more than a multiple of a peer's, of which each round gave a ratio. It is neither
+        met nor missed while chance could explain the difference."""
         low, high = median_interval(ratios)
-        met = True if high <= 1 else False if low > 1 else None
+        met = True if high <= most else False if low > most else None
         self.goals.append({"goal": words, "met": met, "ratio": [low, statistics.median(ratios), high]})
         return self
 
@@ -79,7 +79,7 @@ class Section:
 def verdict(goal):
     """A goal, and what became of it."""
     marks = {True: "met", False: "**missed**", None: "**undecided**" if "ratio" in goal else "not measured"}
-    by_rounds = " ({1:.2f} ×, {0:.2f} to {2:.2f})".format(*goal["ratio"]) if "ratio" in goal else ""
+    by_rounds = " ({1:.3f} ×, {0:.3f} to {2:.3f})".format(*goal["ratio"]) if "ratio" in goal else ""
     return f"{goal['goal']}: {marks[goal['met']]}{by_rounds}"
 
 
