@@ -128,9 +128,9 @@ fn split_port(host: &str) -> Result<(&str, Option<u16>), HostFault> {
     if digits.is_empty() {
         return Ok((name, None));
     }
-    let port = Some(digits).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
-    match port.map(str::parse) {
-        Some(Ok(port)) => Ok((name, Some(port))),
+    // That is all that a number may have beside digits.
+    match digits.parse() {
+        Ok(port) if !digits.starts_with('+') => Ok((name, Some(port))),
         _ => Err(HostFault::BadPort),
     }
 }
@@ -274,6 +274,8 @@ mod tests {
             ("a\0", HostFault::BadCharacter),
             ("[::1", HostFault::BadCharacter),
             ("a:99999", HostFault::BadPort),
+            ("a:+80", HostFault::BadPort),
+            ("a:-0", HostFault::BadPort),
             ("a:8x", HostFault::BadPort),
             ("a:b:80", HostFault::BadPort),
             ("[::1]x", HostFault::BadPort),

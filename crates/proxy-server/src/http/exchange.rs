@@ -247,7 +247,7 @@ pub(super) fn job<'a>(
     (edited, sent): (Option<&'a RequestHead>, &'a Target<'a>),
 ) -> Job<'a> {
     let (head, route) = (scene.head, edits.route);
-    let expects = head.headers.get(header::EXPECT);
+    let expects = || head.headers.get(header::EXPECT);
     let rng = &mut *scene.worker.rng();
     let deadline = deadline(head, route, edits.started);
     let times = scene.slot.times(defaults);
@@ -281,7 +281,8 @@ pub(super) fn job<'a>(
         asked: asked_connection(head),
         expects_continue: scene.framing != Framing::Empty
             && head.version != Version::HTTP_10
-            && expects.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue")),
+            && expects()
+                .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue")),
         timeout: route.limits.timeout.filter(|_| deadline.is_none()),
         per_try_timeout: route.retry.per_try_timeout,
         hedges: route.retry.hedge,

@@ -2,8 +2,6 @@
 //!
 //! Owns their form, so that which fields there are is decided once, whatever version is spoken.
 
-use std::io::Write as _;
-
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use proxy_config::compiled::HeaderChange;
 
@@ -69,7 +67,10 @@ impl Fields for Vec<u8> {
     fn framing(&mut self, framing: Framing) {
         match framing {
             Framing::Length(length) => {
-                write!(self, "content-length: {length}\r\n").expect("a Vec takes every write");
+                self.add(
+                    "content-length",
+                    itoa::Buffer::new().format(length).as_bytes(),
+                );
             }
             Framing::Chunked => self.extend_from_slice(b"transfer-encoding: chunked\r\n"),
             Framing::Empty | Framing::UntilClose => {}

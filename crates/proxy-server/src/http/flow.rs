@@ -275,7 +275,7 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
         let answer = &*self.client.answer;
         let reusable = answer.version == Version::HTTP_11
             && incoming != Framing::UntilClose
-            && !is_doubtful(answer)
+            && (matches!(incoming, Framing::Length(_)) || !is_doubtful(answer))
             && !wants_close(&answer.headers);
         let (framing, connection) = self.outgoing(incoming);
         let relayed = {

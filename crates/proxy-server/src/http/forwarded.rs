@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use proxy_config::compiled::{ForwardedClientCert, Listener};
 
 pub(super) const X_FORWARDED_FOR: &str = "x-forwarded-for";
@@ -69,7 +69,9 @@ impl<'a> Vouched<'a> {
 
 /// The request id that came along, if it can be kept.
 pub(super) fn incoming_request_id(headers: &HeaderMap) -> Option<&str> {
-    let id = headers.get(X_REQUEST_ID)?.to_str().ok()?;
+    // By a text, the name would be checked anew for each request.
+    static NAME: HeaderName = HeaderName::from_static(X_REQUEST_ID);
+    let id = headers.get(&NAME)?.to_str().ok()?;
     (1..=REQUEST_ID_BYTES_MAX).contains(&id.len()).then_some(id)
 }
 

@@ -15,7 +15,7 @@ use super::forwarded::{
 use super::target::Target;
 use super::upgrade::{Switch, Switching};
 use crate::clock::WallClock;
-use crate::http1::{Framing, RequestHead, ResponseHead, connection_tokens, is_length};
+use crate::http1::{Framing, RequestHead, ResponseHead, is_length, unusual_tokens};
 
 /// What a rewritten path was before (Envoy's name).
 const X_ORIGINAL_PATH: &str = "x-envoy-original-path";
@@ -283,13 +283,12 @@ fn accepts_trailers(te: &[u8]) -> bool {
 
 /// The field names in Connection, beyond the usual options.
 fn named_by_connection(headers: &HeaderMap) -> SmallVec<[&str; 4]> {
-    if !headers.contains_key(header::CONNECTION) {
-        return SmallVec::new();
-    }
-    connection_tokens(headers)
+    let mut named = SmallVec::new();
+    unusual_tokens(headers)
         .filter(|token| !token.eq_ignore_ascii_case("close"))
         .filter(|token| !token.eq_ignore_ascii_case("keep-alive"))
-        .collect()
+        .for_each(|token| named.push(token));
+    named
 }
 
 /// Whether a field is for the next hop only.

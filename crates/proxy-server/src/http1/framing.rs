@@ -4,7 +4,7 @@
 //! Stricter than the RFC in requests: what two readers could understand differently is refused.
 
 use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING};
-use http::{HeaderMap, Method, Version};
+use http::{HeaderMap, HeaderValue, Method, Version};
 
 use super::head::{HeadFault, RequestHead, ResponseHead};
 
@@ -114,23 +114,35 @@ fn length(value: &[u8]) -> Option<u64> {
     if value.is_empty() || value.len() > 19 || !value.iter().all(u8::is_ascii_digit) {
         return None;
     }
-    std::str::from_utf8(value).ok()?.parse().ok()
+    // Nineteen digits fit.
+    Some(
+        value
+            .iter()
+            .fold(0, |sum, digit| sum * 10 + u64::from(digit - b'0')),
+    )
 }
 
 /// The lower- or mixed-case tokens of all Connection fields. Values that are no text give none.
 pub(crate) fn connection_tokens(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    headers
-        .get_all(CONNECTION)
-        .iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(','))
-        .map(str::trim)
-        .filter(|token| !token.is_empty())
+    headers.get_all(CONNECTION).iter().flat_map(tokens)
+}
+
+/// The same, but for fields that say `keep-alive` alone, as most do: that is not taken apart.
+pub(crate) fn unusual_tokens(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    let values = headers.get_all(CONNECTION).iter();
+    values
+        .filter(|value| *value != "keep-alive")
+        .flat_map(tokens)
+}
+
+fn tokens(value: &HeaderValue) -> impl Iterator<Item = &str> {
+    let tokens = value.to_str().unwrap_or_default().split(',');
+    tokens.map(str::trim).filter(|token| !token.is_empty())
 }
 
 /// Whether the sender ends the connection after this message.
 pub(crate) fn wants_close(headers: &HeaderMap) -> bool {
-    connection_tokens(headers).any(|token| token.eq_ignore_ascii_case("close"))
+    unusual_tokens(headers).any(|token| token.eq_ignore_ascii_case("close"))
 }
 
 /// Whether an HTTP/1.0 sender asks to keep the connection.

@@ -225,7 +225,7 @@ impl ToClient for Writer {
         Sent {
             writer: self,
             framing,
-            trailers: takes_trailers(&request.headers),
+            trailers: framing == Framing::Chunked && takes_trailers(&request.headers),
             closes: false,
         }
     }
