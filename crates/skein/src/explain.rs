@@ -103,7 +103,7 @@ mod tests {
     fn an_explanation_names_its_node_in_both_forms() {
         let explanation = json!({
             "config_revision": 5, "method": "GET", "host": "a.test", "path": "/x",
-            "listener": {"name": "edge", "bind": "0.0.0.0:80", "protocol": "http"},
+            "listener": {"name": "edge", "bind": "0.0.0.0:80", "protocol": "http", "strict_sni": false},
             "virtual_host": null, "tried": [], "untold": 0, "chosen": null,
             "outcome": "404: no virtual host of this listener serves a.test",
         });
