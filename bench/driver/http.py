@@ -54,12 +54,8 @@ def measure_h2(run):
     """HTTP/2 in front, plain and over TLS, HTTP/1.1 behind."""
     figures = []
     for front, words in (("h2c", "plain"), ("h2", "over TLS 1.3")):
-        with run.stage() as stage:
-            lineup = Lineup(run, stage, front, Job(front=front))
-            found = _rounds(run, lineup, lambda process, port: _with_cpu(
-                process, lambda seconds: _h2load(run, lineup.job.url(port), seconds), run.seconds))
-        cpu = _cpu(found, f"{words}: CPU per request")
-        cpu.reach("≤ 1.3 × HAProxy", 1.3, of="HAProxy").reach("≤ 0.4 × Envoy", 0.4, of="Envoy")
+        found, cpu = _second_by_second(run, front, Job(front=front), {"HAProxy": 1.3, "Envoy": 0.4})
+        cpu.name = f"{words}: {cpu.name}"
         figures += [cpu, Figure(f"{words}: requests", "1/s", _values(found, "per_second"))]
     return Section("HTTP/2 in, HTTP/1.1 out, 8 connections of 16 streams", PEERS, figures)
 
@@ -209,21 +205,21 @@ def measure_connections(run):
 
 
 def _second_by_second(run, name, job, goals, direct=False):
-    """What wrk finds through each proxy in many rounds of a second, and the figure of their CPU. What a request costs
+    """What wrk, or h2load, finds through each proxy in many rounds of a second, and the figure of their CPU. What a request costs
     moves by a fifth within seconds, so a goal (a multiple, by peer) goes by the ratios within each round."""
-    rounds = run.rounds * SHORT_ROUNDS
+    rounds, load = run.rounds * SHORT_ROUNDS, _h2load if job.h2 else _wrk
     with run.stage() as stage:
         lineup = Lineup(run, stage, name, job)
         entrants = {**({"direct": (None, lineup.upstream)} if direct else {}), **lineup.proxies}
         found = {one: [] for one in entrants}
         for _, port in entrants.values():
-            _wrk(run, job.url(port), 1)
+            load(run, job.url(port), 1)
         for turn in range(rounds):
             run.say(f"{name}: round {turn + 1} of {rounds}")
             for one in sorted(entrants, reverse=turn % 2 == 1):
                 process, port = entrants[one]
                 found[one].append(undisturbed(lambda: _costs(
-                    process, lambda: _wrk(run, job.url(port), 1)), run.say))
+                    process, lambda: load(run, job.url(port), 1)), run.say))
     middle = {one: medians(each) for one, each in found.items()}
     cpu = _cpu(middle)
     for peer, most in goals.items():
