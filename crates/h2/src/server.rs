@@ -609,6 +609,13 @@ where
         self.connection.num_refused_requests()
     }
 
+    /// The stream whose head or trailers have begun to arrive, and are not whole yet. Until they
+    /// are, the client can send nothing else.
+    pub fn unfinished_block(&self) -> Option<crate::StreamId> {
+        let id = self.connection.unfinished_block();
+        id.map(crate::StreamId::from_internal)
+    }
+
     // Could disappear at anytime.
     #[doc(hidden)]
     #[cfg(feature = "unstable")]

@@ -78,6 +78,15 @@ impl<T> FramedRead<T> {
         self.inner.get_mut()
     }
 
+    /// The stream whose field block has begun to arrive, and is not whole yet.
+    pub fn unfinished_block(&self) -> Option<frame::StreamId> {
+        if let Some(partial) = &self.decoder.partial {
+            return Some(partial.frame.stream_id());
+        }
+        let head = frame::Head::parse(self.inner.read_buffer().get(..frame::HEADER_LEN)?);
+        (head.kind() == Kind::Headers).then(|| head.stream_id())
+    }
+
     /// Returns the current max frame size setting
     #[inline]
     pub fn max_frame_size(&self) -> usize {

@@ -80,6 +80,11 @@ impl<T, B> Codec<T, B> {
         self.inner.max_frame_size()
     }
 
+    /// The stream whose field block has begun to arrive, and is not whole yet.
+    pub fn unfinished_block(&self) -> Option<frame::StreamId> {
+        self.inner.unfinished_block()
+    }
+
     /// Returns the max frame size that can be sent to the peer.
     pub fn max_send_frame_size(&self) -> usize {
         self.inner.get_ref().max_frame_size()

@@ -212,6 +212,10 @@ where
         self.inner.streams.accept_oversize();
     }
 
+    pub(crate) fn unfinished_block(&self) -> Option<StreamId> {
+        self.codec.unfinished_block()
+    }
+
     pub(crate) fn num_refused_requests(&self) -> usize {
         self.inner.streams.num_refused_requests()
     }

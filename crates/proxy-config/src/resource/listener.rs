@@ -40,8 +40,8 @@ pub struct ListenerSpec {
     /// `head_timeout`. Left out: 1h, 1m for `udp`, and for `http` Defaults' `idle_timeout`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_timeout: Option<Time>,
-    /// For `http`: the time for a request head to arrive whole, over HTTP/2 for a connection's first one
-    /// (a later one has `idle_timeout`); left out: Defaults' `head_timeout`.
+    /// For `http`: the time for a request head to arrive whole. Over HTTP/2 a late one ends the
+    /// connection, on which nothing can be sent before it. Left out: Defaults' `head_timeout`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub head_timeout: Option<Time>,
     /// For `http`: a body without progress for so long is cut, unless its route has an `idle_timeout`. Left

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use h2::server::{Builder, Connection};
-use h2::{Reason, RecvStream};
+use h2::{Reason, RecvStream, StreamId};
 use http::Request;
 use proxy_config::compiled::Defaults;
 use tokio::time::Instant;
@@ -117,6 +117,8 @@ struct Standing {
     /// Since when there has been no stream, if there is none.
     idle_since: Cell<Option<Instant>>,
     served: Cell<bool>,
+    /// Whose head has begun to arrive and is not whole, and since when.
+    arriving: Cell<Option<(StreamId, Instant)>>,
     /// Something waits to be written.
     unsent: Cell<bool>,
     /// It ends because the client broke the rules of HTTP/2.
@@ -141,6 +143,7 @@ impl Peer {
             standing: Standing {
                 idle_since: Cell::new(Some(accepted)),
                 served: Cell::new(false),
+                arriving: Cell::new(None),
                 unsent: Cell::new(false),
                 broken: Cell::new(false),
             },
@@ -165,6 +168,20 @@ impl Peer {
         let drained = self.slot.drain_began().filter(|_| !is_unsent);
         let drained = drained.map(|began| began.max(since) + DRAIN_IDLE);
         earlier(Some(since + idle), drained)
+    }
+
+    /// When the head that is on its way will be late.
+    fn head_limit(&self) -> Option<Instant> {
+        let (_, since) = self.standing.arriving.get()?;
+        Some(since + self.slot.times(&self.worker.routing().config.defaults).head)
+    }
+
+    /// Takes in whose head is on its way now, if any is.
+    fn await_head(&self, stream: Option<StreamId>) {
+        let arriving = &self.standing.arriving;
+        if stream != arriving.get().map(|(known, _)| known) {
+            arriving.set(stream.map(|stream| (stream, Instant::now())));
+        }
     }
 
     fn refuse(&self, refusal: Refusal, count: usize) {
@@ -285,7 +302,8 @@ pub(super) async fn serve(peer: Rc<Peer>, io: Stream, timer: &mut Timer) {
             () = silent => End::Silent,
         }
     };
-    let end = timer.until(|| peer.idle_limit(), ends).await;
+    let limit = || earlier(peer.idle_limit(), peer.head_limit());
+    let end = timer.until(limit, ends).await;
     let lingers = finish(end, &mut connection, &peer, &toll, timer).await;
     toll.count_refused(&peer, &connection);
     // What still runs finds its stream broken, and is logged as that.
@@ -365,6 +383,12 @@ where
         }
     }
     toll.count_refused(peer, connection);
+    // Who does not read is not read either, and has the time for that.
+    peer.await_head(
+        connection
+            .unfinished_block()
+            .filter(|_| !signs.is_held_back()),
+    );
     let standing = &peer.standing;
     let is_unsent = connection.has_streams() || signs.is_held_back();
     standing.unsent.set(is_unsent);
@@ -407,6 +431,9 @@ async fn finish(
     toll: &Toll,
     timer: &mut Timer,
 ) -> bool {
+    let is_late = peer
+        .head_limit()
+        .is_some_and(|limit| limit <= Instant::now());
     let why = match end {
         Ok(End::Closed) => return !peer.standing.broken.get(),
         Ok(End::Silent) => {
@@ -418,6 +445,11 @@ async fn finish(
                 "a client opens streams only to reset them; its connection is closed");
             Reason::ENHANCE_YOUR_CALM
         }
+        Err(_) if is_late => {
+            tracing::debug!(peer = %peer.ends.client, "a head did not arrive in time; its connection is closed");
+            peer.refuse(Refusal::Timeout, 1);
+            Reason::ENHANCE_YOUR_CALM
+        }
         Ok(End::Needless) | Err(_) => Reason::NO_ERROR,
     };
     connection.abrupt_shutdown(why);
@@ -425,5 +457,5 @@ async fn finish(
     let closed = poll_fn(|cx| connection.poll_closed(cx));
     let _ = timer.until(|| Some(limit), closed).await;
     // Otherwise its place is needed, or it deserves no patience.
-    end.is_err()
+    end.is_err() && !is_late
 }

@@ -1,6 +1,7 @@
 //! Clients that abuse HTTP/2: each flood ends its own connection or is borne, and no other notices.
 
 use h2::Reason;
+use tokio::io::AsyncWriteExt as _;
 
 use crate::rig::{Backend, Rig, config};
 use crate::streams::{
@@ -251,6 +252,39 @@ async fn a_connection_without_streams_is_closed_in_time() {
     let mut raw = Raw::connect(rig.address("edge")).await;
     raw.get(1, &GET).await;
     goes_away(&mut raw, Reason::NO_ERROR).await;
+}
+
+#[tokio::test]
+async fn a_later_head_that_does_not_arrive_ends_the_connection() {
+    let backend = Backend::saying("x").await;
+    let config = config("", "", &[backend.address]);
+    let rig = Rig::start(&format!(
+        "{config}---\nkind: Defaults\nname: default\nidle_timeout: 1h\nhead_timeout: 1s\n"
+    ))
+    .await;
+    let whole = get(5).bytes();
+    let to_be_continued = Frame::new(HEADERS, END_STREAM, 5, &block(&GET)).bytes();
+    let late = [&whole[..whole.len() - 1], &to_be_continued].map(async |begun| {
+        let mut raw = Raw::connect(rig.address("edge")).await;
+        raw.send(&[get(1)]).await;
+        raw.until(DATA).await.unwrap();
+        raw.stream.write_all(begun).await.unwrap();
+        goes_away(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
+    });
+    // One whose head came in two pieces, before theirs, is not taken for late. The answer tells that the first was read.
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    let second = get(3).bytes();
+    let (begun, rest) = second.split_at(12);
+    for piece in [&[&get(1).bytes(), begun].concat(), rest] {
+        raw.stream.write_all(piece).await.unwrap();
+        raw.until(DATA).await.unwrap();
+    }
+    let [one, other] = late;
+    tokio::join!(one, other);
+    raw.send(&[get(5)]).await;
+    assert_eq!(raw.until(HEADERS).await.unwrap().stream, 5);
+    rig.counts("http_downstream_rq_refused_total", "timeout", 2.0)
+        .await;
 }
 
 #[tokio::test]
