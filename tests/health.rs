@@ -199,6 +199,16 @@ fn a_killed_node_is_down_on_the_others_and_a_leaving_one_at_once() {
 
 #[test]
 fn explain_tells_which_endpoint_is_ejected_and_what_for() {
+    a_dead_endpoint_is_told_of("outlier: {}", "ejected for consecutive_5xx (");
+}
+
+#[test]
+fn explain_tells_which_endpoint_is_passed_by() {
+    a_dead_endpoint_is_told_of("", "passed by as it could not be reached (");
+}
+
+/// In a cluster with this field, once there is traffic, by these words.
+fn a_dead_endpoint_is_told_of(field: &str, words: &str) {
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
     let well = Upstream::start("well", (mesh.subnet.ip(101), 8000));
@@ -206,17 +216,17 @@ fn explain_tells_which_endpoint_is_ejected_and_what_for() {
     let endpoints = format!("\"{}\", \"{dead}\"", well.address);
     let config = well.config();
     let config = config.replace(&format!("\"{}\"", well.address), &endpoints);
-    mesh.apply(&format!("{config}outlier: {{}}\n"));
-    let told_of = |endpoint: SocketAddr| {
+    mesh.apply(&format!("{config}{field}\n"));
+    let is_told_of = |endpoint: SocketAddr| {
         let explained = node.skein(&["explain", "/"]).ok().stdout;
         let mut lines = explained.lines();
         let line = lines.find(|line| line.contains(&endpoint.to_string()));
-        line.expect(&explained).to_owned()
+        line.expect(&explained).contains(words)
     };
-    assert!(!told_of(dead).contains("ejected"));
-    until("the dead one is told of as ejected", || {
+    assert!(!is_told_of(dead));
+    until("the dead one is told of", || {
         (0..10).for_each(|_| drop(get(node.at(8080), "any", "/")));
-        told_of(dead).contains("ejected for consecutive_5xx (")
+        is_told_of(dead)
     });
-    assert!(!told_of(well.address).contains("ejected"));
+    assert!(!is_told_of(well.address));
 }

@@ -159,14 +159,14 @@ impl ProxyServer {
 
     /// The cluster of this key (`namespace/name`) as it is served: with the endpoints that were found.
     pub fn cluster(&self, key: &str) -> Option<Arc<Cluster>> {
-        let shared = self.metrics.sources().clusters.get(key).cloned()?;
+        let shared = self.shared(key)?;
         Some(shared.members.newest()?.cluster.clone())
     }
 
     /// Whether so few endpoints of the cluster of this key (`namespace/name`), or of its subset, are healthy that all
     /// are used.
     pub fn panics(&self, key: &str, subset: Option<&Labels>) -> bool {
-        let shared = self.metrics.sources().clusters.get(key).cloned();
+        let shared = self.shared(key);
         let members = shared.and_then(|shared| shared.members.newest());
         members.is_some_and(|members| {
             let number = members.groups.number(subset);
@@ -184,7 +184,7 @@ impl ProxyServer {
         subset: Option<&Labels>,
         request: Option<&Hashable<'_>>,
     ) -> Result<String, &'static str> {
-        let shared = self.metrics.sources().clusters.get(cluster).cloned();
+        let shared = self.shared(cluster);
         let members = shared.and_then(|shared| shared.members.newest());
         let members = members.ok_or("the cluster is not served yet")?;
         let ask = Ask {
@@ -203,7 +203,7 @@ impl ProxyServer {
     /// What an endpoint of the cluster of this key (`namespace/name`) gets of its weight right now, in percent;
     /// `None`: all of it, or it may not be chosen.
     pub fn starting(&self, cluster: &str, address: SocketAddr) -> Option<u8> {
-        let shared = self.metrics.sources().clusters.get(cluster).cloned()?;
+        let shared = self.shared(cluster)?;
         let members = shared.members.newest()?;
         let slow_start = members.cluster.slow_start?;
         let mut endpoints = members.cluster.endpoints.iter();
@@ -220,12 +220,24 @@ impl ProxyServer {
     /// Why an endpoint of the cluster of this key (`namespace/name`) is taken out by outlier
     /// detection right now, and for how long yet; `None`: it is not.
     pub fn ejection(&self, cluster: &str, address: SocketAddr) -> Option<(&'static str, Duration)> {
-        let shared = self.metrics.sources().clusters.get(cluster).cloned()?;
+        let shared = self.shared(cluster)?;
         let ejections = shared.ejections.read();
         let mut active = ejections.active.iter();
         let (_, ejection) = active.find(|(ejected, _)| *ejected == address)?;
         let left = ejection.until.saturating_duration_since(Instant::now());
         Some((ejection.kind.as_str(), left))
+    }
+
+    /// For how long yet a worker prefers others to an endpoint of the cluster of this key (`namespace/name`), because it
+    /// could not be reached; `None`: none does.
+    pub fn passed_by(&self, cluster: &str, address: SocketAddr) -> Option<Duration> {
+        self.shared(cluster)?
+            .passed_by
+            .left(address, Instant::now().into())
+    }
+
+    fn shared(&self, cluster: &str) -> Option<Arc<ClusterShared>> {
+        self.metrics.sources().clusters.get(cluster).cloned()
     }
 
     /// The proxy's metrics.

@@ -12,6 +12,7 @@ mod limits;
 mod marks;
 mod members;
 mod pool;
+mod reach;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
@@ -120,7 +121,8 @@ impl Upstream {
             // Its connections were made to who has that name.
             let kept = kept.filter(|kept| kept.hostname == endpoint.hostname);
             let kept = kept.map(|kept| Rc::clone(kept));
-            kept.unwrap_or_else(|| Rc::new(Endpoint::new(endpoint, unmeasured)))
+            let new = || Endpoint::new(endpoint, unmeasured, shared.passed_by.clone());
+            kept.unwrap_or_else(|| Rc::new(new()))
         });
         let endpoints = endpoints.collect();
         // Workers must not march in step, or all of them would start at the same endpoint; nor may

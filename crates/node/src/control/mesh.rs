@@ -116,6 +116,7 @@ impl Live for Known<'_> {
             },
             ejected: self.service.ejection(key, address),
             starting: self.service.0.proxy.starting(key, address),
+            passed_by: self.service.passed_by(key, address),
         }
     }
 
@@ -164,6 +165,13 @@ impl MeshService {
     fn served(&self, cluster: &Arc<Cluster>) -> Arc<Cluster> {
         let served = self.0.proxy.cluster(&cluster.key);
         served.unwrap_or_else(|| Arc::clone(cluster))
+    }
+
+    /// For how long yet this node passes the endpoint by.
+    fn passed_by(&self, cluster: &str, address: SocketAddr) -> Option<Time> {
+        let left = self.0.proxy.passed_by(cluster, address)?;
+        // Whole milliseconds, and not 0.
+        Some(Time(Duration::from_millis(left.as_millis() as u64 + 1)))
     }
 
     /// What this node's outlier detection says of the endpoint.

@@ -143,6 +143,9 @@ pub struct EndpointHealth {
     /// What it gets of its weight on the node that answers while it starts slowly, in percent.
     #[serde(default)]
     pub starting: Option<u8>,
+    /// For how long yet the node that answers prefers others to it, because it could not be reached.
+    #[serde(default)]
+    pub passed_by: Option<Time>,
 }
 
 /// An ejection that is under way.

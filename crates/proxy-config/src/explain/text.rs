@@ -267,6 +267,9 @@ impl fmt::Display for ExplainedEndpoint {
         if let Some(ejected) = &self.health.ejected {
             write!(f, ", ejected for {} ({} left)", ejected.why, ejected.left)?;
         }
+        if let Some(left) = self.health.passed_by {
+            write!(f, ", passed by as it could not be reached ({left} left)")?;
+        }
         writeln!(f)
     }
 }

@@ -396,7 +396,7 @@ fn note_unopened(
     match *fault {
         ConnectFault::Name(_) | ConnectFault::Overflow | ConnectFault::Late => return,
         ConnectFault::Unanswered(since) if !job.has_waited_fairly(since) => return,
-        ConnectFault::Unanswered(_) => upstream.endpoints[endpoint].note_reached(false),
+        ConnectFault::Unanswered(_) => upstream.endpoints[endpoint].reach.note(false),
         ConnectFault::Failed(_) | ConnectFault::Tls(_) | ConnectFault::TimedOut => {}
     }
     if !retries.is_told_slow() {

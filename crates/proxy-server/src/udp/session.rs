@@ -116,7 +116,7 @@ impl Session {
 
     /// The endpoint's host said that nobody is there.
     fn refused(&self) {
-        self.endpoint.note_reached(false);
+        self.endpoint.reach.note(false);
         self.upstream.counters().connect_failures.increment();
         let since = || self.began.elapsed();
         self.upstream.failed(self.number, Seen::Local, since);

@@ -73,7 +73,7 @@ impl Upstream {
     /// requests from balancers that look at that.
     pub(crate) fn pick(&self, rng: &mut SmallRng, group: usize, ask: Ask<'_>) -> Option<usize> {
         let first = self.draw(rng, group, ask)?;
-        if !self.endpoints[first].is_passed_by() {
+        if !self.endpoints[first].reach.is_passed_by() {
             return Some(first);
         }
         let mut avoid: SmallVec<[usize; PASSED_BY_MAX]> = ask.avoid.into();
@@ -87,7 +87,7 @@ impl Upstream {
             if avoid.contains(&other) {
                 return Some(first);
             }
-            if !self.endpoints[other].is_passed_by() {
+            if !self.endpoints[other].reach.is_passed_by() {
                 return Some(other);
             }
             avoid.push(other);
@@ -95,7 +95,7 @@ impl Upstream {
         // They are many: more of them at once.
         let now = Instant::now();
         let places = self.endpoints.iter().enumerate();
-        let unreached = places.filter_map(|(at, one)| one.was_just_unreached(now).then_some(at));
+        let unreached = places.filter_map(|(at, one)| one.reach.has_just_failed(now).then_some(at));
         avoid.extend(unreached.take(AVOIDED_MAX));
         let avoid = &avoid;
         let other = self.draw(rng, group, Ask { avoid, ..ask })?;
@@ -136,7 +136,7 @@ impl Upstream {
     /// An endpoint's answer to what was sent then has begun, and means what this status does; 200 stands for
     /// what has none.
     pub(crate) fn answered(&self, endpoint: usize, status: u16, sent: Instant) {
-        self.endpoints[endpoint].note_reached(true);
+        self.endpoints[endpoint].reach.note(true);
         self.see(endpoint, Seen::Status(status));
         if self.is_measured() {
             let now = Instant::now();

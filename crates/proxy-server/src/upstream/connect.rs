@@ -234,7 +234,7 @@ async fn open(
     let due = earlier(limit.0, Some(patience));
     let stands = Cell::new(false);
     let reached = reach(upstream, &upstream.endpoints[endpoint], whose, &stands);
-    let note = |reached| upstream.endpoints[endpoint].note_reached(reached);
+    let note = |reached| upstream.endpoints[endpoint].reach.note(reached);
     let may_lack_name = || stands.get() && upstream.may_lack_name(endpoint, whose.host);
     let stream = match timer.until(|| due, reached).await {
         Ok(Ok(stream)) => {

@@ -11,6 +11,7 @@ use tls::Calling;
 
 use super::ejections::Told;
 use super::members::Published;
+use super::reach::PassedBy;
 use crate::counters::ClusterCounters;
 
 /// A cluster's numbers, shared by all workers and kept over config changes.
@@ -20,6 +21,7 @@ pub(crate) struct ClusterShared {
     pub(crate) workers: Box<[ClusterCounters]>,
     pub(crate) members: Published,
     pub(crate) ejections: Told,
+    pub(crate) passed_by: Arc<PassedBy>,
     /// How its endpoints are called with TLS. The lock is taken for new connections only.
     calling: Mutex<Option<Arc<Calling>>>,
     connections: AtomicU32,
@@ -52,6 +54,7 @@ impl ClusterShared {
             workers: (0..workers).map(|_| ClusterCounters::default()).collect(),
             members: Published::default(),
             ejections: Told::default(),
+            passed_by: Arc::default(),
             calling: Mutex::default(),
             connections: AtomicU32::new(0),
             pending: AtomicU32::new(0),

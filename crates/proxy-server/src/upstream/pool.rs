@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::http2::Streams;
 use super::limits::Permit;
+use super::reach::{PassedBy, Reach};
 use crate::counters::Counter;
 use crate::wire::{Reader, Writer, reset};
 
@@ -23,8 +24,6 @@ const IDLE_MAX: usize = 512;
 /// A connection that is for one client alone waits for its next request for so long: nobody tells when
 /// that client has left.
 const INTRODUCED_IDLE: Duration = Duration::from_secs(10);
-/// An endpoint that could not be reached is passed by for so long, where there are others.
-const PASSED_BY: Duration = Duration::from_secs(1);
 
 /// An upstream address with this worker's connections to it.
 #[derive(Debug)]
@@ -47,8 +46,7 @@ pub(crate) struct Endpoint {
     pub(super) streams: Streams,
     /// Where it is agreed on: the last time it was HTTP/1.1.
     pub(super) speaks_http1: Cell<bool>,
-    /// When a connection to it could not be made, if the last one could not.
-    unreached: Cell<Option<Instant>>,
+    pub(crate) reach: Reach,
     /// Since when the cluster has it no more; requests from before may still use it.
     retired: Cell<Option<Instant>>,
 }
@@ -175,7 +173,7 @@ impl Drop for Endpoint {
 }
 
 impl Endpoint {
-    pub(crate) fn new(endpoint: &compiled::Endpoint, ewma: Ewma) -> Self {
+    pub(crate) fn new(endpoint: &compiled::Endpoint, ewma: Ewma, told: Arc<PassedBy>) -> Self {
         Self {
             address: endpoint.address,
             socket: endpoint.socket.clone(),
@@ -187,7 +185,7 @@ impl Endpoint {
             idle: RefCell::new(Vec::new()),
             streams: Streams::default(),
             speaks_http1: Cell::new(false),
-            unreached: Cell::new(None),
+            reach: Reach::new(endpoint.address, told),
             retired: Cell::new(None),
         }
     }
@@ -200,32 +198,6 @@ impl Endpoint {
     /// Whether the balancer may choose it, as far as is known now.
     pub(crate) fn may_be_chosen(&self) -> bool {
         self.eligible_since.get().is_some()
-    }
-
-    /// Takes in whether it could be reached.
-    pub(crate) fn note_reached(&self, reached: bool) {
-        self.unreached.set((!reached).then(Instant::now));
-    }
-
-    /// Whether it could not be reached a moment before `now`.
-    pub(super) fn was_just_unreached(&self, now: Instant) -> bool {
-        self.unreached
-            .get()
-            .is_some_and(|then| now - then < PASSED_BY)
-    }
-
-    /// Whether another one is to be tried before it: it could not be reached a moment ago. After that time one
-    /// request finds out whether it can be again, and the others wait for what comes of that.
-    pub(super) fn is_passed_by(&self) -> bool {
-        let Some(then) = self.unreached.get() else {
-            return false;
-        };
-        let now = Instant::now();
-        let is_due = now - then >= PASSED_BY;
-        if is_due {
-            self.unreached.set(Some(now));
-        }
-        !is_due
     }
 
     /// Since when the cluster has it no more, if so.
@@ -363,6 +335,7 @@ mod tests {
                 source: Source::Config,
             },
             Ewma::new(&[], Instant::now().into_std()),
+            Arc::default(),
         );
         let shared = Arc::new(ClusterShared::new(1));
         let limits = Limits {

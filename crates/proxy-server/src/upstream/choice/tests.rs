@@ -177,11 +177,11 @@ fn who_cannot_be_reached_is_passed_by_where_there_are_others() {
         };
         // The one that serves is busy, the other one never is.
         let _busy = (one.enter(), one.enter());
-        two.note_reached(false);
+        two.reach.note(false);
         assert_eq!(counts(&upstream), [1000, 0], "{balance}");
-        one.note_reached(false);
+        one.reach.note(false);
         assert_eq!(counts(&upstream).iter().sum::<usize>(), 1000, "{balance}");
-        two.note_reached(true);
+        two.reach.note(true);
         assert_eq!(counts(&upstream), [0, 1000], "{balance}");
     }
 }
