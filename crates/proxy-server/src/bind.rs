@@ -167,6 +167,8 @@ fn open(Place { transport, address }: Place) -> io::Result<Socket> {
         // Connections of an earlier process that linger must not keep us from the address. (Of UDP,
         // this would let others take it.)
         socket.set_reuse_address(true)?;
+    } else {
+        crate::udp::tell_destinations(&socket, address.ip())?;
     }
     if address.is_ipv6() {
         // `[::]` means IPv6; IPv4 has listeners of its own.

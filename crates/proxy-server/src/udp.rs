@@ -5,11 +5,11 @@
 //! and never waits for room: what cannot be sent at once is lost, as on any way that is full.
 
 mod session;
+mod socket;
 
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::io;
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,7 +18,6 @@ use std::time::Duration;
 use proxy_balance::Ask;
 use proxy_config::compiled::Protocol;
 use rand::RngExt as _;
-use socket2::SockRef;
 use tokio::net::UdpSocket;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -30,6 +29,8 @@ use crate::listener::{Close, LAST_WORDS, Slot, all_ended, note};
 use crate::upstream::open_datagrams;
 use crate::worker::Worker;
 use session::Session;
+use socket::Path;
+pub(crate) use socket::tell_destinations;
 
 /// The largest datagram: what a length of 16 bits can tell. None is ever cut.
 const DATAGRAM_BYTES_MAX: usize = 64 * 1024;
@@ -49,7 +50,7 @@ struct Front {
     worker: Rc<Worker>,
     slot: Rc<Slot>,
     socket: UdpSocket,
-    sessions: RefCell<HashMap<SocketAddr, Rc<Session>>>,
+    sessions: RefCell<HashMap<Path, Rc<Session>>>,
     /// How many sessions all workers have at this address.
     all: Arc<AtomicUsize>,
 }
@@ -130,8 +131,8 @@ impl Front {
     fn take_in(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         ARRIVED.with_borrow_mut(|room| {
             for _ in 0..BATCH {
-                match self.socket.try_recv_from(room) {
-                    Ok((count, client)) => self.forward(client, &room[..count], tasks),
+                match socket::receive(&self.socket, room) {
+                    Ok((count, path)) => self.forward(path, &room[..count], tasks),
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                     // What became of an earlier answer, as some systems tell; there is no session
                     // that it could be known by.
@@ -145,12 +146,12 @@ impl Front {
     }
 
     /// Sends a client's datagram to its upstream; one without a session gets one.
-    fn forward(self: &Rc<Self>, client: SocketAddr, datagram: &[u8], tasks: &mut JoinSet<()>) {
+    fn forward(self: &Rc<Self>, path: Path, datagram: &[u8], tasks: &mut JoinSet<()>) {
         let serving = self.slot.serving();
         let counters = serving.counters(self.slot.worker);
         counters.udp.received.increment();
         counters.bytes_received.add(datagram.len() as u64);
-        let known = self.sessions.borrow().get(&client).cloned();
+        let known = self.sessions.borrow().get(&path).cloned();
         // An endpoint that is not well loses its sessions with their next datagrams; one that is gone does, too,
         // after the time that drains have.
         let drain = || self.worker.routing().config.defaults.drain_timeout;
@@ -162,12 +163,12 @@ impl Front {
         }
         let opened = match self.slot.is_draining() {
             true => Err(Flag::DrainTimeout),
-            false => self.open(client),
+            false => self.open(path),
         };
         match opened {
             Ok(session) => {
                 session.send(datagram);
-                let before = self.sessions.borrow_mut().insert(client, session.clone());
+                let before = self.sessions.borrow_mut().insert(path, session.clone());
                 if let Some(before) = before {
                     before.end();
                 }
@@ -186,7 +187,7 @@ impl Front {
     }
 
     /// A session for this client, with an endpoint of its own.
-    fn open(&self, client: SocketAddr) -> Result<Rc<Session>, Flag> {
+    fn open(&self, path: Path) -> Result<Rc<Session>, Flag> {
         let serving = self.slot.serving();
         let Protocol::Udp(listener) = &serving.listener.protocol else {
             return Err(Flag::NoRoute);
@@ -200,7 +201,7 @@ impl Front {
         let upstream = routing.upstream(&way.cluster);
         let upstream = upstream.ok_or(Flag::NoCluster)?;
         let hashes = upstream.cluster.balance.is_hashing();
-        let key = hashes.then(|| address_key(client.ip()));
+        let key = hashes.then(|| address_key(path.client.ip()));
         let ask = Ask { key, avoid: &[] };
         let group = upstream.group(way.subset.as_ref());
         let picked = group.and_then(|it| upstream.pick(&mut self.worker.rng(), it, ask));
@@ -209,14 +210,12 @@ impl Front {
             return Err(Flag::NoHealthyUpstream);
         };
         let datagrams = open_datagrams(&upstream, endpoint)?;
-        Ok(Session::new(client, (&upstream, endpoint), datagrams))
+        Ok(Session::new(path, (&upstream, endpoint), datagrams))
     }
 
     /// Sends an answer to a client; whether that could be done.
-    fn answer(&self, client: SocketAddr, datagram: &[u8]) -> bool {
-        // The runtime's own way would wait until it heard that there is room.
-        let socket = SockRef::from(&self.socket);
-        let sent = socket.send_to(datagram, &client.into());
+    fn answer(&self, path: Path, datagram: &[u8]) -> bool {
+        let sent = socket::send(&self.socket, datagram, path);
         let serving = self.slot.serving();
         let counters = serving.counters(self.slot.worker);
         match sent.is_ok() {
@@ -233,8 +232,8 @@ impl Front {
     fn forget(&self, session: &Rc<Session>) {
         let mut sessions = self.sessions.borrow_mut();
         let is_it = |known: &Rc<Session>| Rc::ptr_eq(known, session);
-        if sessions.get(&session.client).is_some_and(is_it) {
-            sessions.remove(&session.client);
+        if sessions.get(&session.path).is_some_and(is_it) {
+            sessions.remove(&session.path);
         }
     }
 }

@@ -5,7 +5,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::io;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
@@ -16,7 +15,7 @@ use tokio::io::Interest;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::{ARRIVED, BATCH, Front};
+use super::{ARRIVED, BATCH, Front, Path};
 use crate::access_log::Line;
 use crate::clock::timestamp;
 use crate::counters::Active;
@@ -33,7 +32,7 @@ const WANTED: Interest = Interest::READABLE.add(Interest::ERROR);
 
 #[derive(Debug)]
 pub(super) struct Session {
-    pub(super) client: SocketAddr,
+    pub(super) path: Path,
     datagrams: Datagrams,
     upstream: Rc<Upstream>,
     /// The place of the endpoint, and itself: places change with the config.
@@ -52,13 +51,13 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new(
-        client: SocketAddr,
+        path: Path,
         (upstream, number): (&Rc<Upstream>, usize),
         datagrams: Datagrams,
     ) -> Rc<Self> {
         let began = Instant::now();
         Rc::new(Self {
-            client,
+            path,
             datagrams,
             upstream: upstream.clone(),
             number,
@@ -212,7 +211,7 @@ impl Session {
                         if !self.answered.replace(true) {
                             self.upstream.answered(self.number, 200, self.began);
                         }
-                        if front.answer(self.client, &room[..count]) {
+                        if front.answer(self.path, &room[..count]) {
                             let (datagrams, bytes) = self.sent.get();
                             self.sent.set((datagrams + 1, bytes + count as u64));
                         }
@@ -237,7 +236,7 @@ impl Session {
         line.number("bytes_received", received_bytes);
         line.number("bytes_sent", sent_bytes);
         line.millis("duration_ms", took);
-        line.text("peer", &self.client.to_string());
+        line.text("peer", &self.path.client.to_string());
         line.text("cluster", &self.upstream.cluster.name.to_string());
         line.text("upstream", &self.endpoint.label);
         line

@@ -388,3 +388,27 @@ async fn ipv6_on_both_sides() {
     let rig = Rig::start(&text).await;
     assert_eq!(ask(&client(rig.address("edge")).await, "x").await, "six:x");
 }
+
+#[tokio::test]
+async fn at_all_addresses_answers_come_from_the_one_that_was_asked() {
+    let server = Server::named("a:").await;
+    let port = std::net::UdpSocket::bind("[::]:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port();
+    let four = config("", "", &[server.address]).replace("EDGE", &format!("0.0.0.0:{port}"));
+    let six =
+        format!("---\nkind: Listener\nname: six\nbind: \"[::]:{port}\"\nprotocol: udp\nto: dns\n");
+    let _rig = Rig::start(&(four + &six)).await;
+    // One socket asks at several: each is a session.
+    let client = client(([127, 0, 0, 1], port).into()).await;
+    for last in [1, 2, 3, 2] {
+        let asked = SocketAddr::from(([127, 0, 0, last], port));
+        client.connect(asked).await.unwrap();
+        assert_eq!(ask(&client, "x").await, "a:x", "{asked}");
+    }
+    assert_eq!(server.clients(), 3);
+    let client = self::client((std::net::Ipv6Addr::LOCALHOST, port).into()).await;
+    assert_eq!(ask(&client, "6").await, "a:6");
+}
