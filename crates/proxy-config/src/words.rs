@@ -244,7 +244,7 @@ impl fmt::Display for Bind {
 
 text_form!(
     Bind,
-    "`:port` for the node's proxy address, or `ip:port`.",
+    "`:port` for the node's proxy address, or `ip:port`. `0.0.0.0` is all addresses of IPv4, and `[::]` all of IPv6 alone: both take a listener each.",
     "^.*:[0-9]+$"
 );
 
