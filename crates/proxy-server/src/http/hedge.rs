@@ -137,17 +137,17 @@ async fn race<C: ToClient, B: FromClient>(
     let own = retries.beside(&track.race, 0);
     let first = track.start((0, endpoint), record.tries, own);
     let mut tries: Tries<_> = [Some(Box::pin(first)), None];
-    let (mut hedges, mut is_first) = (true, true);
+    let mut hedges = true;
     let mut paused = track.started;
     loop {
         let alone = tries.iter().position(Option::is_none).map(|free| 1 - free);
         let alone = alone.filter(|_| hedges && retries.made < retries.policy.times);
-        let ended = tokio::select! {
+        let (number, mut ended) = tokio::select! {
             biased;
             ended = track.next(&mut tries) => ended,
             slow = track.slow(alone, paused) => {
-                let other = track.other((slow, is_first), group, retries);
-                (hedges, is_first) = (other.is_some(), false);
+                let other = track.other(slow, group, retries);
+                hedges = other.is_some();
                 if let Some((other, own)) = other {
                     record.tries += 1;
                     let beside = track.start((1 - slow, other), record.tries, own);
@@ -156,13 +156,23 @@ async fn race<C: ToClient, B: FromClient>(
                 continue;
             }
         };
+        let has_other = tries.iter().any(Option::is_some);
+        if let Tried::Stale(failure, _) = ended.tried
+            && has_other
+            && ended.retries.resend_anew(failure, job.standing)
+        {
+            record.tries += 1;
+            let place = (number, track.race.entrants[number].get().endpoint);
+            tries[number] = Some(Box::pin(track.start(place, record.tries, ended.retries)));
+            continue;
+        }
         // One that finds no room leaves the other one alone, and so would the next.
         let is_shut_out = ended.tried == Tried::Refused(Reason::Overflow);
         let failed = matches!(
             ended.tried,
             Tried::Failed(..) | Tried::Stale(..) | Tried::Again
         );
-        if (failed || is_shut_out) && tries.iter().any(Option::is_some) {
+        if (failed || is_shut_out) && has_other {
             hedges &= !is_shut_out;
             paused = Instant::now() + ended.retries.pause(job);
             continue;
@@ -251,7 +261,7 @@ impl<C: ToClient, B: FromClient> Track<'_, '_, C, B> {
     /// With it that try's place there.
     fn other<'r>(
         &self,
-        (number, is_first): (usize, bool),
+        number: usize,
         group: usize,
         retries: &mut Retries<'r>,
     ) -> Option<(usize, Retries<'r>)> {
@@ -264,11 +274,15 @@ impl<C: ToClient, B: FromClient> Track<'_, '_, C, B> {
         retries.fail_at(slow);
         let ask = Ask {
             key: job.affinity.key,
-            avoid: &retries.failed,
+            // Where all have had their turn, one that failed is better than none.
+            avoid: match upstream.has_other_than(group, &retries.failed) {
+                true => &retries.failed,
+                false => std::slice::from_ref(&slow),
+            },
         };
         let other = upstream.pick(&mut job.worker.rng(), group, ask)?;
-        // The same one would be as slow; and in one race, once is enough for any.
-        if other == slow || (!is_first && retries.failed.contains(&other)) {
+        // The same one would be as slow.
+        if other == slow {
             return None;
         }
         let mut own = retries.beside(&self.race, 1 - number);
@@ -327,8 +341,8 @@ impl<C: ToClient, B: FromClient> Track<'_, '_, C, B> {
         }
     }
 
-    /// Waits until a try ends. Once one answers, the other is given up.
-    async fn next<'r, F>(&self, tries: &mut Tries<F>) -> Ended<'r>
+    /// Waits until a try ends; its number, and how. Once one answers, the other is given up.
+    async fn next<'r, F>(&self, tries: &mut Tries<F>) -> (usize, Ended<'r>)
     where
         F: Future<Output = Ended<'r>>,
     {
@@ -346,7 +360,7 @@ impl<C: ToClient, B: FromClient> Track<'_, '_, C, B> {
                 if let Poll::Ready(ended) = polled {
                     tries[number] = None;
                     self.race.under_way.set(self.race.under_way.get() - 1);
-                    return Poll::Ready(ended);
+                    return Poll::Ready((number, ended));
                 }
             }
             Poll::Pending

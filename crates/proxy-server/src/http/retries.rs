@@ -124,6 +124,13 @@ impl<'a> Retries<'a> {
         is_harmless && standing.kept.get()
     }
 
+    /// As [`Retries::resend`], once, and on a new connection.
+    pub(super) fn resend_anew(&mut self, failure: Failure, standing: &Standing) -> bool {
+        let goes = !self.was_lost && self.resend(failure, standing);
+        self.was_lost = true;
+        goes
+    }
+
     /// As [`Retries::claim`], after an answer. It is relayed if it asks to wait for longer than there
     /// is time.
     pub(super) fn claim_answer(&mut self, answer: &ResponseHead, job: &Job<'_>) -> bool {

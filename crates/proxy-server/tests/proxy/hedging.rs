@@ -304,3 +304,35 @@ async fn the_next_try_beside_a_slow_one_waits_as_long_as_the_last_answer_asks() 
     assert_eq!(rig.get("/").await.text(), "late");
     assert_eq!(asked.load(Ordering::Relaxed), 2);
 }
+
+#[tokio::test]
+async fn beside_a_slow_one_the_only_other_endpoint_is_asked_again() {
+    let route = hedged("").replace("times: 1", "times: 2") + "\n    timeout: 1h";
+    let backends = Troupe::playing(2, &[(3_600_000, 200), (0, 503)]).await;
+    let rig = Rig::start(&config(&route, "", &backends.addresses())).await;
+    assert_eq!(rig.get("/").await.status, 200);
+    let mut requests = backends.requests();
+    requests.sort_unstable();
+    assert_eq!(requests, [1, 2]);
+}
+
+#[tokio::test]
+async fn a_second_try_that_is_lost_on_an_idle_connection_goes_again() {
+    let (first, _) = slow(3_600_000, ok("never")).await;
+    let second = Backend::raw(|mut stream, _| async move {
+        let mut buffer = Vec::new();
+        read_request(&mut stream, &mut buffer, 0).await;
+        let _ = stream.write_all(&ok("once")).await;
+        read_request(&mut stream, &mut buffer, 0).await;
+    })
+    .await;
+    let route = hedged("") + "\n    timeout: 1h";
+    let endpoints = [first.address, second.address];
+    let rig = Rig::start(&config(&route, "balance: round_robin", &endpoints)).await;
+    // One worker has them all. Some go to the slow one first, and find an idle connection to the other.
+    let mut client = rig.connect().await;
+    for _ in 0..4 {
+        client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+        assert_eq!(client.response().await.text(), "once");
+    }
+}
