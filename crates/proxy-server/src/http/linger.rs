@@ -3,6 +3,7 @@
 //! A closed socket answers whatever still comes, a further request or a WINDOW_UPDATE, with a reset, and the client
 //! loses what it has not received yet. Owns how long it stays open for that. Never looks at what comes.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -22,7 +23,12 @@ pub(super) async fn linger(
 ) {
     let began = Instant::now();
     let heard = Progress::new(began);
-    let last = || slot.cut_at().or(Some(began + longest));
+    // A drain that is called off does not take back the time that it gave.
+    let given = Cell::new(began + longest);
+    let last = || {
+        given.update(|given| slot.cut_at().unwrap_or(given));
+        Some(given.get())
+    };
     // If the time runs out, the kernel goes on alone: it must have the end of TLS by then.
     writer.say_end();
     let finished = async {

@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::certificates::{Authority, try_connect};
-use crate::rig::{Backend, Client, PATIENCE, Rig, config, held_back, ok, read_head};
+use crate::rig::{Backend, Client, PATIENCE, Rig, config, fresh_address, held_back, ok, read_head};
 use crate::streams::{ACK, DATA, Frame, GET, GOAWAY, PING, RST_STREAM, Raw, WINDOW_UPDATE};
 
 /// A config without listeners.
@@ -224,4 +224,21 @@ async fn a_client_that_has_its_answer_cannot_hold_a_drain_by_sending() {
     });
     let drained = timeout(PATIENCE, rig.proxy.drain(Duration::from_secs(3600)));
     drained.await.expect("an end without the client's");
+}
+
+#[tokio::test]
+async fn a_drain_that_is_called_off_does_not_cut_an_answer() {
+    let (backend, answers) = much().await;
+    let yaml = config("", "", &[backend.address]);
+    let mut rig = Rig::start(&yaml).await;
+    let mut client = rig.connect().await;
+    client.send(REQUEST).await;
+    rig.counts("cluster_upstream_rq_total", "", 1.0).await;
+    rig.apply(&yaml.replace("EDGE", &fresh_address().to_string()))
+        .await;
+    answered(&rig, &answers).await;
+    // Longer than it would linger without a drain.
+    sleep(SILENCE).await;
+    rig.apply(&yaml).await;
+    ask_ahead(client).await;
 }
