@@ -226,6 +226,11 @@ impl<'a, B: FromClient> Upload<'a, B> {
             kept.extend_from_slice(self.body.data(count));
             self.body.consume(count);
             let last = self.body.is_over();
+            if last {
+                // The route's time runs from now on, whenever the upstream takes it.
+                self.arrived();
+            }
+            let kept = self.kept.as_deref().unwrap_or_default();
             return upstream.send(&kept[from..], last).await;
         }
         self.kept = None;

@@ -181,6 +181,30 @@ async fn time_runs_out_for_a_body_that_the_upstream_does_not_take() {
 }
 
 #[tokio::test]
+async fn the_routes_time_bounds_the_retries_of_a_body_that_is_held_back() {
+    let mut closed = server::Builder::new();
+    closed.initial_window_size(0);
+    let backend = upstream(closed, |(request, respond): Call, _| async move {
+        if request.method() == "GET" {
+            return say(respond, "");
+        }
+        let _open = (request, respond);
+        pending::<()>().await;
+    })
+    .await;
+    let options = ProxyOptions {
+        workers: 1,
+        ..ProxyOptions::default()
+    };
+    let route = "timeout: 500ms\n    retry: { when: [reset], times: 5, per_try_timeout: 400ms }";
+    let rig = Rig::start_with(options, &config(route, "http: h2", &[backend.address])).await;
+    // From now on the window is known.
+    assert_eq!(rig.get("/").await.status, 200);
+    assert_eq!(put(&rig, 10).await, 504);
+    assert!(rig.metric("cluster_upstream_rq_retry_total", "") <= 1.0);
+}
+
+#[tokio::test]
 async fn interim_answers_without_an_end_are_not_all_kept_for_a_client() {
     const HINTS: usize = 200;
     let backend = Backend::http(|_| {
