@@ -252,7 +252,10 @@ impl Downstream {
                     first_byte = Some(Instant::now());
                 }
                 Ok(None) => {}
-                Err(fault) => return Arrival::Refused(Reason::Head(fault)),
+                Err(fault) => {
+                    let fault = fault.of_request(&self.reader.buffer, limits);
+                    return Arrival::Refused(Reason::Head(fault));
+                }
             }
             let slot = &self.slot;
             let idle = if served { times.idle } else { times.head };

@@ -25,7 +25,7 @@ pub(crate) enum HeadFault {
     /// More bytes or fields than allowed.
     #[error("the header section is too large")]
     TooLarge,
-    /// Its path alone is too long.
+    /// Its target alone is too long.
     #[error("the request target is too long")]
     TargetTooLong,
     /// Neither HTTP/1.0 nor HTTP/1.1.
@@ -34,6 +34,19 @@ pub(crate) enum HeadFault {
     /// A transfer coding other than `chunked`.
     #[error("the transfer coding is not supported")]
     TransferCoding,
+}
+
+impl HeadFault {
+    /// The same for a request of which this has arrived: where the limit is met within its target, that is at fault.
+    pub(crate) fn of_request(self, arrived: &[u8], limits: HeadLimits) -> Self {
+        let within = &arrived[..arrived.len().min(limits.bytes_max)];
+        match self {
+            Self::TooLarge if within.contains(&b' ') && !within.contains(&b'\n') => {
+                Self::TargetTooLong
+            }
+            _ => self,
+        }
+    }
 }
 
 /// What a head may take.

@@ -115,6 +115,8 @@ async fn huge_heads_and_targets_are_refused() {
         "y".repeat(70_000)
     );
     assert_eq!(refused(&rig, huge.as_bytes()).await, 431);
+    let far = format!("GET /?{} HTTP/1.1\r\nhost: a\r\n\r\n", "y".repeat(70_000));
+    assert_eq!(refused(&rig, far.as_bytes()).await, 414);
     let endless = vec![b'a'; 70_000];
     assert_eq!(refused(&rig, &endless).await, 431);
     let many = format!(
