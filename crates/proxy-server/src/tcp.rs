@@ -300,7 +300,7 @@ async fn open(
                 host: None,
             }),
             timer,
-            Limit(None),
+            Limit(&|| None),
         )
         .await
         {

@@ -288,15 +288,12 @@ impl WorkerStart {
                 true = moved.changed() => worker.routing().follow(moved.take().as_deref()),
                 _ = tick.tick() => {
                     let now = Instant::now();
-                    let routing = worker.routing();
-                    routing.sweep(now);
+                    worker.routing().sweep(now);
                     worker.end_rests(now);
                     listeners.review().await;
                     // Not for each of many changes: there may be many to wake.
                     if std::mem::take(&mut listeners.are_changed) {
                         worker.changed.notify_waiters();
-                    }
-                    if routing.take_gone() {
                         worker.under_way.wake_all();
                     }
                     worker.log.flush();

@@ -19,6 +19,8 @@ mod conditions;
 mod connections;
 #[path = "proxy/downstream2.rs"]
 mod downstream2;
+#[path = "proxy/drains.rs"]
+mod drains;
 #[path = "proxy/endings.rs"]
 mod endings;
 #[path = "proxy/errors2.rs"]

@@ -50,9 +50,10 @@ pub struct DefaultsSpec {
     /// comes. It ends streams of a client's, too, as some of gRPC: for listeners that strangers reach.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_timeout: Option<Time>,
-    /// The time that open requests get when their listener closes or asks more of its clients, or their cluster is
-    /// gone; connections that went over to another protocol, and those of TCP, when no route leads to their cluster any more,
-    /// too (another subset of it, or a weight of 0, ends none). Left out: 30s.
+    /// The time that open requests get when their listener closes or asks more of its clients, their cluster is
+    /// gone, or no route would take them any more; connections that went over to another protocol, and those of TCP, when no
+    /// route leads to their cluster any more, too (another subset of it, or a weight of 0, ends none). What comes back in
+    /// that time calls the drain off. Left out: 30s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_timeout: Option<Time>,
 }

@@ -33,6 +33,8 @@ pub(super) struct Subject<'a> {
     pub(super) headers: &'a HeaderMap,
     /// As the config leaves them.
     pub(super) edited: &'a HeaderMap,
+    /// Those that the config sets, if only to nothing.
+    pub(super) set: &'a [&'a str],
     /// With its question mark; empty if there is none.
     pub(super) query: &'a str,
     /// The address of whom the request came from.
@@ -109,7 +111,7 @@ impl Subject<'_> {
     /// Of several values the order does not matter: proxies on the way may change it.
     fn header(&self, name: &str) -> Option<u64> {
         // What the config takes away is hashed as it came: nothing else could be meant.
-        let is_left = self.edited.contains_key(name);
+        let is_left = self.edited.contains_key(name) || self.set.contains(&name);
         let values = if is_left { self.edited } else { self.headers }.get_all(name);
         let mut values: SmallVec<[&[u8]; 4]> = values.iter().map(HeaderValue::as_bytes).collect();
         if values.is_empty() && name == X_FORWARDED_FOR {
@@ -181,6 +183,7 @@ pub(crate) fn is_known_by(bytes: &[u8]) {
     let subject = Subject {
         headers: &headers,
         edited: &headers,
+        set: &[],
         query: &String::from_utf8_lossy(bytes),
         peer: "10.0.0.1",
         trusted_hops: 2,

@@ -80,7 +80,7 @@ pub(super) async fn attempt<C: ToClient, B: FromClient>(
         Some(Ok(opened)) => opened,
         Some(Err(fault)) => {
             note_unopened(job, (upstream, endpoint), &fault, retries);
-            return connect_failed(&fault);
+            return connect_failed(job, &fault);
         }
     };
     if job.expects_continue && !job.standing.invited.replace(true) && upload.is_untouched() {
@@ -170,7 +170,7 @@ async fn open(
     (upstream, endpoint): (&Upstream, usize),
     is_wary: bool,
 ) -> Result<Opened, ConnectFault> {
-    let limit = Limit(job.wait_limit());
+    let limit = Limit(&|| job.wait_limit());
     // By its own name an endpoint is called where nothing else is said.
     let host = upstream.called(job.additions.target.host);
     let host = host.filter(|_| own_host(job, &upstream.endpoints[endpoint]).is_none());
@@ -404,7 +404,7 @@ fn note_unopened(
     }
 }
 
-fn connect_failed(fault: &ConnectFault) -> Tried {
+fn connect_failed(job: &Job<'_>, fault: &ConnectFault) -> Tried {
     let reason = match fault {
         ConnectFault::Failed(error) => {
             tracing::debug!(%error, "connecting to an upstream failed");
@@ -412,11 +412,11 @@ fn connect_failed(fault: &ConnectFault) -> Tried {
         }
         ConnectFault::Tls(class) => Reason::ConnectTls(*class),
         // It is tried elsewhere, too: another endpoint may have the name.
-        ConnectFault::Name(fault) => return connect_failed(fault),
+        ConnectFault::Name(fault) => return connect_failed(job, fault),
         ConnectFault::TimedOut => Reason::ConnectTimedOut,
         ConnectFault::Overflow => return Tried::Refused(Reason::Overflow),
         ConnectFault::Late | ConnectFault::Unanswered(_) => {
-            return Tried::Refused(Reason::ResponseTimeout);
+            return Tried::Refused(job.waited_in_vain());
         }
     };
     Tried::Failed(Failure::Unsent, reason)

@@ -9,12 +9,17 @@ use std::time::SystemTime;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Version, header};
 use proxy_config::Headers as _;
-use proxy_config::compiled::{Cluster, HeaderChange, HeaderChanges, Route, Variable};
+use proxy_config::compiled::{
+    Cluster, HeaderChange, HeaderChanges, Listener, Protocol, Route, Variable,
+};
+use rand::Rng;
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::affinity::Subject;
+use super::affinity::{Affinity, Subject};
 use super::believed::{Believed, SUPPLIED};
 use super::forwarded::{Vouched, X_FORWARDED_CLIENT_CERT, X_REQUEST_ID, client_address};
+use super::routed::route;
 use super::target::Target;
 use crate::clock::timestamp;
 use crate::http1::{RequestHead, connection_tokens, remove_lookalikes};
@@ -61,6 +66,14 @@ impl<'a> Edits<'a> {
         }
     }
 
+    /// The route that a request like this one takes at this listener.
+    pub(super) fn route_in<'l>(&self, listener: &'l Listener) -> Option<&'l Route> {
+        let Protocol::Http(http) = &listener.protocol else {
+            return None;
+        };
+        route(http, self.head, self.target, self.believed()).map(|route| &**route)
+    }
+
     /// From the listener to the cluster: the most specific one has the last word.
     fn levels(&self) -> impl Iterator<Item = &'a HeaderChanges> {
         let [host, route] = &self.route.headers;
@@ -86,6 +99,21 @@ impl<'a> Edits<'a> {
         }
         self.change(changes(), &mut head.headers, None);
         Some(head)
+    }
+
+    /// What its cluster chooses an endpoint by.
+    pub(super) fn affinity(&self, rng: &mut impl Rng) -> Affinity {
+        let Some(cluster) = self.cluster.filter(|it| it.balance.is_hashing()) else {
+            return Affinity::default();
+        };
+        let changes = self.levels().flat_map(|level| &level.request);
+        let sets = changes.filter(|change| matches!(change, HeaderChange::Set(..)));
+        let set: SmallVec<[_; 8]> = sets.map(|change| change.name().as_str()).collect();
+        let subject = Subject {
+            set: &set,
+            ..self.subject
+        };
+        Affinity::of(cluster, &self.route.hash, &subject, rng)
     }
 
     /// Changes the headers of an answer.

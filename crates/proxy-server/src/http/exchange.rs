@@ -2,6 +2,7 @@
 //!
 //! Owns the order of things. The bytes of a try are `attempt`'s, the count of tries is `retries`'.
 
+use std::cell::Cell;
 use std::future::{Future as _, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
@@ -13,7 +14,7 @@ use proxy_config::compiled::{Defaults, HttpListener, PathChange, Route, Split, S
 use rand::RngExt as _;
 use tokio::time::{Instant, sleep};
 
-use super::affinity::{Affinity, Subject};
+use super::affinity::Subject;
 use super::answer::Reason;
 use super::attempt::{Client, Tried, unless_gone};
 use super::believed::Believed;
@@ -122,6 +123,7 @@ pub(super) async fn exchange<'l, C: ToClient, B: FromClient>(
         subject: Subject {
             headers: &head.headers,
             edited: &head.headers,
+            set: &[],
             query: target.query,
             peer: scene.peer,
             trusted_hops,
@@ -197,26 +199,29 @@ async fn follow<'l, C: ToClient, B: FromClient>(
     let Ok(sent) = rewritten(target, &route.rewrite, headers) else {
         return Outcome::Answer(Reason::Rewrite);
     };
+    let unrouted = Cell::new(None);
     let mut job = job(scene, defaults, &edits, (edited.as_ref(), &sent));
-    job.gone = Some(&*upstream.gone);
+    (job.gone, job.unrouted) = (Some(&*upstream.gone), Some(&unrouted));
     job.subset = way.subset.as_ref();
     if let Some(switch) = switch {
         let rng = &mut *scene.worker.rng();
         job.additions.switching = Some(Switching::new(switch, head.version, rng));
     }
+    let has_body = scene.framing != Framing::Empty;
     // What is gone over to cannot be copied.
     let mirrors = !route.mirror.is_empty() && switch.is_none();
     let mut retries = Retries::new(&route.retry, upstream, is_idempotent(&head.method));
-    if mirrors && scene.framing == Framing::Empty {
+    if mirrors && !has_body {
         copy(scene, route, (&edits, &sent), Some(&Kept::default()));
     }
     let standing = scene.standing;
-    standing
-        .wanted
-        .set(mirrors && scene.framing != Framing::Empty);
+    standing.wanted.set(mirrors && has_body);
     let mut running = pin!(run(&job, client, upload, &mut retries, record));
     let mut entry = scene.worker.under_way.enter();
-    let outcome = poll_fn(|cx| {
+    poll_fn(|cx| {
+        if entry.is_called() {
+            job.review();
+        }
         let outcome = running.as_mut().poll(cx);
         if outcome.is_pending() {
             entry.wait(cx.waker());
@@ -225,8 +230,8 @@ async fn follow<'l, C: ToClient, B: FromClient>(
             copy(scene, route, (&edits, &sent), standing.copy.take().as_ref());
         }
         outcome
-    });
-    outcome.await
+    })
+    .await
 }
 
 /// Where this request goes, by the route's weights.
@@ -255,12 +260,10 @@ pub(super) fn job<'a>(
         worker: scene.worker,
         slot: scene.slot,
         gone: None,
+        unrouted: None,
         between: scene.ends,
         head: edited.unwrap_or(head),
-        affinity: match edits.cluster {
-            Some(cluster) => Affinity::of(cluster, &route.hash, &edits.subject, rng),
-            None => Affinity::default(),
-        },
+        affinity: edits.affinity(rng),
         subset: None,
         edits: *edits,
         additions: Additions {
@@ -387,7 +390,7 @@ pub(super) async fn run<C: ToClient, B: FromClient>(
                 let pause = pause(job, client.timer, retries);
                 match unless_gone(client.to, &mut upload.body, pause).await {
                     None => return Outcome::Gone,
-                    Some(false) => return Outcome::Answer(Reason::ResponseTimeout),
+                    Some(false) => return Outcome::Answer(job.waited_in_vain()),
                     Some(true) => continue,
                 }
             }
@@ -414,7 +417,7 @@ pub(super) async fn run<C: ToClient, B: FromClient>(
         let pause = pause(job, client.timer, retries);
         match unless_gone(client.to, &mut upload.body, pause).await {
             None => return Outcome::Gone,
-            Some(false) => return Outcome::Answer(Reason::ResponseTimeout),
+            Some(false) => return Outcome::Answer(job.waited_in_vain()),
             Some(true) => {}
         }
     }

@@ -31,6 +31,7 @@ pub(crate) fn foreseen_key(
         let subject = Subject {
             headers: &headers,
             edited: &headers,
+            set: &[],
             query: &query,
             peer,
             trusted_hops: request.trusted_hops,

@@ -376,6 +376,7 @@ fn alone<'a>(job: &'a Job<'_>, standing: &'a Standing) -> Job<'a> {
         worker: job.worker,
         slot: job.slot,
         gone: job.gone,
+        unrouted: job.unrouted,
         head: job.head,
         edits: job.edits,
         affinity: Affinity {

@@ -9,6 +9,7 @@ use proxy_config::compiled::Labels;
 use tokio::time::Instant;
 
 use super::affinity::Affinity;
+use super::answer::Reason;
 use super::edits::Edits;
 use super::headers::{Additions, ConnectionOption};
 use super::upload::Standing;
@@ -27,7 +28,8 @@ const CALLER_PATIENCE: Duration = Duration::from_secs(1);
 const SERVER_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Why what was under way is cut: see [`Job::cut_at`].
-pub(super) const DRAINED: &str = "its listener or its cluster is gone, and the drain time was over";
+pub(super) const DRAINED: &str =
+    "its listener, route or cluster is gone, and the drain time was over";
 
 /// What does not change between the tries of one request.
 #[derive(Debug)]
@@ -36,6 +38,8 @@ pub(super) struct Job<'a> {
     pub(super) slot: &'a Slot,
     /// When the time of its cluster is over, once the config has it no more.
     pub(super) gone: Option<&'a Cell<Option<Instant>>>,
+    /// When its own time is over, once no route would take it any more.
+    pub(super) unrouted: Option<&'a Cell<Option<Instant>>>,
     /// What is sent; the client's own unless the config changes headers.
     pub(super) head: &'a RequestHead,
     pub(super) edits: Edits<'a>,
@@ -85,9 +89,36 @@ impl Job<'_> {
         earlier(self.route_limit(), stalled)
     }
 
-    /// When the drain time is over, if the listener closed or the cluster is no more.
+    /// Why it ends, when [`Job::wait_limit`] has passed.
+    pub(super) fn waited_in_vain(&self) -> Reason {
+        match self.cut_at().is_some_and(|at| at <= Instant::now()) {
+            true => Reason::Drained,
+            false => Reason::ResponseTimeout,
+        }
+    }
+
+    /// Whether it is over, whatever goes on. An upstream that is told a call's time may reset it at that very instant.
+    pub(super) fn has_ended(&self) -> bool {
+        self.ends.is_some_and(|end| end <= Instant::now())
+    }
+
+    /// When the drain time is over, if the listener closed, or the route or the cluster is no more.
     pub(super) fn cut_at(&self) -> Option<Instant> {
-        earlier(self.slot.cut_at(), self.gone.and_then(Cell::get))
+        let [gone, unrouted] = [self.gone, self.unrouted].map(|end| end.and_then(Cell::get));
+        earlier(self.slot.cut_at(), earlier(gone, unrouted))
+    }
+
+    /// Begins its drain if no route in force takes a request like it, and calls that off if one does. One that leads
+    /// elsewhere will do: to move traffic must not cut a download.
+    #[cold]
+    pub(super) fn review(&self) {
+        let Some(unrouted) = self.unrouted else {
+            return;
+        };
+        let is_routed = self.edits.route_in(&self.slot.serving().listener).is_some();
+        let drain = self.worker.routing().config.defaults.drain_timeout;
+        let end = unrouted.get().or_else(|| Instant::now().checked_add(drain));
+        unrouted.set(end.filter(|_| !is_routed));
     }
 
     /// When the client has had too long to send its request. An upstream that takes no more of it has other limits.

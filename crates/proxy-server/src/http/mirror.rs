@@ -195,6 +195,7 @@ impl Copy {
             subject: Subject {
                 headers: &self.head.headers,
                 edited: &self.head.headers,
+                set: &[],
                 query: &self.query,
                 peer: &self.peer,
                 trusted_hops: self.slot.trusted_hops(defaults),

@@ -47,9 +47,20 @@ pub(crate) enum ConnectFault {
     Unanswered(Instant),
 }
 
-/// The time limits of a request.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Limit(pub(crate) Option<Instant>);
+/// Until when a request may wait. That moves when a drain begins or is called off.
+#[derive(Clone, Copy)]
+pub(crate) struct Limit<'a>(pub(crate) &'a dyn Fn() -> Option<Instant>);
+
+impl Limit<'_> {
+    /// The earlier of it and this.
+    pub(super) fn or(self, other: Instant) -> Option<Instant> {
+        earlier(self.0(), Some(other))
+    }
+
+    pub(super) fn is_before(self, other: Instant) -> bool {
+        self.0().is_some_and(|at| at <= other)
+    }
+}
 
 /// Whom a connection is for, if not for anybody.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -119,7 +130,7 @@ pub(crate) async fn connect(
     endpoint: usize,
     wanted: Wanted<'_>,
     timer: &mut Timer,
-    limit: Limit,
+    limit: Limit<'_>,
 ) -> Result<Connection, ConnectFault> {
     if let Some(connection) = wanted.idle(upstream, endpoint) {
         return Ok(connection);
@@ -150,7 +161,7 @@ async fn wait(
     endpoint: usize,
     wanted: Wanted<'_>,
     timer: &mut Timer,
-    limit: Limit,
+    limit: Limit<'_>,
 ) -> Result<Place, ConnectFault> {
     let limits = &upstream.cluster.limits;
     upstream.counters().connection_overflows.increment();
@@ -160,7 +171,7 @@ async fn wait(
     };
     let _waiting = Waiting::new(upstream);
     let patience = Instant::now() + upstream.cluster.connect_timeout;
-    let due = earlier(limit.0, Some(patience));
+    let due = || limit.or(patience);
     let turn = async {
         loop {
             if let Some(connection) = wanted.idle(upstream, endpoint) {
@@ -181,9 +192,9 @@ async fn wait(
             }
         }
     };
-    match timer.until(|| due, turn).await {
+    match timer.until(due, turn).await {
         Ok(place) => Ok(place),
-        Err(_) if limit.0.is_some_and(|at| at <= patience) => Err(ConnectFault::Late),
+        Err(_) if limit.is_before(patience) => Err(ConnectFault::Late),
         Err(_) => {
             upstream.counters().pending_overflows.increment();
             Err(ConnectFault::Overflow)
@@ -225,18 +236,18 @@ async fn open(
     (endpoint, whose): (usize, Whose<'_>),
     permit: Permit,
     timer: &mut Timer,
-    limit: Limit,
+    limit: Limit<'_>,
 ) -> Result<Connection, ConnectFault> {
     let counters = upstream.counters();
     counters.connections.increment();
     let began = Instant::now();
     let patience = began + upstream.cluster.connect_timeout;
-    let due = earlier(limit.0, Some(patience));
+    let due = || limit.or(patience);
     let stands = Cell::new(false);
     let reached = reach(upstream, &upstream.endpoints[endpoint], whose, &stands);
     let note = |reached| upstream.endpoints[endpoint].reach.note(reached);
     let may_lack_name = || stands.get() && upstream.may_lack_name(endpoint, whose.host);
-    let stream = match timer.until(|| due, reached).await {
+    let stream = match timer.until(due, reached).await {
         Ok(Ok(stream)) => {
             note(true);
             stream
@@ -254,7 +265,7 @@ async fn open(
                 false => fault,
             });
         }
-        Err(_) if limit.0.is_some_and(|at| at <= patience) => {
+        Err(_) if limit.is_before(patience) => {
             return Err(match may_lack_name() {
                 true => ConnectFault::Late,
                 false => ConnectFault::Unanswered(began),

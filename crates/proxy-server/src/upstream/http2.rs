@@ -21,7 +21,7 @@ use super::Upstream;
 use super::connect::{ConnectFault, Limit, WAIT_TICK, Waiting, Wanted, Whose, connect};
 use super::limits::Permit;
 use super::pool::{Connection, Life, OpenConnection};
-use crate::deadline::{Timer, earlier};
+use crate::deadline::Timer;
 use crate::keepalive::{Listened, Signs, silence};
 use crate::wire::{Alpn, whole};
 
@@ -268,7 +268,7 @@ pub(crate) async fn place(
     upstream: &Upstream,
     (endpoint, wanted): (usize, Wanted<'_>),
     timer: &mut Timer,
-    limit: Limit,
+    limit: Limit<'_>,
 ) -> Result<Agreed, ConnectFault> {
     let whose @ Whose { host, .. } = wanted.whose();
     let known = &upstream.endpoints[endpoint];
@@ -280,7 +280,7 @@ pub(crate) async fn place(
     // Whoever opens it takes the first place.
     let each = most.map_or(STREAMS_MAX, |most| STREAMS_MAX.min(most as usize - 1));
     let patience = Instant::now() + upstream.cluster.connect_timeout;
-    let due = earlier(limit.0, Some(patience));
+    let due = || limit.or(patience);
     loop {
         if known.speaks_http1.get() {
             let connection = connect(upstream, endpoint, wanted, timer, limit).await?;
@@ -327,8 +327,8 @@ pub(crate) async fn place(
                 () = sleep(WAIT_TICK), if !comes => {}
             }
         };
-        if timer.until(|| due, news).await.is_err() {
-            let late = limit.0.is_some_and(|at| at <= patience);
+        if timer.until(due, news).await.is_err() {
+            let late = limit.is_before(patience);
             return Err(match (late, is_full) {
                 (true, _) => ConnectFault::Late,
                 // As whoever opens it is told, who also finds out whether it is only the name's fault.
@@ -348,7 +348,7 @@ async fn agree(
     endpoint: usize,
     connection: Connection,
     timer: &mut Timer,
-    limit: Limit,
+    limit: Limit<'_>,
 ) -> Result<Agreed, ConnectFault> {
     let known = &upstream.endpoints[endpoint];
     let is_old = upstream.cluster.http == UpstreamHttp::Auto
@@ -368,7 +368,7 @@ async fn begin(
     streams: &Streams,
     connection: Connection,
     timer: &mut Timer,
-    limit: Limit,
+    limit: Limit<'_>,
 ) -> Result<Place, ConnectFault> {
     let Connection {
         reader,
@@ -381,7 +381,7 @@ async fn begin(
     } = connection;
     let (io, signs) = Listened::new(whole(reader, writer));
     let handshake = builder().handshake(io);
-    let (send, driver) = match timer.until(|| limit.0, handshake).await {
+    let (send, driver) = match timer.until(limit.0, handshake).await {
         Ok(Ok(opened)) => opened,
         Ok(Err(error)) => {
             let error = error.into_io();

@@ -3,7 +3,7 @@
 //! Owns the way from a route's cluster to the worker's state for it. That is made when the first request
 //! asks for it, so clusters without traffic cost a worker nothing, and a new config costs what differs.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::rc::Rc;
@@ -34,6 +34,7 @@ pub(crate) struct Routing {
     worker: usize,
     /// The same for all configs of a worker.
     used: Rc<RefCell<Used>>,
+    ends: Rc<Ends>,
     /// How many clusters are told who their clients are.
     introducing: usize,
 }
@@ -46,8 +47,31 @@ struct Used {
     /// By the address of the compiled cluster, which the upstream keeps alive: a route is one
     /// cheap look-up away from its cluster's state.
     by_pointer: HashMap<usize, Rc<Upstream>, BuildHasherDefault<PointerHasher>>,
-    /// Whether some left the config that not everybody has heard of.
-    gone: bool,
+}
+
+/// When what is under way to each cluster is cut, by its key: no time while the config has it. One for all configs of a
+/// worker, so that a cluster that comes back calls its drain off, whichever of them a request began with.
+#[derive(Debug, Default)]
+struct Ends(RefCell<HashMap<Arc<str>, End>>);
+
+type End = Rc<Cell<Option<Instant>>>;
+
+impl Ends {
+    fn of(&self, key: &Arc<str>) -> End {
+        self.0.borrow_mut().entry(key.clone()).or_default().clone()
+    }
+
+    fn call_off(&self, key: &str) {
+        if let Some(end) = self.0.borrow().get(key) {
+            end.set(None);
+        }
+    }
+
+    /// Forgets those that nobody goes by, nor may yet.
+    fn sweep(&self, now: Instant) {
+        let mut ends = self.0.borrow_mut();
+        ends.retain(|_, end| Rc::strong_count(end) > 1 || end.get().is_some_and(|at| now < at));
+    }
 }
 
 impl Used {
@@ -96,17 +120,19 @@ impl Routing {
         {
             introducing += usize::from(change.now.as_ref().is_some_and(introduces));
             introducing -= usize::from(change.before.as_ref().is_some_and(introduces));
+            if let Some(now) = change.now {
+                previous.ends.call_off(&now.key);
+            }
             let Some(before) = change.before else {
                 continue;
             };
+            if change.now.is_none() {
+                let end = Instant::now().checked_add(snapshot.config.defaults.drain_timeout);
+                previous.ends.of(&before.key).set(end);
+            }
             let Some(known) = used.by_key.get(&before.key).cloned() else {
                 continue;
             };
-            if change.now.is_none() {
-                let drain = snapshot.config.defaults.drain_timeout;
-                known.gone.set(Instant::now().checked_add(drain));
-                used.gone = true;
-            }
             let shared = change.now.and_then(|now| snapshot.clusters.get(&now.key));
             match shared.and_then(|shared| Upstream::new(shared.clone(), worker, Some(&known))) {
                 Some(next) => drop(used.put(next)),
@@ -118,6 +144,7 @@ impl Routing {
             clusters: snapshot.clusters.clone(),
             worker,
             used: previous.used.clone(),
+            ends: previous.ends.clone(),
             introducing,
         }
     }
@@ -130,6 +157,7 @@ impl Routing {
             clusters: self.clusters.clone(),
             worker: self.worker,
             used: Rc::new(RefCell::new(used)),
+            ends: self.ends.clone(),
             introducing: self.introducing,
         }
     }
@@ -151,7 +179,8 @@ impl Routing {
     #[cold]
     fn first_use(&self, cluster: &Arc<Cluster>) -> Option<Rc<Upstream>> {
         let shared = self.clusters.get(&cluster.key)?.clone();
-        let upstream = Upstream::new(shared, self.worker, None)?;
+        let mut upstream = Upstream::new(shared, self.worker, None)?;
+        upstream.gone = self.ends.of(&cluster.key);
         let mut used = self.used.borrow_mut();
         if Arc::ptr_eq(&used.config, &self.config) {
             Some(used.put(upstream))
@@ -173,16 +202,12 @@ impl Routing {
         }
     }
 
-    /// Whether clusters are gone since this was asked last, and what is under way to them has only its time to drain.
-    pub(crate) fn take_gone(&self) -> bool {
-        std::mem::take(&mut self.used.borrow_mut().gone)
-    }
-
-    /// Closes idle connections that are too old.
+    /// Closes idle connections that are too old, and forgets drains that are over.
     pub(crate) fn sweep(&self, now: Instant) {
         for upstream in self.used.borrow().by_key.values() {
             upstream.sweep(now);
         }
+        self.ends.sweep(now);
     }
 }
 

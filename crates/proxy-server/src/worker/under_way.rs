@@ -1,22 +1,27 @@
-//! Requests under way: whom to wake when the time that is left to some got shorter.
+//! Requests under way: whom to wake when the config changed, and with it perhaps the time that is left to them.
 //!
 //! Owns nothing but their wakers, without a lock. Limits are asked whenever a request is polled, so to wake it
 //! is all that it takes.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::task::Waker;
 
 use slab::Slab;
 
 /// Those of one worker.
 #[derive(Debug, Default)]
-pub(crate) struct UnderWay(RefCell<Slab<Waker>>);
+pub(crate) struct UnderWay {
+    wakers: RefCell<Slab<Waker>>,
+    /// How often all were woken.
+    calls: Cell<u32>,
+}
 
 /// The place of one, from the first time that it waits on.
 #[derive(Debug)]
 pub(crate) struct Entry<'a> {
     all: &'a UnderWay,
     place: Option<usize>,
+    heard: u32,
 }
 
 impl UnderWay {
@@ -25,21 +30,29 @@ impl UnderWay {
         Entry {
             all: self,
             place: None,
+            heard: self.calls.get(),
         }
     }
 
     /// Lets all look at their limits.
     pub(crate) fn wake_all(&self) {
-        for (_, waker) in &*self.0.borrow() {
+        self.calls.set(self.calls.get().wrapping_add(1));
+        for (_, waker) in &*self.wakers.borrow() {
             waker.wake_by_ref();
         }
     }
 }
 
 impl Entry<'_> {
+    /// Whether all were woken since this was asked last.
+    pub(crate) fn is_called(&mut self) -> bool {
+        let calls = self.all.calls.get();
+        std::mem::replace(&mut self.heard, calls) != calls
+    }
+
     /// It waits, and is to be woken by this.
     pub(crate) fn wait(&mut self, waker: &Waker) {
-        let mut all = self.all.0.borrow_mut();
+        let mut all = self.all.wakers.borrow_mut();
         match self.place {
             Some(place) => all[place].clone_from(waker),
             None => self.place = Some(all.insert(waker.clone())),
@@ -50,7 +63,7 @@ impl Entry<'_> {
 impl Drop for Entry<'_> {
     fn drop(&mut self) {
         if let Some(place) = self.place {
-            self.all.0.borrow_mut().remove(place);
+            self.all.wakers.borrow_mut().remove(place);
         }
     }
 }

@@ -284,7 +284,7 @@ async fn a_header_is_hashed_as_the_config_sets_it() {
     let backends = backends().await;
     let set = "hash: [{ header: x-user }]\n    \
                headers: { request: { set: { x-user: '%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%' } } }";
-    let yaml = |route| config(route, "balance: maglev", &addresses(&backends));
+    let yaml = |route: &str| config(route, "balance: maglev", &addresses(&backends));
     let mut rig = Rig::start(&yaml("hash: [{ header: x-user }]")).await;
     let expected = home(&rig, "/", "x-user: 127.0.0.1").await;
     let behind = home(&rig, "/", "x-user: 192.0.2.1").await;
@@ -297,6 +297,18 @@ async fn a_header_is_hashed_as_the_config_sets_it() {
     assert_eq!(only_home(&rig, "/", "").await, expected);
     let field = "x-forwarded-for: 192.0.2.1";
     assert_eq!(only_home(&rig, "/", field).await, behind);
+    let nothing = set.replace("DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT", "REQ(x-absent)");
+    rig.apply(&yaml(
+        &nothing.replace("x-user }]", "x-user }, { source_ip: true }]"),
+    ))
+    .await;
+    let by_address = home(&rig, "/", "").await;
+    for user in 0..16 {
+        assert_eq!(
+            home(&rig, "/", &format!("x-user: {user}")).await,
+            by_address
+        );
+    }
     let removed = "hash: [{ header: x-user }]\n    headers: { request: { remove: [x-user] } }";
     rig.apply(&yaml(removed)).await;
     assert_eq!(only_home(&rig, "/", "x-user: 192.0.2.1").await, behind);

@@ -155,7 +155,7 @@ async fn stuck_connections_of_a_closed_listener_end_at_its_deadline() {
 }
 
 /// Answers none, but begins to where the path is `/begun`.
-async fn endless() -> Backend {
+pub(crate) async fn endless() -> Backend {
     Backend::raw(|mut stream, connection| async move {
         let mut buffer = Vec::new();
         let asked = read_request(&mut stream, &mut buffer, connection).await;

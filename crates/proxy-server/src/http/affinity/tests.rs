@@ -27,6 +27,7 @@ fn affinity(policies: &[(HashOn, bool)], fields: &[(&'static str, &str)], query:
     let subject = Subject {
         headers: &headers,
         edited: &headers,
+        set: &[],
         query,
         peer: "10.0.0.1",
         trusted_hops: 0,
@@ -134,6 +135,7 @@ fn the_client_is_who_the_trusted_hops_say() {
     let subject = |trusted_hops| Subject {
         headers: &headers,
         edited: &headers,
+        set: &[],
         query: "",
         peer: "9.9.9.9",
         trusted_hops,

@@ -9,12 +9,11 @@ use std::convert::Infallible;
 use std::ptr;
 use std::sync::Arc;
 
-use proxy_config::compiled::{Listener, Protocol, Route, Split};
+use proxy_config::compiled::{Listener, Route, Split};
 use tokio::time::Instant;
 
 use super::Switch;
 use crate::http::job::Job;
-use crate::http::routed::route;
 
 /// A stay in a cluster.
 #[derive(Debug)]
@@ -66,14 +65,9 @@ impl<'a> Stay<'a> {
 
     /// Whether a request like the first one would lead there still.
     fn is_wanted(&self, listener: &Listener) -> bool {
-        let Protocol::Http(http) = &listener.protocol else {
-            return false;
-        };
         let edits = &self.job.edits;
-        let Some(route) = route(http, edits.head, edits.target, edits.believed()) else {
-            return false;
-        };
-        ptr::eq(&**route, edits.route) || self.leads_there(route)
+        let route = edits.route_in(listener);
+        route.is_some_and(|route| ptr::eq(route, edits.route) || self.leads_there(route))
     }
 
     fn leads_there(&self, route: &Route) -> bool {
