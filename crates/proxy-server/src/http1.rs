@@ -20,7 +20,7 @@ pub(crate) use head::{
     parse_request, parse_response, take_head,
 };
 pub(crate) use lookalikes::{is_ours, remove_lookalikes};
-pub(crate) use trailers::{without_forbidden, write_trailers};
+pub(crate) use trailers::{TrailersOf, without_forbidden, write_trailers};
 
 #[cfg(test)]
 mod tests;

@@ -8,6 +8,7 @@ use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
+use futures_util::FutureExt as _;
 use http::{StatusCode, Version};
 use proxy_config::compiled::Route;
 use tokio::time::Instant;
@@ -15,7 +16,7 @@ use tokio::time::Instant;
 use super::answer::Reason;
 use super::attempt::Client;
 use super::edits::Answered;
-use super::ends::{FromUpstream, HeadEnd, ToClient};
+use super::ends::{FromUpstream, HeadEnd, Sink, ToClient};
 use super::grpc;
 use super::headers::{Closing, ConnectionOption};
 use super::job::{DRAINED, Job};
@@ -23,6 +24,7 @@ use super::record::{Record, class_of};
 use super::relay::{RelayFault, relay};
 use super::retries::Retries;
 use super::upload::UploadFault;
+use crate::deadline::Elapsed;
 use crate::flags::Flag;
 use crate::http1::{BodyFault, Framing, HeadFault, ResponseHead, wants_close};
 use crate::upstream::Upstream;
@@ -213,6 +215,9 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
             };
             let framing = match read {
                 Ok(Ok(Ok(framing))) => framing,
+                Ok(Ok(Err(HeadEnd::StreamReset))) if job.has_ended() => {
+                    return Err(End::Late(self.whose_time(began)));
+                }
                 Ok(Ok(Err(end))) => return Err(End::NoHead(end)),
                 Ok(Err(UploadFault::Client(fault))) => return Err(bad_upload(fault)),
                 Ok(Err(_)) => return Err(End::Gone),
@@ -289,9 +294,20 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
                 to.begin(job.head, answer, closing)
             };
             let mut body = self.from.body(incoming);
-            let relaying = pin!(relay(&mut body, &mut client, &job.standing.progress));
-            let work = pin!(sending.beside(relaying, |_| Poll::Pending));
-            timer.until(|| job.relay_limit(), work).await
+            let relayed = {
+                let relaying = pin!(relay(&mut body, &mut client, &job.standing.progress));
+                let work = pin!(sending.beside(relaying, |_| Poll::Pending));
+                match timer.until(|| job.relay_limit(), work).await {
+                    Ok(Ok(Err(RelayFault::Reset))) if job.has_ended() => Err(Elapsed),
+                    relayed => relayed,
+                }
+            };
+            // Behind less than was announced, trailers would be an error of HTTP/2.
+            if relayed.is_err() && grpc::is_call(job.head) && !matches!(framing, Framing::Length(_))
+            {
+                self.record.grpc_status = end_call(job, &mut client);
+            }
+            relayed
         };
         if let Ok(Ok(Ok(Some(status)))) = relayed {
             self.record.grpc_status = Some(status);
@@ -315,24 +331,17 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
             Ok(Ok(Err(RelayFault::Client))) => self.give_up(None),
             Ok(Err(UploadFault::Client(fault))) => self.give_up(Reason::of_body(fault)),
             Ok(Err(_)) => self.give_up(None),
-            Err(_) => {
-                if job.cut_at().is_some_and(|at| at <= Instant::now()) {
+            Err(_) => match late_answer(job) {
+                (Flag::DrainTimeout, details) => {
                     self.upstream.counters().resets_sent.increment();
-                    return self.cut(Flag::DrainTimeout, DRAINED);
+                    self.cut(Flag::DrainTimeout, details)
                 }
-                if job.is_overdue() {
-                    return self.give_up(Some(Reason::RequestTimeout));
+                _ if job.is_overdue() => self.give_up(Some(Reason::RequestTimeout)),
+                (flag, details) => {
+                    self.upstream.counters().timeouts.increment();
+                    self.cut(flag, details)
                 }
-                self.upstream.counters().timeouts.increment();
-                if is_outlived(job.edits.route, job.edits.started) {
-                    self.cut(Flag::StreamDuration, OUTLIVED)
-                } else if job.route_limit().is_some_and(|at| at <= Instant::now()) {
-                    let details = "the route's time was over mid-answer";
-                    self.cut(Flag::UpstreamTimeout, details)
-                } else {
-                    self.cut(Flag::StreamIdleTimeout, "the answer stood still")
-                }
-            }
+            },
         }
     }
 
@@ -390,6 +399,42 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
         self.record.connection = ConnectionOption::Close;
         End::Cut
     }
+}
+
+/// Whose time is over, for an answer that was begun.
+fn late_answer(job: &Job<'_>) -> (Flag, &'static str) {
+    let passed = |limit: Option<Instant>| limit.is_some_and(|at| at <= Instant::now());
+    if passed(job.cut_at()) {
+        (Flag::DrainTimeout, DRAINED)
+    } else if job.is_overdue() {
+        (
+            Reason::RequestTimeout.flag(),
+            Reason::RequestTimeout.details(),
+        )
+    } else if is_outlived(job.edits.route, job.edits.started) {
+        (Flag::StreamDuration, OUTLIVED)
+    } else if passed(job.callers_end) {
+        (
+            Flag::UpstreamTimeout,
+            "the caller's time was over mid-answer",
+        )
+    } else if passed(job.route_limit()) {
+        (
+            Flag::UpstreamTimeout,
+            "the route's time was over mid-answer",
+        )
+    } else {
+        (Flag::StreamIdleTimeout, "the answer stood still")
+    }
+}
+
+/// Ends a call whose time is over by a status, which it gives; `None`: its caller has no room for what goes before.
+fn end_call(job: &Job<'_>, client: &mut impl Sink) -> Option<u16> {
+    let (flag, details) = late_answer(job);
+    let is_deadline = flag == Flag::UpstreamTimeout && grpc::timeout(&job.head.headers).is_some();
+    let (trailers, code) = grpc::late_trailers(is_deadline, details);
+    client.finish(Some(trailers)).now_or_never()?.ok()?;
+    Some(code)
 }
 
 /// Whether the upstream may think that the answer ends elsewhere, so that more of it would pass for the next one: it

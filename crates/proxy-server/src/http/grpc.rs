@@ -81,6 +81,19 @@ pub(super) fn answer_fields(
     code
 }
 
+/// The trailers with which a call ends whose time is over in mid-answer, and their code. A reset would be an internal error
+/// to its caller.
+pub(super) fn late_trailers(is_deadline: bool, details: &str) -> (HeaderMap, u16) {
+    let code = if is_deadline {
+        DEADLINE_EXCEEDED
+    } else {
+        UNAVAILABLE
+    };
+    let mut trailers = HeaderMap::new();
+    tell(&mut trailers, code, details.as_bytes());
+    (trailers, code)
+}
+
 /// Makes the fields of an answer from the config, which has this status and text, those of an answer to a call; the
 /// code. The answer has no body then.
 pub(super) fn translate(out: &mut HeaderMap, status: StatusCode, text: &[u8]) -> u16 {
@@ -95,6 +108,10 @@ fn say(out: &mut HeaderMap, code: u16, message: &[u8]) {
         header::CONTENT_TYPE,
         HeaderValue::from_static("application/grpc"),
     );
+    tell(out, code, message);
+}
+
+fn tell(out: &mut HeaderMap, code: u16, message: &[u8]) {
     out.add("grpc-status", code.to_string().as_bytes());
     if !message.is_empty() {
         out.add("grpc-message", &encoded(message));

@@ -65,8 +65,20 @@ pub(crate) fn write_trailers(out: &mut Vec<u8>, trailers: Option<&HeaderMap>) {
     out.extend_from_slice(b"\r\n");
 }
 
+/// Whose trailers go out in frames.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TrailersOf {
+    Request,
+    /// To gRPC they are what the service says, under any name; and its upstream could say the same in the head.
+    Answer,
+}
+
 /// The trailers that may pass, for those who do not write them as lines.
-pub(crate) fn without_forbidden(trailers: HeaderMap) -> HeaderMap {
+pub(crate) fn without_forbidden(trailers: HeaderMap, of: TrailersOf) -> HeaderMap {
+    let may_pass = |name: &HeaderName| match of {
+        TrailersOf::Request => may_pass(name),
+        TrailersOf::Answer => !frames(name),
+    };
     if trailers.keys().all(may_pass) {
         return trailers;
     }
@@ -81,33 +93,34 @@ fn may_pass(name: &HeaderName) -> bool {
     if let Some(read) = read_as(name) {
         return !is_ours(&read) && may_pass(&read);
     }
-    !matches!(
+    let is_of_sender = matches!(
         *name,
-        header::AUTHORIZATION
-            | header::CONNECTION
+        header::AUTHORIZATION | header::COOKIE | header::SET_COOKIE | header::FORWARDED
+    ) || matches!(
+        name.as_str(),
+        "x-envoy-original-path" | "x-real-ip" | "x-request-id"
+    ) || name.as_str().starts_with("x-forwarded-");
+    !is_of_sender && !frames(name)
+}
+
+/// Whether it is about the message's form, its target, or the hop that it takes.
+fn frames(name: &HeaderName) -> bool {
+    matches!(
+        *name,
+        header::CONNECTION
             | header::CONTENT_ENCODING
             | header::CONTENT_LENGTH
             | header::CONTENT_RANGE
             | header::CONTENT_TYPE
-            | header::COOKIE
             | header::EXPECT
             | header::HOST
             | header::PROXY_AUTHENTICATE
             | header::PROXY_AUTHORIZATION
-            | header::SET_COOKIE
             | header::TE
             | header::TRAILER
             | header::TRANSFER_ENCODING
             | header::UPGRADE
-    ) && !matches!(
-        name.as_str(),
-        "forwarded"
-            | "keep-alive"
-            | "proxy-connection"
-            | "x-envoy-original-path"
-            | "x-real-ip"
-            | "x-request-id"
-    ) && !name.as_str().starts_with("x-forwarded-")
+    ) || matches!(name.as_str(), "keep-alive" | "proxy-connection")
 }
 
 #[cfg(test)]

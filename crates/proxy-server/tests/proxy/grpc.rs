@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use h2::server;
 use http::Response;
 
 use crate::rig::{Backend, Rig, config, eventually};
-use crate::streams::{Answer, Call, Client, answer, ask, echo, fields, read_all, upstream};
+use crate::streams::{
+    Answer, Call, Client, answer, ask, echo, fields, read_all, send_all, upstream,
+};
 
 async fn rig(backend: &Backend, route: &str) -> Rig {
     let config = config(route, "http: h2", &[backend.address]);
@@ -229,4 +232,128 @@ async fn a_call_without_a_time_of_its_own_has_the_routes() {
     let client = Client::connect(rig.address("edge")).await;
     let late = client.post(call(), b"x", None).await.unwrap();
     assert_eq!(trailers_only(&late).0, "14");
+}
+
+#[tokio::test]
+async fn a_call_whose_time_is_over_in_mid_answer_ends_with_a_status() {
+    const MESSAGE: &[u8] = b"\0\0\0\0\x01a";
+    let backend = upstream(
+        server::Builder::new(),
+        |(request, mut respond): Call, _| async move {
+            let mut body = respond.send_response(Response::new(()), false).unwrap();
+            body.send_data(MESSAGE.into(), false).unwrap();
+            let _open = (request, body);
+            std::future::pending::<()>().await;
+        },
+    )
+    .await;
+    let ends = [
+        (
+            "timeout: 0s",
+            Some("1S"),
+            "4",
+            "the caller's time was over mid-answer",
+        ),
+        (
+            "timeout: 1s",
+            Some("1H"),
+            "4",
+            "the route's time was over mid-answer",
+        ),
+        (
+            "timeout: 1s",
+            None,
+            "14",
+            "the route's time was over mid-answer",
+        ),
+        (
+            "idle_timeout: 1s",
+            Some("1H"),
+            "14",
+            "the answer stood still",
+        ),
+    ];
+    let calls = ends.map(async |(route, timeout, code, message)| {
+        let rig = rig(&backend, route).await;
+        let client = Client::connect(rig.address("edge")).await;
+        let request = timeout
+            .into_iter()
+            .fold(call(), |call, it| call.header("grpc-timeout", it));
+        let late = client.post(request, MESSAGE, None).await.unwrap();
+        let status = fields(&[("grpc-status", code), ("grpc-message", message)]);
+        assert_eq!(
+            (&late.body[..], late.trailers),
+            (MESSAGE, Some(status)),
+            "{route}"
+        );
+        eventually("a line", || rig.log.lines().len() == 1).await;
+        assert_eq!(rig.log.lines()[0]["grpc_status"].to_string(), code);
+    });
+    let [one, two, three, four] = calls;
+    tokio::join!(one, two, three, four);
+}
+
+#[tokio::test]
+async fn what_a_service_says_behind_its_answer_passes_under_any_name() {
+    const SAID: [(&str, &str); 4] = [
+        ("grpc-status", "0"),
+        ("x-request-id", "7"),
+        ("authorization", "next"),
+        ("set-cookie", "a=b"),
+    ];
+    let backend = upstream(
+        server::Builder::new(),
+        |(request, mut respond): Call, _| async move {
+            let (_, came) = read_all(&mut request.into_body()).await.unwrap();
+            let mut trailers = fields(&SAID);
+            trailers.extend(fields(&[("content-length", "9")]));
+            let stream = respond.send_response(Response::new(()), false).unwrap();
+            send_all(
+                stream,
+                came.unwrap().len().to_string().into(),
+                Some(trailers),
+            )
+            .await;
+        },
+    )
+    .await;
+    let rig = rig(&backend, "").await;
+    let client = Client::connect(rig.address("edge")).await;
+    let answer = client
+        .post(call(), b"x", Some(fields(&SAID)))
+        .await
+        .unwrap();
+    // A client cannot say the same behind its request.
+    assert_eq!(answer.text(), "1");
+    assert_eq!(answer.trailers, Some(fields(&SAID)));
+}
+
+#[tokio::test]
+async fn a_reset_at_the_end_of_a_calls_time_is_that_end() {
+    // As servers do that keep the time themselves. Theirs begins later, and has no timer's grain.
+    let backend = upstream(
+        server::Builder::new(),
+        |(request, mut respond): Call, _| async move {
+            let is_begun = request.headers().contains_key("x-begun");
+            let body = is_begun.then(|| respond.send_response(Response::new(()), false));
+            let end = Instant::now() + Duration::from_millis(20);
+            while Instant::now() < end {
+                tokio::task::yield_now().await;
+            }
+            respond.send_reset(h2::Reason::CANCEL);
+            drop(body);
+        },
+    )
+    .await;
+    let rig = rig(&backend, "").await;
+    let client = Client::connect(rig.address("edge")).await;
+    for header in ["x-begun", "x-other"].repeat(20) {
+        let request = call().header("grpc-timeout", "20m").header(header, "1");
+        let late = client.post(request, b"", None).await.unwrap();
+        assert_eq!(
+            late.trailers.unwrap_or(late.headers)["grpc-status"],
+            "4",
+            "{header}"
+        );
+    }
 }

@@ -20,7 +20,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Versio
 use super::{FromClient, FromUpstream, HeadEnd, Source, ToClient};
 use crate::http::headers::{Closing, interim_fields, response_fields};
 use crate::http::upgrade::Switch;
-use crate::http1::{BodyFault, Framing, HeadFault, RequestHead, ResponseHead, Step};
+use crate::http1::{BodyFault, Framing, HeadFault, RequestHead, ResponseHead, Step, TrailersOf};
 
 pub(in crate::http) use streaming::Streaming;
 use streaming::closed;
@@ -234,7 +234,7 @@ impl Responding {
         *response.headers_mut() = headers;
         let stream = self.stream.send_response(response, whole).ok();
         let ended = whole && stream.is_some();
-        Streaming::new(stream, ended, &mut self.sent, Reason::INTERNAL_ERROR)
+        Streaming::new(stream, ended, &mut self.sent, TrailersOf::Answer)
     }
 
     /// Whether the stream was reset, and its connection goes on.
@@ -276,7 +276,7 @@ impl Asked {
         sent: &'a mut u64,
     ) -> Result<(Self, Streaming<'a>), h2::Error> {
         let (response, stream) = send.send_request(request, whole)?;
-        let body = Streaming::new(Some(stream), whole, sent, Reason::CANCEL);
+        let body = Streaming::new(Some(stream), whole, sent, TrailersOf::Request);
         let asked = Self {
             response,
             body: None,

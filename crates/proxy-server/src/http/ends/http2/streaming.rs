@@ -12,7 +12,7 @@ use h2::{Reason, SendStream};
 use http::HeaderMap;
 
 use crate::http::ends::{Sink, Source};
-use crate::http1::without_forbidden;
+use crate::http1::{TrailersOf, without_forbidden};
 
 /// A piece of a body below this size may wait for the next one.
 const SHORT_BYTES: usize = 1024;
@@ -33,16 +33,16 @@ pub(in crate::http) struct Streaming<'a> {
     sent: &'a mut u64,
     /// What the other side is told if the body does not come to its end.
     pub(super) fault: Reason,
+    of: TrailersOf,
 }
 
 impl<'a> Streaming<'a> {
-    /// A body that is sent there, unless the stream `ended` with its head. `fault` is what the other side is told if
-    /// the body does not come to its end.
+    /// A body that is sent there, unless the stream `ended` with its head.
     pub(super) fn new(
         stream: Option<SendStream<Bytes>>,
         ended: bool,
         sent: &'a mut u64,
-        fault: Reason,
+        of: TrailersOf,
     ) -> Self {
         Self {
             stream,
@@ -50,7 +50,11 @@ impl<'a> Streaming<'a> {
             ended,
             held: false,
             sent,
-            fault,
+            fault: match of {
+                TrailersOf::Request => Reason::CANCEL,
+                TrailersOf::Answer => Reason::INTERNAL_ERROR,
+            },
+            of,
         }
     }
 
@@ -138,7 +142,7 @@ impl Sink for Streaming<'_> {
             return Ok(());
         }
         let stream = self.stream.as_mut().ok_or_else(closed)?;
-        let sent = match trailers.map(without_forbidden) {
+        let sent = match trailers.map(|all| without_forbidden(all, self.of)) {
             Some(trailers) if !trailers.is_empty() => stream.send_trailers(trailers),
             _ => stream.send_data(Bytes::new(), true),
         };
