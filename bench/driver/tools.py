@@ -1,6 +1,6 @@
 """What is measured and what measures: where each program is, its version, how to install it.
 
-Owns the build of our own two. Installs nothing: a missing peer is named with the command.
+Installs nothing: a missing peer is named with the command.
 """
 
 import json
@@ -14,7 +14,6 @@ from .process import BenchError
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 CACHE = pathlib.Path(os.environ.get("XDG_CACHE_HOME", pathlib.Path.home() / ".cache"))
 ENVOY_VENV = CACHE / "skein-bench" / "envoy"
-DIST = ROOT / "target" / "dist"
 
 # Name: (program, how to ask for its version, how to install it)
 PEERS = {
@@ -75,18 +74,13 @@ class Tools:
         return json.loads(output)
 
 
-def build(folder=None):
-    """Our own two programs: those in the folder, or built with the profile that packages have."""
-    if folder is None:
-        subprocess.run(
-            ["cargo", "build", "--locked", "--profile", "dist", "-p", "skein", "-p", "bench"],
-            cwd=ROOT, check=True)
-        folder = DIST
-    programs = [pathlib.Path(folder).resolve() / name for name in ("skein", "bench")]
-    for program in programs:
+def programs(folder):
+    """Our own two programs in this folder."""
+    found = [pathlib.Path(folder).resolve() / name for name in ("skein", "bench")]
+    for program in found:
         if not program.exists():
             raise BenchError(f"{program} does not exist; run without --programs to build it")
-    return programs
+    return found
 
 
 def _version(command):
