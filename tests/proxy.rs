@@ -577,12 +577,19 @@ fn a_node_at_work_says_so_to_the_others() {
         let mut n1 = nodes.filter(|node| node["name"] == "n1");
         n1.next().unwrap()["load_percent"].as_u64().unwrap()
     };
-    let traffic = Traffic::start(&mesh.at(8080)[..1], "any");
+    let mut traffic = Vec::new();
     until("the others hear of it", || {
+        // A small load is no news, and how many clients make a larger one goes by the build.
+        if traffic.len() < 64 {
+            traffic.push(Traffic::start(&mesh.at(8080)[..1], "any"));
+        }
         (1..=100).contains(&seen("status", "nodes")) && (1..=100).contains(&seen("peers", "peers"))
     });
     assert!(mesh.nodes[0].metric("worker_busy_seconds_total") > 0.0);
-    traffic.stop_unharmed();
+    for one in traffic {
+        one.wait_for(1);
+        one.stop_unharmed();
+    }
     until("it is at rest again, and the others know", || {
         seen("status", "nodes") == 0 && mesh.nodes[0].metric("skein_load_percent") == 0.0
     });
