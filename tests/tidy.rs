@@ -166,7 +166,7 @@ fn each_engine_has_one_crate_and_pure_crates_have_none() {
 
 /// Every Rust file below the product's folders.
 fn sources() -> Vec<PathBuf> {
-    let mut open: Vec<PathBuf> = ["crates", "tests", "bench", "jepsen", "fuzz"]
+    let mut open: Vec<PathBuf> = ["crates", "patches", "tests", "bench", "jepsen", "fuzz"]
         .map(|d| root().join(d))
         .into();
     let mut files = Vec::new();
