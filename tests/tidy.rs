@@ -175,9 +175,8 @@ fn sources() -> Vec<PathBuf> {
             continue;
         };
         for path in entries.map(|entry| entry.expect("readable").path()) {
-            // What programs made, and others.
-            let foreign = ["target", "src/generated", "crates/h2"];
-            if path.is_dir() && !foreign.iter().any(|end| path.ends_with(end)) {
+            let generated = ["target", "src/generated"];
+            if path.is_dir() && !generated.iter().any(|end| path.ends_with(end)) {
                 open.push(path);
             } else if path.extension().is_some_and(|ending| ending == "rs") {
                 files.push(path);

@@ -65,7 +65,6 @@ pub(crate) fn requests(frames: &[u8], check: impl Fn(&RequestHead)) {
     let Poll::Ready(Ok(mut connection)) = std::pin::pin!(handshake).poll(cx) else {
         return;
     };
-    connection.accept_oversize();
     while let Poll::Ready(Some(Ok((request, mut respond)))) = connection.poll_accept(cx) {
         let (parts, mut body) = request.into_parts();
         let (head, checked) = request_head(parts, body.is_end_stream(), HEAD_BYTES_MAX);

@@ -4,7 +4,7 @@
 //! fields, fields of a connection (stream errors) and `content-length`. Never routes.
 
 use bytes::Bytes;
-use h2::ext::{Oversize, Protocol};
+use h2::ext::Protocol;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Version, header};
 
@@ -33,10 +33,9 @@ pub(super) fn request_head(
         version: Version::HTTP_2,
         headers: parts.headers,
     };
-    let is_cut = parts.extensions.get::<Oversize>().is_some();
     let checked = check_target(target)
         .and_then(|()| name_host(&mut head.headers, authority))
-        .and_then(|()| check_size(&head, bytes_max, is_cut))
+        .and_then(|()| check_size(&head, bytes_max))
         .and_then(|()| check_values(&head.headers))
         .and_then(|()| protocol.map_or(Ok(()), |name| ask_for(name, &mut head.headers)))
         .and_then(|()| framing(&head.headers, whole));
@@ -47,12 +46,12 @@ pub(super) fn request_head(
     (head, checked)
 }
 
-/// As many bytes and fields as a head of HTTP/1 may have. `is_cut`: some of them were left out.
-fn check_size(head: &RequestHead, bytes_max: usize, is_cut: bool) -> Result<(), HeadFault> {
+/// As many bytes and fields as a head of HTTP/1 may have.
+fn check_size(head: &RequestHead, bytes_max: usize) -> Result<(), HeadFault> {
     let fields = head.headers.iter();
     let bytes = fields.map(|(name, value)| name.as_str().len() + value.len() + ": \r\n".len());
     let bytes = bytes.sum::<usize>() + head.target.len();
-    if is_cut || bytes > bytes_max || has_many_fields(&head.headers) {
+    if bytes > bytes_max || has_many_fields(&head.headers) {
         return Err(HeadFault::TooLarge);
     }
     Ok(())
