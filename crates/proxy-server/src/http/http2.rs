@@ -294,6 +294,82 @@ pub(super) async fn serve(peer: Rc<Peer>, io: Stream, timer: &mut Timer) {
     let limit = || earlier(peer.idle_limit(), peer.head_limit());
     let end = timer.until(limit, ends).await;
     let lingers = finish(end, &mut connection, &peer, &toll, timer).await;
+    // What still runs finds its stream broken, and is logged as that.
+    drop(connection);
+    let limit = Instant::now() + LINGER;
+    let rest = poll_fn(|cx| {
+        streams.poll(cx, |_| ());
+        if streams.is_empty() {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    });
+    let _ = timer.until(|| Some(limit), rest).await;
+    if lingers {
+        linger(io.into_stream().split(), LINGER_MAX, &peer.slot, timer).await;
+    }
+}
+
+fn builder(defaults: &Defaults) -> Builder {
+    let head_bytes = u32::try_from(defaults.max_head_bytes).unwrap_or(u32::MAX);
+    let mut builder = Builder::new();
+    builder
+        .enable_connect_protocol()
+        .max_concurrent_streams(STREAMS_MAX)
+        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .data_frame_budget(SHORT_MESSAGES_MAX)
+        .max_send_buffer_size(SEND_BUFFER_BYTES)
+        .max_header_list_size(head_bytes.saturating_mul(HEAD_ROOM));
+    builder
+}
+
+/// Lets the connection and its streams go on as far as they can.
+fn turn<S>(
+    cx: &mut Context<'_>,
+    peer: &Peer,
+    (connection, signs): (&mut Served<'_>, &Signs),
+    (streams, start): (&mut Streams<S>, impl Fn(Arrived) -> Pin<Box<S>>),
+    toll: &mut Toll,
+) -> Poll<End>
+where
+    S: Future<Output = Fate>,
+{
+    loop {
+        // First the streams, so that what they have to send goes out with what follows.
+        streams.poll(cx, |fate| toll.count(fate));
+        if toll.is_abuse() || streams.len() > STREAMS_KEPT_MAX {
+            return Poll::Ready(End::Abuse);
+        }
+        if peer.slot.is_draining() || toll.leaving {
+            // Twice is as good as once.
+            connection.graceful_shutdown();
+        }
+        let before = streams.len();
+        while let Poll::Ready(arrived) = connection.poll_accept(cx) {
+            match arrived {
+                Some(Ok(arrived)) => {
+                    // It may be over before this turn is.
+                    peer.standing.served.set(true);
+                    peer.standing.idle_since.set(None);
+                    streams.push(start(arrived));
+                }
+                Some(Err(error)) => {
+                    tracing::debug!(%error, peer = %peer.ends.client, "a connection of HTTP/2 broke");
+                    if error.is_library() {
+                        peer.refuse(Refusal::Http2, 1);
+                        peer.standing.broken.set(true);
+                    }
+                    return Poll::Ready(End::Closed);
+                }
+                None => return Poll::Ready(End::Closed),
+            }
+        }
+        if streams.len() == before {
+            break;
+        }
+    }
     let standing = &peer.standing;
     let is_unsent = connection.has_streams() || signs.is_held_back();
     standing.unsent.set(is_unsent);
