@@ -9,6 +9,7 @@ mod calls;
 mod connection;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod identity;
 mod serve;
 mod service;
 mod strangers;
@@ -17,6 +18,7 @@ mod unread;
 pub use answer::{TIMEOUT, answer_within, answers_stream, asks_stream, both_stream, unary, whole};
 pub use backlog::{KeptBody, kept};
 pub use connection::Speaks;
+pub use identity::CommonName;
 pub use serve::{Port, serve};
 pub use service::{
     Answer, Answering, Call, InProcess, MessageLimits, Service, Services, method, no_such_method,
