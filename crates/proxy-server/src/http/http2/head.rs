@@ -32,6 +32,7 @@ pub(super) fn request_head(
         target: Bytes::copy_from_slice(target.as_bytes()),
         version: Version::HTTP_2,
         headers: parts.headers,
+        ..RequestHead::default()
     };
     let checked = check_target(target)
         .and_then(|()| name_host(&mut head.headers, authority))
