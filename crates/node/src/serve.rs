@@ -197,6 +197,7 @@ pub(crate) fn start(
             tls: parts.certificates.client.clone(),
             calls_max: CLIENT_CALLS_MAX,
             strangers: at_client,
+            ..rpc::Port::plain(Speaks::Http2)
         },
         Arc::new(ports.client.clone()),
         shutdown.clone(),
@@ -209,6 +210,7 @@ pub(crate) fn start(
             tls: parts.certificates.peer.clone(),
             calls_max: PEER_CALLS_MAX,
             strangers: at_peer,
+            ..rpc::Port::plain(Speaks::Http2)
         },
         Arc::new(ports.peer.clone()),
         peer_shutdown,
