@@ -19,7 +19,7 @@ use crate::link::Link;
 use crate::mesh::{Said, WrongKey};
 use crate::peers::{Liveness, Peer, Peers};
 use crate::roster::{LEFT_KEY, Moment, Roster};
-use crate::seeds::SeedAddrs;
+use crate::seeds::Seeds;
 
 /// A pause of this node's own of more than so many intervals is late...
 const LATE_INTERVALS: u32 = 3;
@@ -54,7 +54,7 @@ pub(crate) struct Channels {
     pub(crate) said: watch::Receiver<Said>,
     pub(crate) leave: watch::Receiver<bool>,
     pub(crate) rejected: mpsc::Receiver<SocketAddr>,
-    pub(crate) seeds: watch::Receiver<SeedAddrs>,
+    pub(crate) seeds: watch::Receiver<Arc<Seeds>>,
     pub(crate) peers: watch::Sender<Arc<Peers>>,
     pub(crate) wrong_key: watch::Sender<Option<WrongKey>>,
 }
@@ -144,10 +144,9 @@ impl Heart {
         let own = self.life.address;
         let alive = self.alive_addrs();
         let seeds = Arc::clone(&self.channels.seeds.borrow());
-        // No socket reaches addresses of the other family, which names resolve to as well.
         let silent: Vec<SocketAddr> = seeds
+            .reachable
             .keys()
-            .filter(|seed| seed.is_ipv4() == own.is_ipv4())
             .filter(|seed| **seed != own && !alive.contains(seed))
             .copied()
             .collect();
@@ -194,7 +193,7 @@ impl Heart {
         if self.link.has_heard() || self.reject.is_some() {
             return;
         }
-        if let Some(seed) = self.channels.seeds.borrow().get(&from) {
+        if let Some(seed) = self.channels.seeds.borrow().reachable.get(&from) {
             self.reject = Some((WrongKey { seed: seed.clone() }, Instant::now()));
         }
     }

@@ -5,6 +5,7 @@
 //! never carries anything that must not be lost.
 
 mod acquaintances;
+mod addresses;
 mod counters;
 mod engine;
 mod facts;
@@ -23,6 +24,7 @@ mod seal;
 mod seeds;
 mod throttle;
 
+pub use addresses::SeedError;
 pub use counters::{Counters, DropReason};
 pub use facts::{
     FACT_BYTES_MAX, Facts, Identity, LISTENERS_MAX, ListenerFact, NodeState, Promised,

@@ -4,9 +4,10 @@
 //! alive. Its only queues are the kernel's socket buffer (what overflows is lost, gossip repeats)
 //! and the short one of rejects.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -27,6 +28,10 @@ const REJECTS_MAX: usize = 8;
 
 /// A reject must answer one of so many last datagrams of ours.
 const REJECT_MEMORY: u64 = 4096;
+
+/// Until a peer is heard, the destinations of this many recent datagrams are remembered. A reject of
+/// an older one is attributed to its source address.
+const DESTINATIONS_MAX: usize = 256;
 
 /// Answers to strangers: a burst of so many, then one each [`REJECT_EVERY`].
 const REJECT_BURST: u32 = 20;
@@ -57,6 +62,9 @@ pub(crate) struct Link {
     datagrams: AtomicU64,
     messages: AtomicU32,
     heard: AtomicBool,
+    /// By datagram counter. A node that listens on a wildcard may reply from another address than
+    /// the one that was called, so the source of a reject does not identify the seed.
+    destinations: Mutex<VecDeque<(u64, SocketAddr)>>,
     rejects: mpsc::Sender<SocketAddr>,
     counters: Counters,
 }
@@ -76,6 +84,7 @@ impl Link {
             datagrams: AtomicU64::new(0),
             messages: AtomicU32::new(0),
             heard: AtomicBool::new(false),
+            destinations: Mutex::default(),
             rejects,
             counters,
         };
@@ -96,6 +105,9 @@ impl Link {
                 counter,
             };
             seal::seal(self.keys.sealing(), nonce, &[&header, bytes], datagram);
+            if !self.has_heard() {
+                self.remember_destination(counter, to);
+            }
             match self.socket.send_to(datagram, to).await {
                 Ok(sent) => {
                     self.counters.sent.inc();
@@ -111,6 +123,25 @@ impl Link {
                 tokio::task::yield_now().await;
             }
         }
+    }
+
+    fn destinations(&self) -> MutexGuard<'_, VecDeque<(u64, SocketAddr)>> {
+        let destinations = self.destinations.lock();
+        destinations.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn remember_destination(&self, counter: u64, to: SocketAddr) {
+        let mut destinations = self.destinations();
+        if destinations.len() == DESTINATIONS_MAX {
+            destinations.pop_front();
+        }
+        destinations.push_back((counter, to));
+    }
+
+    fn destination(&self, nonce: Nonce) -> Option<SocketAddr> {
+        let destinations = self.destinations();
+        let found = destinations.iter().find(|(sent, _)| *sent == nonce.counter);
+        found.map(|(_, to)| *to)
     }
 
     /// Whether `nonce` is of one of our last datagrams.
@@ -227,8 +258,9 @@ impl SealedSocket {
                 }
             },
             Some(Datagram::Reject(nonce)) if self.link.sent_lately(nonce) => {
+                let called = self.link.destination(nonce).unwrap_or(from);
                 // A full queue holds the same news already.
-                let _ = self.link.rejects.try_send(from);
+                let _ = self.link.rejects.try_send(called);
             }
             Some(Datagram::Reject(_)) => self.drop_one(DropReason::StrayReject, from),
             None => self.drop_one(DropReason::Malformed, from),

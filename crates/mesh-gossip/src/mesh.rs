@@ -15,6 +15,7 @@ use model::MeshId;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 
+use crate::addresses::{Addresses, SeedError};
 use crate::counters::Counters;
 use crate::engine::Life;
 use crate::facts::{Facts, PublishError};
@@ -23,7 +24,7 @@ use crate::keys::KeyRing;
 use crate::link::Link;
 use crate::peers::Peers;
 use crate::roster::HEALTH_PREFIX;
-use crate::seeds::{self, SeedAddrs};
+use crate::seeds::{self, Seeds};
 
 /// The time between two rounds of gossip. After a death its last heartbeats still make the round,
 /// which takes several intervals: the shorter these are, the more patient the detector may be.
@@ -36,10 +37,11 @@ const RECEIVE_BUFFER: usize = 1024 * 1024;
 /// How a mesh is started.
 #[derive(Debug, Clone)]
 pub struct GossipConfig {
-    /// Which life of the node this is: must grow with every start (the time of the start does).
+    /// This incarnation of the node: must grow with every start, even if the clock was set back.
     pub generation: u64,
-    /// Where to gossip, which is also where others reach this node: the address of an interface.
-    /// Port 0 takes a free one.
+    /// The address to listen on; port 0 takes a free one. Other nodes are given
+    /// `facts.identity.gossip_addr` if that is set (port 0 there stands for the bound port), and
+    /// only then may this be a wildcard.
     pub bind: SocketAddr,
     /// Whom to ask first, as `HOST:PORT`. The node itself may be among them.
     pub seeds: Vec<String>,
@@ -71,6 +73,17 @@ pub enum StartError {
          give the address of an interface with --gossip-addr"
     )]
     Unspecified(SocketAddr),
+    /// An IPv4 socket cannot serve an IPv6 address, nor the reverse; only `[::]` serves both.
+    #[error(
+        "gossip listens on {bind} but advertises {advertised}, which is of another IP version; \
+         use one IP version for both"
+    )]
+    IpVersion {
+        /// The address to listen on.
+        bind: SocketAddr,
+        /// The address for other nodes.
+        advertised: SocketAddr,
+    },
     /// A seed is malformed.
     #[error("`{0}` is not the gossip address of a node; give HOST:PORT with --join")]
     Seed(String),
@@ -105,6 +118,7 @@ pub struct Mesh {
     leave: watch::Sender<bool>,
     peers: watch::Receiver<Arc<Peers>>,
     wrong_key: watch::Receiver<Option<WrongKey>>,
+    seeds: watch::Receiver<Arc<Seeds>>,
     counters: Counters,
     tasks: Tasks,
 }
@@ -122,15 +136,8 @@ impl Mesh {
         if let Some(seed) = config.seeds.iter().find(|seed| !seeds::is_seed(seed)) {
             return Err(StartError::Seed(seed.clone()));
         }
-        if config.bind.ip().is_unspecified() {
-            return Err(StartError::Unspecified(config.bind));
-        }
-        let bind = |source| StartError::Bind {
-            address: config.bind,
-            source,
-        };
-        let socket = open_socket(config.bind).map_err(bind)?;
-        let address = socket.local_addr().map_err(bind)?;
+        let (socket, addresses) = bind(config.bind, config.facts.identity.gossip_addr)?;
+        let address = addresses.advertised;
 
         let mut values = BTreeMap::new();
         say_facts(&mut values, &config.facts, address)?;
@@ -143,7 +150,8 @@ impl Mesh {
         let (peers, seen_peers) = watch::channel(Arc::default());
         let (wrong_key, seen_wrong_key) = watch::channel(None);
         let (fixed, names) = seeds::split(&config.seeds);
-        let (resolved, seed_addrs) = watch::channel(SeedAddrs::new(fixed.clone()));
+        let first = Seeds::new(fixed.clone(), addresses, &Seeds::default());
+        let (resolved, seeds) = watch::channel(Arc::new(first));
         let counters = Counters::default();
         let (link, rejected) = Link::new(socket, config.keys, counters.clone());
 
@@ -157,7 +165,7 @@ impl Mesh {
             said: heard_said,
             leave: heard_leave,
             rejected,
-            seeds: seed_addrs,
+            seeds: seeds.clone(),
             peers,
             wrong_key,
         };
@@ -165,7 +173,7 @@ impl Mesh {
         let heart = Heart::new(link, life, counters.clone(), channels);
         tasks.spawn("gossip heart", heart.run());
         if !names.is_empty() {
-            let resolver = seeds::keep_resolved(fixed, names, resolved);
+            let resolver = seeds::keep_resolved(fixed, names, addresses, resolved);
             tasks.spawn("seed resolver", resolver);
         }
         Ok(Self {
@@ -174,14 +182,21 @@ impl Mesh {
             leave,
             peers: seen_peers,
             wrong_key: seen_wrong_key,
+            seeds,
             counters,
             tasks,
         })
     }
 
-    /// The bound gossip address, by which others reach this node.
+    /// The advertised gossip address, by which others reach this node.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// The seeds that this node cannot reach from its address, each with the cause. They are logged
+    /// once and never called. A name is listed once it has been resolved.
+    pub fn unreachable_seeds(&self) -> Vec<SeedError> {
+        self.seeds.borrow().unreachable.clone()
     }
 
     /// Replaces what this node tells about itself; peers hear of it within a round. The facts are
@@ -282,12 +297,39 @@ fn say_facts(
     Ok(())
 }
 
+fn bind(
+    address: SocketAddr,
+    advertised: Option<SocketAddr>,
+) -> Result<(UdpSocket, Addresses), StartError> {
+    let public = advertised.unwrap_or(address);
+    if public.ip().is_unspecified() {
+        return Err(StartError::Unspecified(public));
+    }
+    if public.is_ipv4() != address.is_ipv4() && !is_dual_stack(address) {
+        return Err(StartError::IpVersion {
+            bind: address,
+            advertised: public,
+        });
+    }
+    let failed = |source| StartError::Bind { address, source };
+    let socket = open_socket(address).map_err(failed)?;
+    let bound = socket.local_addr().map_err(failed)?;
+    Ok((socket, Addresses::new(bound, advertised)))
+}
+
+fn is_dual_stack(address: SocketAddr) -> bool {
+    address.is_ipv6() && address.ip().is_unspecified()
+}
+
 fn open_socket(address: SocketAddr) -> io::Result<UdpSocket> {
     let socket = socket2::Socket::new(
         socket2::Domain::for_address(address),
         socket2::Type::DGRAM,
         Some(socket2::Protocol::UDP),
     )?;
+    if is_dual_stack(address) {
+        socket.set_only_v6(false)?;
+    }
     socket.set_nonblocking(true)?;
     socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
     socket.bind(&address.into())?;

@@ -10,14 +10,62 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use crate::addresses::{Addresses, SeedError};
+
 /// While a name does not resolve, it is tried so often.
 const RETRY_EVERY: Duration = Duration::from_secs(2);
 
 /// When all names did, they are looked up so often.
 const REFRESH_EVERY: Duration = Duration::from_secs(30);
 
-/// Which seed, as it was written, each address comes from.
-pub(crate) type SeedAddrs = Arc<BTreeMap<SocketAddr, String>>;
+/// The seeds as far as they are resolved.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Seeds {
+    /// The addresses to call, each with its seed as it was written.
+    pub(crate) reachable: BTreeMap<SocketAddr, String>,
+    /// The seeds none of whose addresses this node can reach.
+    pub(crate) unreachable: Vec<SeedError>,
+}
+
+impl Seeds {
+    /// Sorts `resolved` by whether `own` can reach them. Logs each unreachable seed that `before`
+    /// does not have.
+    pub(crate) fn new(
+        resolved: BTreeMap<SocketAddr, String>,
+        own: Addresses,
+        before: &Self,
+    ) -> Self {
+        let mut reachable = BTreeMap::new();
+        let mut errors = BTreeMap::new();
+        for (address, seed) in resolved {
+            match own.check_seed(&seed, address) {
+                Ok(()) => {
+                    reachable.insert(address, seed);
+                }
+                // For a name with addresses of both IP versions, this is the real cause.
+                Err(error @ SeedError::Loopback { .. }) => {
+                    errors.insert(seed, error);
+                }
+                Err(error) => {
+                    errors.entry(seed).or_insert(error);
+                }
+            }
+        }
+        for seed in reachable.values() {
+            errors.remove(seed);
+        }
+        let unreachable: Vec<SeedError> = errors.into_values().collect();
+        for error in &unreachable {
+            if !before.unreachable.contains(error) {
+                tracing::warn!(%error, "a gossip seed is unreachable");
+            }
+        }
+        Self {
+            reachable,
+            unreachable,
+        }
+    }
+}
 
 /// Whether `seed` looks like `HOST:PORT`.
 pub(crate) fn is_seed(seed: &str) -> bool {
@@ -46,7 +94,8 @@ pub(crate) fn split(seeds: &[String]) -> (BTreeMap<SocketAddr, String>, Vec<Stri
 pub(crate) async fn keep_resolved(
     fixed: BTreeMap<SocketAddr, String>,
     names: Vec<String>,
-    resolved: watch::Sender<SeedAddrs>,
+    own: Addresses,
+    resolved: watch::Sender<Arc<Seeds>>,
 ) {
     let mut last: BTreeMap<String, Vec<SocketAddr>> = BTreeMap::new();
     loop {
@@ -66,6 +115,7 @@ pub(crate) async fn keep_resolved(
         for (name, addresses) in &last {
             all.extend(addresses.iter().map(|address| (*address, name.clone())));
         }
+        let all = Seeds::new(all, own, &resolved.borrow());
         resolved.send_if_modified(|old| {
             let changed = **old != all;
             if changed {
@@ -80,6 +130,34 @@ pub(crate) async fn keep_resolved(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn loopback() -> Addresses {
+        Addresses::new(([127, 0, 0, 1], 7946).into(), None)
+    }
+
+    #[test]
+    fn a_seed_is_unreachable_only_if_all_its_addresses_are() {
+        let resolved = [
+            ("127.0.0.2:1", "near:1"),
+            ("[::1]:1", "near:1"),
+            ("203.0.113.7:1", "far:1"),
+            ("[2001:db8::7]:1", "far:1"),
+            ("[::1]:2", "six:2"),
+        ];
+        let resolved = resolved.map(|(address, seed)| (address.parse().unwrap(), seed.to_owned()));
+        let seeds = Seeds::new(resolved.into(), loopback(), &Seeds::default());
+        assert_eq!(seeds.reachable.values().collect::<Vec<_>>(), ["near:1"]);
+        let own = loopback().bound;
+        let (far, six) = ("far:1".to_owned(), "six:2".to_owned());
+        let expected = [
+            SeedError::Loopback {
+                seed: far,
+                bound: own,
+            },
+            SeedError::IpVersion { seed: six, own },
+        ];
+        assert_eq!(seeds.unreachable, expected);
+    }
 
     #[test]
     fn seeds_are_hosts_with_ports() {
@@ -103,9 +181,10 @@ mod tests {
     #[tokio::test]
     async fn names_are_resolved_and_remembered_by_what_was_written() {
         let (fixed, names) = split(&["127.0.0.9:1".to_owned(), "localhost:7".to_owned()]);
-        let (tx, mut rx) = watch::channel(SeedAddrs::default());
-        let task = tokio::spawn(keep_resolved(fixed, names, tx));
-        let all = rx.wait_for(|all| all.len() >= 2).await.unwrap().clone();
+        let (tx, mut rx) = watch::channel(Arc::<Seeds>::default());
+        let task = tokio::spawn(keep_resolved(fixed, names, loopback(), tx));
+        let resolved = rx.wait_for(|seeds| seeds.reachable.len() >= 2).await;
+        let all = resolved.unwrap().reachable.clone();
         assert_eq!(
             all[&"127.0.0.9:1".parse::<SocketAddr>().unwrap()],
             "127.0.0.9:1"

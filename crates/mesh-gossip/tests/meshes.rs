@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use mesh_gossip::{
     DropReason, Facts, GOSSIP_INTERVAL, GossipConfig, HEARD_WITHIN_INTERVALS, Identity, KeyRing,
-    Liveness, Mesh, NodeState, Peer, Peers, StartError,
+    Liveness, Mesh, NodeState, Peer, Peers, SeedError, StartError,
 };
 use mesh_health::{Report, Verdict};
 use model::{ConfigRevision, MeshId, NodeId};
@@ -636,4 +636,51 @@ async fn metrics_are_registered_and_move() {
             .unwrap();
         assert!(value > 0, "{text}");
     }
+}
+
+/// Listens on `bind` and advertises `127.0.0.<id + 1>`, which is not the source of its replies.
+fn wildcard(id: u8, bind: &str, seeds: &[&Mesh]) -> GossipConfig {
+    let mut config = config(id.into(), seeds);
+    config.bind = bind.parse().unwrap();
+    config.facts.identity.gossip_addr = Some(([127, 0, 0, id + 1], 0).into());
+    config
+}
+
+#[tokio::test]
+async fn nodes_on_wildcard_addresses_are_reached_at_the_advertised_ones() {
+    let a = Mesh::start(wildcard(1, "0.0.0.0:0", &[])).unwrap();
+    assert_eq!(a.address().ip().to_string(), "127.0.0.2");
+    assert_ne!(a.address().port(), 0);
+    let b = Mesh::start(wildcard(2, "[::]:0", &[&a])).unwrap();
+    let c = start(3, &[&b]);
+    for mesh in [&a, &b, &c] {
+        until(mesh, "convergence", |peers| peers.alive().count() == 2).await;
+    }
+    let peers = c.peers().borrow().clone();
+    let addresses = peers.iter().map(|peer| peer.facts.identity.gossip_addr);
+    assert!(addresses.eq([Some(a.address()), Some(b.address())]));
+    let mixed = Mesh::start(wildcard(4, "[::1]:0", &[]));
+    assert!(matches!(mixed, Err(StartError::IpVersion { .. })));
+}
+
+#[tokio::test]
+async fn a_wrong_key_is_reported_when_the_seed_replies_from_another_address() {
+    let seed = Mesh::start(wildcard(1, "0.0.0.0:0", &[])).unwrap();
+    let mut stranger = config(9, &[&seed]);
+    stranger.keys = KeyRing::parse(&"5a".repeat(32)).unwrap();
+    let stranger = Mesh::start(stranger).unwrap();
+    let wrong = tokio::time::timeout(PATIENCE, stranger.wrong_key()).await;
+    assert_eq!(wrong.unwrap().seed, seed.address().to_string());
+}
+
+#[tokio::test]
+async fn an_unreachable_seed_is_reported_and_the_others_are_called() {
+    let a = start(1, &[]);
+    let mut config = config(2, &[&a]);
+    config.seeds.push("[::1]:1".to_owned());
+    let b = Mesh::start(config).unwrap();
+    let unreachable = b.unreachable_seeds();
+    assert!(matches!(&unreachable[..], [SeedError::IpVersion { seed, .. }] if seed == "[::1]:1"));
+    until(&b, "the other seed", |peers| is(peers, 1, Liveness::Alive)).await;
+    assert_eq!(b.counters().dropped(DropReason::Unsent), 0);
 }
