@@ -61,6 +61,10 @@ struct Life {
     first_seen: Instant,
     /// Since when it is alive without a break.
     live_since: Option<Instant>,
+    /// When it was first seen alive.
+    first_alive: Option<Instant>,
+    /// When it was last seen to stop being alive.
+    ended: Option<Instant>,
     /// The version of its values that was read last. `None`: none yet.
     version: Option<u64>,
     left: bool,
@@ -88,6 +92,7 @@ impl Roster {
     ) -> Peers {
         let mut known = BTreeSet::new();
         let mut peers = Peers::default();
+        let mut chosen: BTreeMap<NodeId, Candidate> = BTreeMap::new();
         for sighting in sightings {
             let Ok(node) = sighting.id.node_id.parse::<NodeId>() else {
                 continue;
@@ -112,23 +117,43 @@ impl Roster {
                 {
                     peers.twin = Some(sighting.id.gossip_advertise_addr);
                 }
-            } else if let Some(peer) = life.show(sighting.id.generation_id, liveness, moment) {
-                prefer(&mut peers.by_id, node, peer);
+            } else if let Some(candidate) = life.candidate(sighting.id, liveness, moment)
+                && chosen
+                    .get(&node)
+                    .is_none_or(|other| candidate.outranks(other))
+            {
+                chosen.insert(node, candidate);
             }
         }
+        let chosen = chosen.into_iter();
+        peers.by_id = chosen.map(|(node, one)| (node, one.peer)).collect();
         self.lives.retain(|id, _| known.contains(id));
         peers
     }
 }
 
-/// A node that restarted has several lives; the one that is alive stands for it, else the latest.
-fn prefer(by_id: &mut BTreeMap<NodeId, Arc<Peer>>, node: NodeId, peer: &Arc<Peer>) {
-    let rank = |peer: &Peer| (peer.liveness == Liveness::Alive, peer.generation);
-    match by_id.get(&node) {
-        Some(other) if rank(other) >= rank(peer) => {}
-        _ => {
-            by_id.insert(node, Arc::clone(peer));
-        }
+/// One of the incarnations that may stand for a node.
+struct Candidate {
+    peer: Arc<Peer>,
+    first_alive: Option<Instant>,
+    ended: Option<Instant>,
+}
+
+impl Candidate {
+    /// The incarnation that is alive stands for the node, or else the latest. The order that this
+    /// node witnessed comes before the generation, which goes back if the peer's clock does.
+    fn outranks(&self, other: &Self) -> bool {
+        let rank = |one: &Self, rival: &Self| {
+            let is_alive = one.peer.liveness == Liveness::Alive;
+            (is_alive, one.follows(rival), one.peer.generation)
+        };
+        rank(self, other) > rank(other, self)
+    }
+
+    /// Whether this one first came alive after `other` had ended.
+    fn follows(&self, other: &Self) -> bool {
+        let times = self.first_alive.zip(other.ended);
+        times.is_some_and(|(began, ended)| began > ended)
     }
 }
 
@@ -137,6 +162,8 @@ impl Life {
         Self {
             first_seen: now,
             live_since: None,
+            first_alive: None,
+            ended: None,
             version: None,
             left: false,
             facts: None,
@@ -192,17 +219,33 @@ impl Life {
     /// `None`: not known well enough to be shown.
     fn judge(&mut self, live: bool, interval: Duration, moment: Moment) -> Option<Liveness> {
         let was_live = self.live_since.is_some();
-        if self.left {
-            self.live_since = None;
-            return Some(Liveness::Left);
-        }
-        if live || (moment.frozen && was_live) {
+        if !self.left && (live || (moment.frozen && was_live)) {
             self.live_since.get_or_insert(moment.now);
+            self.first_alive.get_or_insert(moment.now);
             return Some(Liveness::Alive);
         }
-        self.live_since = None;
+        if self.live_since.take().is_some() {
+            self.ended = Some(moment.now);
+        }
+        if self.left {
+            self.ended.get_or_insert(moment.now);
+            return Some(Liveness::Left);
+        }
         let hearsay = moment.now - self.first_seen < interval * HEARSAY_INTERVALS;
         (was_live || self.shown.is_some() || !hearsay).then_some(Liveness::Down)
+    }
+
+    fn candidate(
+        &mut self,
+        id: &ChitchatId,
+        liveness: Liveness,
+        moment: Moment,
+    ) -> Option<Candidate> {
+        Some(Candidate {
+            peer: Arc::clone(self.show(id.generation_id, liveness, moment)?),
+            first_alive: self.first_alive,
+            ended: self.ended,
+        })
     }
 
     /// The peer that this life is, unless its facts are not known yet.

@@ -684,3 +684,26 @@ async fn an_unreachable_seed_is_reported_and_the_others_are_called() {
     until(&b, "the other seed", |peers| is(peers, 1, Liveness::Alive)).await;
     assert_eq!(b.counters().dropped(DropReason::Unsent), 0);
 }
+
+#[tokio::test]
+async fn a_node_that_restarts_with_its_clock_set_back_and_dies_is_down() {
+    let a = start(1, &[]);
+    let incarnation = |generation| {
+        let config = config(2, &[&a]);
+        Mesh::start(GossipConfig {
+            generation,
+            ..config
+        })
+        .unwrap()
+    };
+    let first = incarnation(3600);
+    until(&a, "the start", |peers| is(peers, 2, Liveness::Alive)).await;
+    until(&first, "its peer", |peers| is(peers, 1, Liveness::Alive)).await;
+    first.leave().await;
+    until(&a, "the leave", |peers| is(peers, 2, Liveness::Left)).await;
+    let second = incarnation(1);
+    until(&a, "the restart", |peers| is(peers, 2, Liveness::Alive)).await;
+    drop(second);
+    let peers = until(&a, "the end", |peers| !is(peers, 2, Liveness::Alive)).await;
+    assert!(is(&peers, 2, Liveness::Down), "{peers:?}");
+}

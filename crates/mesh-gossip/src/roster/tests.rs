@@ -143,6 +143,29 @@ fn a_restarted_node_is_its_living_or_else_its_latest_life() {
 }
 
 #[test]
+fn after_a_restart_with_a_lower_generation_the_last_incarnation_is_shown() {
+    for (first_leaves, expected) in [(true, Liveness::Down), (false, Liveness::Left)] {
+        let mut world = World::new();
+        let (mut first, mut second) = (known(2, 9, "b"), known(2, 1, "b"));
+        let end = |incarnation: &mut Known, leaves: bool| {
+            incarnation.live = false;
+            if leaves {
+                incarnation.state.set(LEFT_KEY, "1");
+            }
+        };
+        world.look(0, &[&first]);
+        end(&mut first, first_leaves);
+        world.look(10, &[&first]);
+        let restarted = world.look(20, &[&second, &first]);
+        assert_eq!(liveness(&restarted, 2), Some((Liveness::Alive, 1)));
+        end(&mut second, !first_leaves);
+        for order in [[&first, &second], [&second, &first]] {
+            assert_eq!(liveness(&world.look(30, &order), 2), Some((expected, 1)));
+        }
+    }
+}
+
+#[test]
 fn the_same_name_with_another_id_is_another_peer() {
     let mut world = World::new();
     let mut lost = known(2, 1, "b");
