@@ -4,8 +4,8 @@
 //! closure over a channel, so any gRPC service of the client port fails over alike.
 
 use std::future::Future;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tls::Dialer;
@@ -15,6 +15,7 @@ use tonic::Status;
 use crate::call::CallChannel;
 use crate::endpoint::Endpoint;
 use crate::error::{ClientError, Tried, WriteFailure, read_elsewhere, reason, sort_write};
+use crate::selection::{CallKind, Selection};
 use crate::sign_in::{Credentials, SignIn};
 
 /// How a client connects, its times, and who calls.
@@ -41,20 +42,30 @@ impl Default for ClientOptions {
     }
 }
 
+/// A call that was served by another endpoint than the preferred one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Failover {
+    /// The endpoint that responded, as `HOST:PORT`.
+    pub endpoint: String,
+    /// The endpoints that were passed over, and why.
+    pub skipped: Vec<Tried>,
+}
+
 /// A client of one mesh. A clone shares connections and the memory of which endpoint answers.
 #[derive(Debug, Clone)]
 pub struct Client {
     endpoints: Arc<[Endpoint]>,
     /// The endpoint that answered last; calls begin there.
     preferred: Arc<AtomicUsize>,
+    last_failover: Arc<Mutex<Option<Failover>>>,
     options: ClientOptions,
     sign_in: SignIn,
 }
 
 impl Client {
     /// A client of the nodes at `endpoints` (`HOST:PORT`, perhaps after `http://` or `https://`),
-    /// tried in this order. Connects on first
-    /// use; must be called inside a tokio runtime.
+    /// tried in this order, those with quorum first. Connects on first use; must be called inside a tokio runtime.
     ///
     /// # Errors
     /// [`ClientError::NoEndpoint`] and [`ClientError::BadEndpoint`].
@@ -74,13 +85,14 @@ impl Client {
         Ok(Self {
             endpoints,
             preferred: Arc::default(),
+            last_failover: Arc::default(),
             sign_in: SignIn::new(options.credentials.clone()),
             options,
         })
     }
 
     /// Runs a call that changes nothing, on one endpoint after the other until one answers. An
-    /// endpoint that hangs gets its share of the deadline only.
+    /// endpoint that hangs gets half of the remaining time only, unless it is the last.
     ///
     /// # Errors
     /// [`ClientError::Unavailable`] when none answered, otherwise the answer's error.
@@ -90,30 +102,34 @@ impl Client {
         Fut: Future<Output = Result<T, Status>>,
     {
         let deadline = Instant::now() + self.options.deadline;
-        let mut tried = Vec::new();
-        for (position, index) in self.order().enumerate() {
-            let endpoint = &self.endpoints[index];
-            let share = deadline.saturating_duration_since(Instant::now())
-                / u32::try_from(self.endpoints.len() - position).unwrap_or(u32::MAX);
+        let mut selection = Selection::new(self, CallKind::Read, deadline);
+        while let Some(index) = selection.next().await {
+            let left = deadline.saturating_duration_since(Instant::now());
+            let share = if selection.remaining() > 1 {
+                left / 2
+            } else {
+                left
+            };
             let share_end = Instant::now() + share;
-            let attempt = self.attempt(endpoint, share_end, &call);
+            let attempt = self.attempt(&self.endpoints[index], share_end, &call);
             match timeout_at(share_end, attempt).await {
-                Ok(Ok(answer)) => {
-                    self.prefer(index);
-                    return Ok(answer);
-                }
                 Ok(Err(status)) if read_elsewhere(&status) => {
-                    tried.push(endpoint.tried(reason(&status)));
+                    selection.fail(index, reason(&status));
                 }
-                Ok(Err(status)) => return Err(ClientError::from_answer(&status)),
-                Err(_elapsed) => tried.push(endpoint.tried(no_answer(share))),
+                Ok(result) => {
+                    self.settle(&selection, index);
+                    return result.map_err(|status| ClientError::from_answer(&status));
+                }
+                Err(_elapsed) => selection.fail(index, no_answer(share)),
             }
         }
+        let tried = selection.tried();
         Err(ClientError::Unavailable { tried })
     }
 
     /// Runs a call that changes something. Goes on with the next endpoint only if the change
-    /// surely was not proposed: never sent, or answered with `skein-proposed: no`.
+    /// surely was not proposed: never sent, or answered with `skein-proposed: no`. It is sent only
+    /// to an endpoint that has just responded, so one that is silent does not leave it in doubt.
     ///
     /// # Errors
     /// [`ClientError::OutcomeUnknown`] when it may have happened, [`ClientError::Unavailable`]
@@ -124,11 +140,12 @@ impl Client {
         Fut: Future<Output = Result<T, Status>>,
     {
         let deadline = Instant::now() + self.options.deadline;
-        let mut tried = Vec::new();
-        for index in self.order() {
+        let mut selection = Selection::new(self, CallKind::Write, deadline);
+        while let Some(index) = selection.next().await {
             let endpoint = &self.endpoints[index];
             let unknown = |reason| {
                 // It may hang: the next call begins with another one.
+                endpoint.set_verified(false);
                 self.prefer((index + 1) % self.endpoints.len());
                 ClientError::OutcomeUnknown {
                     endpoint: endpoint.address.clone(),
@@ -138,22 +155,60 @@ impl Client {
             let attempt = self.attempt(endpoint, deadline, &call);
             match timeout_at(deadline, attempt).await {
                 Ok(Ok(answer)) => {
-                    self.prefer(index);
+                    endpoint.set_verified(true);
+                    self.settle(&selection, index);
                     return Ok(answer);
                 }
                 Ok(Err(status)) => match sort_write(&status) {
-                    WriteFailure::Elsewhere => tried.push(endpoint.tried(reason(&status))),
-                    WriteFailure::Final => return Err(ClientError::from_answer(&status)),
+                    WriteFailure::Elsewhere => selection.fail(index, reason(&status)),
+                    WriteFailure::Final => {
+                        self.settle(&selection, index);
+                        return Err(ClientError::from_answer(&status));
+                    }
                     WriteFailure::Unknown => return Err(unknown(reason(&status))),
                 },
                 Err(_elapsed) => return Err(unknown(no_answer(self.options.deadline))),
             }
-            // Past the deadline an attempt could only end as unknown; nothing was sent yet.
-            if Instant::now() >= deadline {
-                break;
-            }
         }
+        let tried = selection.tried();
         Err(ClientError::Unavailable { tried })
+    }
+
+    /// Selects the endpoint that a read would use now, and makes it the preferred one, where watches
+    /// begin. Returns its index among the endpoints as they were given; `None` if all are unreachable.
+    pub async fn select_endpoint(&self) -> Option<usize> {
+        let deadline = Instant::now() + self.options.deadline;
+        let mut selection = Selection::new(self, CallKind::Read, deadline);
+        let index = selection.next().await?;
+        self.prefer(index);
+        Some(index)
+    }
+
+    /// The endpoint where the next call begins, as `HOST:PORT`. After a call that succeeded, it is
+    /// the one that responded.
+    pub fn preferred_endpoint(&self) -> &str {
+        &self.endpoints[self.preferred.load(Ordering::Relaxed)].address
+    }
+
+    /// The latest call that passed over an endpoint, if any did.
+    pub fn last_failover(&self) -> Option<Failover> {
+        self.failover().clone()
+    }
+
+    /// Records that the endpoint `index` responded to a call.
+    fn settle(&self, selection: &Selection<'_>, index: usize) {
+        self.prefer(index);
+        let skipped = selection.skipped_before(index);
+        if !skipped.is_empty() {
+            let endpoint = self.endpoints[index].address.clone();
+            *self.failover() = Some(Failover { endpoint, skipped });
+        }
+    }
+
+    fn failover(&self) -> MutexGuard<'_, Option<Failover>> {
+        self.last_failover
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// One call at one endpoint; a second one if the first came with an old token, which is refused

@@ -3,23 +3,39 @@
 //! Owns parsing and the transport settings; `https://` asks for TLS. Connects when first used, and again when a connection
 //! is lost; never retries a call.
 
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tls::Dialer;
+use tokio::time::{Instant, timeout};
+use tonic::codegen::http::Uri;
+use tonic::codegen::{BoxFuture, Service};
 use tonic::transport::{Channel, Endpoint as Transport};
 
+use crate::client::no_answer;
 use crate::error::ClientError;
 
 /// A silent connection is probed this often …
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(5);
 /// … and given up when a probe has no answer for this long.
 const KEEP_ALIVE_WAIT: Duration = Duration::from_secs(5);
+/// Response bytes that one stream may have unread.
+const STREAM_WINDOW: u32 = 1 << 20;
+/// The largest that HTTP/2 allows, so that stalled watchers hold up no other call. h2 also closes a
+/// connection whose unread short DATA frames cost more than half of this. Memory is bounded per stream.
+const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
+/// How long an endpoint is used without another probe.
+const VERIFIED_FOR: Duration = Duration::from_secs(1);
 
 /// One endpoint and its channel. A clone shares the connection.
 #[derive(Debug, Clone)]
 pub(crate) struct Endpoint {
     pub(crate) address: String,
     pub(crate) channel: Channel,
+    /// When a probe or a write last showed that it is the one to use.
+    verified_at: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Endpoint {
@@ -54,13 +70,62 @@ impl Endpoint {
         let scheme = if dialer.is_some() { "https" } else { "http" };
         let channel = Transport::from_shared(format!("{scheme}://{address}"))
             .map_err(|_| bad("not an address; write HOST:PORT"))?
-            .connect_timeout(connect_timeout)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
             .http2_keep_alive_interval(KEEP_ALIVE_EVERY)
             .keep_alive_timeout(KEEP_ALIVE_WAIT)
-            .connect_with_connector_lazy(dialer.cloned().unwrap_or_else(Dialer::plain));
+            .connect_with_connector_lazy(Connector {
+                dialer: dialer.cloned().unwrap_or_else(Dialer::plain),
+                timeout: connect_timeout,
+            });
         Ok(Self {
             address: address.to_owned(),
             channel,
+            verified_at: Arc::default(),
+        })
+    }
+
+    /// Whether a call may use it without a probe.
+    pub(crate) fn is_verified(&self) -> bool {
+        let at = self
+            .verified_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        at.is_some_and(|at| at.elapsed() < VERIFIED_FOR)
+    }
+
+    pub(crate) fn set_verified(&self, verified: bool) {
+        let mut at = self
+            .verified_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        *at = verified.then(Instant::now);
+    }
+}
+
+/// Dials with a timeout. tonic's own `connect_timeout` does not fail with a `ConnectError`, so it
+/// cannot be distinguished from the loss of a request that was sent.
+struct Connector {
+    dialer: Dialer,
+    timeout: Duration,
+}
+
+impl Service<Uri> for Connector {
+    type Response = <Dialer as Service<Uri>>::Response;
+    type Error = io::Error;
+    type Future = BoxFuture<Self::Response, io::Error>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.dialer.poll_ready(context)
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let (dial, wait) = (self.dialer.call(uri), self.timeout);
+        Box::pin(async move {
+            timeout(wait, dial).await.unwrap_or_else(|_elapsed| {
+                let text = format!("cannot connect: {}", no_answer(wait));
+                Err(io::Error::new(io::ErrorKind::TimedOut, text))
+            })
         })
     }
 }

@@ -114,6 +114,46 @@ impl Client {
         .await
     }
 
+    /// Adds the node that runs at a peer address, as a learner.
+    ///
+    /// # Errors
+    /// As [`Client::write`].
+    pub async fn member_add(
+        &self,
+        request: pb::MemberAddRequest,
+    ) -> Result<pb::MemberAddResponse, ClientError> {
+        self.write(|channel| {
+            let request = request.clone();
+            async move {
+                Ok(ClusterClient::new(channel)
+                    .member_add(request)
+                    .await?
+                    .into_inner())
+            }
+        })
+        .await
+    }
+
+    /// Changes a member's peer address.
+    ///
+    /// # Errors
+    /// As [`Client::write`].
+    pub async fn member_update(
+        &self,
+        request: pb::MemberUpdateRequest,
+    ) -> Result<pb::MemberUpdateResponse, ClientError> {
+        self.write(|channel| {
+            let request = request.clone();
+            async move {
+                Ok(ClusterClient::new(channel)
+                    .member_update(request)
+                    .await?
+                    .into_inner())
+            }
+        })
+        .await
+    }
+
     /// Removes a member.
     ///
     /// # Errors

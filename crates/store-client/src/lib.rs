@@ -12,12 +12,14 @@ mod endpoint;
 mod error;
 mod kv;
 mod lease;
+mod probe;
+mod selection;
 mod sign_in;
 mod snapshot;
 mod watch;
 
 pub use call::CallChannel;
-pub use client::{Client, ClientOptions};
+pub use client::{Client, ClientOptions, Failover};
 pub use error::{ClientError, Tried};
 pub use kv::prefix_end;
 pub use sign_in::Credentials;

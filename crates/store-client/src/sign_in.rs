@@ -4,6 +4,7 @@
 //! it no longer. Never shows the password, and never signs in at a store that asks nobody.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use store_api::errors;
@@ -42,6 +43,8 @@ pub(crate) struct SignIn {
     /// Without, calls come as nobody's.
     credentials: Option<Credentials>,
     state: Arc<Mutex<State>>,
+    /// Whether calls have been sent without a token because auth was disabled.
+    omitted_token: Arc<AtomicBool>,
 }
 
 #[derive(Debug, Clone)]
@@ -55,7 +58,11 @@ enum State {
 impl SignIn {
     pub(crate) fn new(credentials: Option<Credentials>) -> Self {
         let state = Arc::new(Mutex::new(State::Unknown));
-        Self { credentials, state }
+        Self {
+            credentials,
+            state,
+            omitted_token: Arc::default(),
+        }
     }
 
     /// Whether an error says that a newer token could help.
@@ -66,7 +73,11 @@ impl SignIn {
     /// The same, by the error's text.
     pub(crate) fn helps_with(&self, text: &str) -> bool {
         let known = [errors::invalid_auth_token(), errors::user_empty()];
-        self.credentials.is_some() && known.iter().any(|known| text.ends_with(known.message()))
+        let is = |known: &Status| text.ends_with(known.message());
+        // Once auth is enabled, a call without a token is judged by the client certificate.
+        let as_certificate =
+            self.omitted_token.load(Ordering::Relaxed) && is(&errors::permission_denied());
+        self.credentials.is_some() && (known.iter().any(is) || as_certificate)
     }
 
     /// The token for a call; `fresh`: the one there is was not taken. `None`: none is needed.
@@ -107,7 +118,10 @@ impl SignIn {
                 let token = HeaderValue::from_str(&answer.into_inner().token);
                 State::Token(token.map_err(|_| Status::internal("skein: the token is no text"))?)
             }
-            Err(status) if status.message() == off.message() => State::NotAsked,
+            Err(status) if status.message() == off.message() => {
+                self.omitted_token.store(true, Ordering::Relaxed);
+                State::NotAsked
+            }
             Err(status) if read_elsewhere(&status) => {
                 return Err(Proposed::No.mark(Status::unavailable(reason(&status))));
             }

@@ -54,9 +54,9 @@ async fn a_write_goes_on_when_surely_not_proposed() {
 
 #[tokio::test]
 async fn a_write_goes_on_where_a_server_says_that_it_did_not_process_it() {
-    // As a node does that stops: the last stream that it looked at is none.
-    const GO_AWAY: &[u8] = &[0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-    const REFUSED_STREAM: &[u8] = &[0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, 7];
+    // As a node does that stops: the last stream that it processed is the probe.
+    const GO_AWAY: &[u8] = &[0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0];
+    const REFUSED_STREAM: &[u8] = &[0, 0, 4, 3, 0, 0, 0, 0, 3, 0, 0, 0, 7];
     for frame in [GO_AWAY, REFUSED_STREAM] {
         let stops = Fake::frame(frame);
         let good = Fake::store(Behaviour::Answer);
@@ -124,7 +124,7 @@ async fn a_write_cut_off_after_sending_is_unknown_and_the_next_one_fails_over() 
 async fn a_write_that_hangs_is_unknown_at_the_deadline() {
     let hangs = Fake::store(Behaviour::Hang);
     let other = Fake::store(Behaviour::Answer);
-    let client = client(&[hangs.address, other.address], Duration::from_millis(300));
+    let client = client(&[hangs.address, other.address], Duration::from_secs(1));
     let error = client.put(put()).await.expect_err("no answer");
     assert!(
         matches!(error, ClientError::OutcomeUnknown { .. }),

@@ -2,12 +2,12 @@
 
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lifecycle::ShutdownTrigger;
-use rpc::{Port, Services, Speaks};
+use rpc::{Answering, Call, MessageLimits, Port, Service, Services, Speaks};
 use store_api::errors;
 use store_api::etcdserverpb::kv_server::{Kv, KvServer};
 use store_api::etcdserverpb::watch_request::RequestUnion;
@@ -42,6 +42,21 @@ struct Store {
     script: Arc<Mutex<Option<WatchScript>>>,
 }
 
+/// The health service of a node that has quorum or not.
+struct Health(Arc<AtomicBool>);
+
+impl Service for Health {
+    const NAME: &'static str = "grpc.health.v1.Health";
+
+    fn call(&self, call: Call) -> Answering {
+        if call.headers().contains_key("hasleader") && !self.0.load(Ordering::SeqCst) {
+            return rpc::refuse(errors::no_leader());
+        }
+        let serving = |_: Request<()>| async { Ok(Response::new(())) };
+        rpc::unary(call, MessageLimits::default(), serving)
+    }
+}
+
 /// A server in a runtime of its own, so that ending it cuts every connection.
 pub(crate) struct Fake {
     pub(crate) address: SocketAddr,
@@ -63,7 +78,17 @@ impl Fake {
         Self::start(Behaviour::Fail(errors::no_leader()), Some(script))
     }
 
+    /// Responds to every call, and to probes according to `quorum`.
+    pub(crate) fn with_quorum(quorum: &Arc<AtomicBool>) -> Self {
+        let health = Services::default().with(Health(Arc::clone(quorum)));
+        Self::start_beside(health, Behaviour::Answer, None)
+    }
+
     fn start(behaviour: Behaviour, script: Option<WatchScript>) -> Self {
+        Self::start_beside(Services::default(), behaviour, script)
+    }
+
+    fn start_beside(others: Services, behaviour: Behaviour, script: Option<WatchScript>) -> Self {
         let (runtime, listener, address) = listen();
         let calls = Arc::new(AtomicUsize::new(0));
         let script = Arc::new(Mutex::new(script));
@@ -72,7 +97,7 @@ impl Fake {
             calls: calls.clone(),
             script,
         });
-        let services = Services::default()
+        let services = others
             .with(KvServer::from_arc(store.clone()))
             .with(WatchServer::from_arc(store));
         runtime.spawn(async move {
@@ -121,7 +146,8 @@ impl Fake {
         }
     }
 
-    /// Lets every request arrive, and answers it with this frame of HTTP/2.
+    /// Passes the client's probe, lets the request after it (stream 3) arrive, and responds to that
+    /// with this HTTP/2 frame.
     pub(crate) fn frame(frame: &'static [u8]) -> Self {
         let (runtime, listener, address) = listen();
         let calls = Arc::<AtomicUsize>::default();
@@ -187,11 +213,13 @@ fn listen() -> (Runtime, TcpListener, SocketAddr) {
     (runtime, listener, address)
 }
 
-/// Greets a client of HTTP/2, and reads until its first request has begun.
+/// Greets an HTTP/2 client, responds to its probe, and reads until its next request has begun.
 async fn until_headers(stream: &mut TcpStream) -> std::io::Result<()> {
     const PREFACE: usize = 24;
     const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     const HEADERS: u8 = 1;
+    // `:status: 200` on stream 1, which it ends.
+    const PROBE_RESPONSE: [u8; 10] = [0, 0, 1, HEADERS, 5, 0, 0, 0, 1, 0x88];
     stream.write_all(&SETTINGS).await?;
     stream.read_exact(&mut [0; PREFACE]).await?;
     loop {
@@ -200,8 +228,10 @@ async fn until_headers(stream: &mut TcpStream) -> std::io::Result<()> {
         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
         let mut payload = vec![0; usize::try_from(length).expect("it fits")];
         stream.read_exact(&mut payload).await?;
-        if head[3] == HEADERS {
-            return Ok(());
+        match (head[3], head[8]) {
+            (HEADERS, 1) => stream.write_all(&PROBE_RESPONSE).await?,
+            (HEADERS, _) => return Ok(()),
+            _ => {}
         }
     }
 }

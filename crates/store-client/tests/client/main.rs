@@ -2,4 +2,5 @@
 
 mod failover;
 mod fake;
+mod selection;
 mod watching;
