@@ -256,6 +256,17 @@ impl Auth {
         }
     }
 
+    /// Gives the user `root` this password and the role `root`, adding the user if needed, and
+    /// invalidates its tokens. For offline recovery: no command in the log does this.
+    pub fn reset_root_password(&mut self, hash: Hash) {
+        let mut root = self.user(ROOT).cloned().unwrap_or_default();
+        self.revision += 1;
+        root.password_hash = Some(hash.0);
+        root.roles.insert(ROOT.to_owned());
+        root.tokens_from = self.revision;
+        self.put_user(ROOT, root);
+    }
+
     /// Sets a role, in place of one of the same name.
     pub fn put_role(&mut self, name: &str, role: Role) {
         self.bytes += role_bytes(name, &role);

@@ -4,11 +4,14 @@
 //! the keys are: on the image that a read is answered from, and in apply. All others are judged here, and
 //! again when the message is there. Never turns a caller away for what this node has not heard yet: a
 //! refusal is looked at again on a linearizable image.
+//!
+//! A call is made by the user of its token or, if it has none, by the user that the Common Name of
+//! its verified client certificate names. An invalid token is an error whatever the certificate.
 
 use std::sync::Arc;
 
 use model::CONFIG_PREFIX;
-use rpc::{Answer, Answering, Call, MessageLimits, Services};
+use rpc::{Answer, Answering, Call, CommonName, MessageLimits, Services};
 use store_api::errors;
 use store_api::verdict::Proposed;
 use store_mvcc::{Auth, AuthError, Caller, Command, Image, KeyRange};
@@ -153,35 +156,47 @@ impl Access {
     }
 
     /// Whether whoever calls may, as nobody, so that [`Access::enter`] need not be asked.
-    fn is_open(&self, rule: Rule, headers: &HeaderMap) -> bool {
+    fn is_open(&self, rule: Rule, call: &Call) -> bool {
         match rule {
             Rule::Open => true,
-            Rule::Keys => !self.store.image().auth().is_enabled() && token(headers).is_none(),
+            Rule::Keys => {
+                let image = self.store.image();
+                !image.auth().is_enabled()
+                    && token(call.headers()).is_none()
+                    && certified(image.auth(), call.extensions().get()).is_none()
+            }
             Rule::User | Rule::Root | Rule::RootNow | Rule::Config => false,
         }
     }
 
     /// The call with who makes it, if they may.
     async fn let_in(&self, rule: Rule, mut call: Call) -> Result<Call, Status> {
-        let mut caller = self.enter(rule, call.headers()).await?;
+        let common_name = call.extensions().get::<CommonName>().cloned();
+        let common_name = common_name.as_ref();
+        let mut caller = self.enter(rule, call.headers(), common_name).await?;
         if rule != Rule::Keys {
             // The message may come when auth has been enabled, or the caller has lost its rights.
             call = rpc::whole(call, MessageLimits::default().request).await?;
-            caller = self.enter(rule, call.headers()).await?;
+            caller = self.enter(rule, call.headers(), common_name).await?;
         }
         call.extensions_mut().insert(caller);
         Ok(call)
     }
 
     /// Who calls, if they may.
-    async fn enter(&self, rule: Rule, headers: &HeaderMap) -> Result<Caller, Status> {
+    async fn enter(
+        &self,
+        rule: Rule,
+        headers: &HeaderMap,
+        common_name: Option<&CommonName>,
+    ) -> Result<Caller, Status> {
         if rule == Rule::Open {
             return Ok(Caller::Nobody);
         }
         let patience = Patience::of_headers(headers, &self.limits);
         let token = token(headers);
         let judge = |image: &Image| {
-            let caller = self.caller(image.auth(), token)?;
+            let caller = self.caller(image.auth(), token, common_name)?;
             rule.judge(image.auth(), &caller).map_err(auth_error)?;
             Ok(caller)
         };
@@ -200,15 +215,23 @@ impl Access {
         self.twice(&here, judge, patience).await
     }
 
-    fn caller(&self, auth: &Auth, token: Option<&[u8]>) -> Result<Caller, Status> {
-        let Some(key) = auth.token_key() else {
-            return Ok(Caller::Nobody);
-        };
-        let Some(token) = token else {
-            return Err(errors::user_empty());
-        };
-        let caller = self.tokens.open(key, token, now_ms());
-        caller.ok_or_else(errors::invalid_auth_token)
+    fn caller(
+        &self,
+        auth: &Auth,
+        token: Option<&[u8]>,
+        common_name: Option<&CommonName>,
+    ) -> Result<Caller, Status> {
+        match (auth.token_key(), token) {
+            (Some(key), Some(token)) => {
+                let caller = self.tokens.open(key, token, now_ms());
+                caller.ok_or_else(errors::invalid_auth_token)
+            }
+            (Some(_), None) if common_name.is_none() => Err(errors::user_empty()),
+            (Some(_), None) => certified(auth, common_name).ok_or_else(errors::permission_denied),
+            // Named while auth is disabled, too, so that its streams go on when auth is enabled.
+            (None, None) => Ok(certified(auth, common_name).unwrap_or_default()),
+            (None, Some(_)) => Ok(Caller::Nobody),
+        }
     }
 
     /// Judges on this node's own image, and before it refuses, on a linearizable one, if there is one.
@@ -228,6 +251,12 @@ impl Access {
         }
         .map_err(|status| Proposed::No.mark(status))
     }
+}
+
+/// The user that a client certificate names, if there is such a user.
+fn certified(auth: &Auth, common_name: Option<&CommonName>) -> Option<Caller> {
+    let name = &*common_name?.0;
+    auth.user(name).map(|_| Caller::certified(name))
 }
 
 /// The token that a call brings; the second name is the one of etcd's gateway.
@@ -290,7 +319,7 @@ impl Answer for Guarded {
         }
         let rule = rule(path);
         // Nearly always nobody need be asked.
-        if behind.access.is_open(rule, call.headers()) {
+        if behind.access.is_open(rule, &call) {
             return behind.services.answer(call);
         }
         let behind = Arc::clone(behind);

@@ -3,7 +3,10 @@
 //! Owns the translation, the hashing of passwords on this node, and what is told of users and roles.
 //! What may be changed, and by whom, is decided in apply. Never lets a password go further.
 
+pub(crate) mod lockout;
+
 use bytes::Bytes;
+use rpc::CommonName;
 use store_api::authpb;
 use store_api::errors;
 use store_api::etcdserverpb as pb;
@@ -38,6 +41,8 @@ pub(crate) struct AuthService {
 /// What all requests have that are not looked into yet.
 struct Call {
     caller: Caller,
+    /// Of its client certificate, even if a token names the caller.
+    common_name: Option<CommonName>,
     patience: Patience,
 }
 
@@ -56,12 +61,19 @@ impl AuthService {
         let call = Call {
             patience: Patience::of(request.metadata(), &self.limits),
             caller: caller_of(&request),
+            common_name: request.extensions().get().cloned(),
         };
         (request.into_inner(), call)
     }
 
     /// Makes a change; the header of its answer.
     async fn change(&self, call: &Call, op: AuthOp) -> Result<Option<pb::ResponseHeader>, Status> {
+        if lockout::is_possible(&op) {
+            let image = self.reads.linearizable(call.patience).await;
+            let image = image.map_err(|status| Proposed::No.mark(status))?;
+            let common_name = call.common_name.as_ref().map(|name| &*name.0);
+            lockout::check(image.auth(), &op, common_name)?;
+        }
         let command = Command::Auth(op);
         let written = self.writes.submit(&call.caller, command, call.patience);
         let written = written.await?;

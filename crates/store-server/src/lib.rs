@@ -62,6 +62,7 @@ pub use limits::{
     AUTH_TOKEN_TTL, HistoryLimits, LEASE_TTL_MIN, Limits, QUOTA_BYTES, REMOVE_DEAD_AFTER,
     REQUEST_BYTES, TXN_OPS,
 };
+pub use passwords::{PasswordError, hash_password};
 pub use patience::Patience;
 pub use refusal::{Admission, Refusal};
 pub use server::StoreServer;

@@ -19,6 +19,7 @@ use tonic::{Request, Response, Status};
 
 use crate::access::{Access, caller_of};
 use crate::answer::auth_error;
+use crate::auth::lockout;
 use crate::damaged;
 use crate::downgrade;
 use crate::header::Headers;
@@ -285,7 +286,9 @@ impl Maintenance for MaintenanceService {
         let patience = Patience::of(request.metadata(), &self.limits);
         let caller = caller_of(&request);
         let image = self.reads.linearizable(patience).await?;
-        if let Some(command) = downgrade::plan(image.meta(), request.get_ref())? {
+        let planned = downgrade::plan(image.meta(), request.get_ref())?;
+        lockout::check_downgrade(image.auth(), request.get_ref())?;
+        if let Some(command) = planned {
             self.writes.submit(&caller, command, patience).await?;
         }
         let header = Some(self.headers.at(image.revision()));

@@ -24,6 +24,42 @@ const PLACES: usize = 64;
 /// Compared with where there is no user, so that the time tells nothing: a salt and a hash of zeros.
 const NOBODYS: &str = "$2b$10$.....................................................";
 
+/// Why a password cannot be set.
+#[derive(Debug, thiserror::Error)]
+pub enum PasswordError {
+    /// It is empty.
+    #[error("the password is empty; give one, or add the user with no_password")]
+    Empty,
+    /// bcrypt would ignore its end.
+    #[error("the password is longer than {PASSWORD_BYTES_MAX} bytes; shorten it")]
+    TooLong,
+    /// bcrypt failed.
+    #[error("the password cannot be hashed: {0}")]
+    Hashing(String),
+}
+
+/// Hashes a new password as the Auth service does, for offline recovery. Blocks.
+///
+/// # Errors
+/// [`PasswordError`].
+pub fn hash_password(password: &str) -> Result<Hash, PasswordError> {
+    check_length(password)?;
+    salted_hash(password).map_err(|error| PasswordError::Hashing(error.to_string()))
+}
+
+fn check_length(password: &str) -> Result<(), PasswordError> {
+    match password.len() {
+        0 => Err(PasswordError::Empty),
+        1..=PASSWORD_BYTES_MAX => Ok(()),
+        _ => Err(PasswordError::TooLong),
+    }
+}
+
+fn salted_hash(password: &str) -> Result<Hash, BcryptError> {
+    let hashed = bcrypt::hash_with_salt(password, COST, rand::random())?;
+    Ok(Hash(hashed.to_string()))
+}
+
 /// Hashes and compares. A clone shares the places.
 #[derive(Debug, Clone)]
 pub(crate) struct Passwords {
@@ -46,21 +82,12 @@ impl Passwords {
     /// # Errors
     /// The password is empty or too long, or too many wait.
     pub(crate) async fn hash(&self, password: String) -> Result<Hash, Status> {
-        let refuse = |text: String| Err(Proposed::No.mark(Status::invalid_argument(text)));
-        if password.is_empty() {
-            return refuse(
-                "skein: the password is empty; give one, or add the user with no_password".into(),
-            );
-        }
-        if password.len() > PASSWORD_BYTES_MAX {
-            return refuse(format!(
-                "skein: the password is longer than {PASSWORD_BYTES_MAX} bytes; shorten it"
-            ));
-        }
-        let salt: [u8; 16] = rand::random();
-        let hashed = self.work(move || bcrypt::hash_with_salt(password, COST, salt));
-        let hashed = hashed.await?.map_err(|fault| failed(&fault))?;
-        Ok(Hash(hashed.to_string()))
+        let refuse = |error: PasswordError| {
+            Proposed::No.mark(Status::invalid_argument(format!("skein: {error}")))
+        };
+        check_length(&password).map_err(refuse)?;
+        let hashed = self.work(move || salted_hash(&password));
+        hashed.await?.map_err(|fault| failed(&fault))
     }
 
     /// Whether the password is that of the hash; it is of none.

@@ -28,6 +28,17 @@ pub enum Caller {
     Own,
 }
 
+impl Caller {
+    /// The user named by a verified client certificate. A certificate does not depend on the
+    /// password, so no password change invalidates it.
+    pub fn certified(name: &str) -> Self {
+        Self::User {
+            name: name.to_owned(),
+            revision: u64::MAX,
+        }
+    }
+}
+
 /// What somebody may do.
 pub(super) enum Rights<'a> {
     All,

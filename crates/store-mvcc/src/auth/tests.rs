@@ -463,3 +463,24 @@ fn secrets_are_not_shown() {
     let op = format!("{:?}", add_user("u"));
     assert!(!op.contains("hash of"), "{op}");
 }
+
+#[test]
+fn a_reset_gives_root_a_password_and_invalidates_tokens_but_not_certificates() {
+    let mut auth = Auth::new(Some(TokenKey([1; 32])), 5);
+    auth.put_user("root", User::default());
+    auth.put_user("ann", User::default());
+    let token = |name: &str| Caller::User {
+        name: name.to_owned(),
+        revision: 5,
+    };
+    auth.reset_root_password(Hash("new".to_owned()));
+    let root = auth.user("root").unwrap();
+    assert_eq!(root.password_hash.as_deref(), Some("new"));
+    assert!(auth.is_enabled());
+    assert_eq!(auth.check_root(&Caller::certified("root")), Ok(()));
+    assert_eq!(
+        auth.check_user(&token("root")),
+        Err(AuthError::InvalidToken)
+    );
+    assert_eq!(auth.check_user(&token("ann")), Ok(()));
+}

@@ -1,5 +1,7 @@
 //! Auth over real connections: who is asked for what, at every node, whatever happens.
 
+mod certificates;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

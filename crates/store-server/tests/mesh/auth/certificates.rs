@@ -1,0 +1,235 @@
+//! Authentication by the Common Name of a client certificate, and the guard against lock-outs.
+//!
+//! Calls are made in process, with the extension that a TLS port adds to them.
+
+use http_body_util::BodyExt;
+use rpc::{Answer, Answering, Call, CommonName, InProcess, Services};
+use store_api::etcdserverpb::downgrade_request::DowngradeAction;
+use store_api::etcdserverpb::kv_client::KvClient;
+use tonic::Streaming;
+use tonic::body::Body;
+
+use super::*;
+
+/// A connection whose client presented a certificate.
+struct Certified {
+    services: Arc<dyn Answer>,
+    name: CommonName,
+}
+
+impl Answer for Certified {
+    fn answer(&self, mut call: Call) -> Answering {
+        call.extensions_mut().insert(self.name.clone());
+        if call.uri().path().starts_with("/etcdserverpb.") {
+            *call.version_mut() = http::Version::HTTP_2;
+        }
+        self.services.answer(call)
+    }
+}
+
+fn with_certificate(node: &Node, name: &str) -> InProcess {
+    let metrics = Arc::new(String::new);
+    InProcess(Arc::new(Certified {
+        services: node.server.client_services(metrics, Services::default()),
+        name: CommonName(name.into()),
+    }))
+}
+
+fn write(key: &'static str) -> PutRequest {
+    PutRequest {
+        key: key.into(),
+        ..Default::default()
+    }
+}
+
+async fn add_without_password(node: &Node, name: &str) {
+    let request = AuthUserAddRequest {
+        name: name.to_owned(),
+        options: Some(UserAddOptions { no_password: true }),
+        ..Default::default()
+    };
+    auth(node).user_add(request).await.unwrap();
+}
+
+async fn watch(connection: InProcess, key: &'static str) -> Streaming<WatchResponse> {
+    let create = WatchCreateRequest {
+        key: key.into(),
+        ..Default::default()
+    };
+    let request = WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(create)),
+    };
+    let requests =
+        tokio_stream::StreamExt::chain(tokio_stream::once(request), tokio_stream::pending());
+    let responses = WatchClient::new(connection).watch(requests).await;
+    let mut responses = responses.unwrap().into_inner();
+    let created = responses.message().await.unwrap().unwrap();
+    assert!(created.created && !created.canceled, "{created:?}");
+    responses
+}
+
+#[track_caller]
+fn assert_lockout<T: std::fmt::Debug>(result: Result<T, Status>) {
+    let status = result.unwrap_err();
+    assert_eq!(status.code(), Code::FailedPrecondition, "{status}");
+    assert!(status.message().contains("lock everyone out"), "{status}");
+    assert_eq!(Proposed::of(&status), Some(Proposed::No));
+}
+
+#[tokio::test]
+async fn a_certificate_has_the_rights_of_its_user_on_every_node_and_a_token_wins() {
+    let mesh = Mesh::form(3).await;
+    let (root_token, ann_token) = guard(mesh.node(0)).await;
+    for node in mesh.running() {
+        // Brings this node up to date.
+        sign_in(node, ANN).await.unwrap();
+        let kv = |name| KvClient::new(with_certificate(node, name));
+        kv("root").put(write("x")).await.unwrap();
+        kv("ann").put(write("w/1")).await.unwrap();
+        kv("ann").put(by(&root_token, write("x"))).await.unwrap();
+        for denied in [
+            kv("ann").put(write("x")).await,
+            kv("unknown").put(write("w/1")).await,
+            kv("Root").put(write("x")).await,
+            kv("root").put(by(&ann_token, write("x"))).await,
+        ] {
+            assert_same(&denied.unwrap_err(), &errors::permission_denied());
+        }
+        let invalid = kv("root").put(by("invalid", write("x"))).await;
+        assert_same(&invalid.unwrap_err(), &errors::invalid_auth_token());
+        let anonymous = node.kv().put(write("x")).await;
+        assert_same(&anonymous.unwrap_err(), &errors::user_empty());
+    }
+}
+
+#[tokio::test]
+async fn the_json_gateway_uses_the_certificate_except_for_web_pages() {
+    let mesh = Mesh::form(1).await;
+    guard(mesh.node(0)).await;
+    for (name, origin, expected) in [
+        ("root", false, 200),
+        ("ann", false, 403),
+        ("root", true, 403),
+    ] {
+        let mut request = http::Request::post("/v3/kv/put");
+        if origin {
+            request = request.header("origin", "https://other.example");
+        }
+        let body = Body::new(r#"{"key":"eA=="}"#.to_owned());
+        let connection = with_certificate(mesh.node(0), name);
+        let response = connection.0.answer(request.body(body).unwrap()).await;
+        let status = response.status();
+        let body = response.into_body().collect().await.unwrap().to_bytes();
+        assert_eq!(status, expected, "{name}: {body:?}");
+    }
+}
+
+#[tokio::test]
+async fn streams_of_a_certificate_follow_its_rights_and_not_its_password() {
+    let mesh = Mesh::form(1).await;
+    let node = mesh.node(0);
+    let (root, _) = guard(node).await;
+    let ann = with_certificate(node, "ann");
+    let mut events = watch(ann.clone(), "r/1").await;
+    let mut leases = LeaseClient::new(ann.clone());
+    let lease = leases.lease_grant(LeaseGrantRequest { ttl: 600, id: 7 });
+    lease.await.unwrap();
+    let (renew, renewals) = tokio::sync::mpsc::channel(1);
+    let renewals = tokio_stream::wrappers::ReceiverStream::new(renewals);
+    let mut renewed = leases
+        .lease_keep_alive(renewals)
+        .await
+        .unwrap()
+        .into_inner();
+
+    let change = AuthUserChangePasswordRequest {
+        name: "ann".to_owned(),
+        password: "another".to_owned(),
+        ..Default::default()
+    };
+    auth(node)
+        .user_change_password(by(&root, change))
+        .await
+        .unwrap();
+    node.kv().put(by(&root, write("r/1"))).await.unwrap();
+    assert_eq!(events.message().await.unwrap().unwrap().events.len(), 1);
+    renew.send(LeaseKeepAliveRequest { id: 7 }).await.unwrap();
+    assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 600);
+
+    revoke(node, &root, "ann", "r/").await.unwrap();
+    node.kv().put(by(&root, write("r/1"))).await.unwrap();
+    let ended = events.message().await.unwrap().unwrap();
+    assert!(ended.canceled && ended.events.is_empty(), "{ended:?}");
+
+    let name = "ann".to_owned();
+    auth(node)
+        .user_delete(by(&root, AuthUserDeleteRequest { name }))
+        .await
+        .unwrap();
+    renew.send(LeaseKeepAliveRequest { id: 7 }).await.unwrap();
+    renewed.message().await.unwrap_err();
+    let denied = KvClient::new(ann).put(write("w/1")).await;
+    assert_same(&denied.unwrap_err(), &errors::permission_denied());
+}
+
+#[tokio::test]
+async fn a_root_without_password_enables_auth_only_with_its_certificate() {
+    let mesh = Mesh::form(1).await;
+    let node = mesh.node(0);
+    let enable = AuthEnableRequest {};
+    let missing = auth(node).auth_enable(enable).await.unwrap_err();
+    assert!(missing.message().contains("root user does not exist"));
+    add_without_password(node, "root").await;
+    grant(node, "", "root", "root").await.unwrap();
+    add_user(node, "", ANN).await.unwrap();
+    assert_lockout(auth(node).auth_enable(enable).await);
+    let mut ann = AuthClient::new(with_certificate(node, "ann"));
+    assert_lockout(ann.auth_enable(enable).await);
+    assert!(!node.store.image().auth().is_enabled());
+
+    let root = with_certificate(node, "root");
+    let mut events = watch(root.clone(), "x").await;
+    AuthClient::new(root.clone())
+        .auth_enable(enable)
+        .await
+        .unwrap();
+    KvClient::new(root.clone()).put(write("x")).await.unwrap();
+    assert_eq!(events.message().await.unwrap().unwrap().events.len(), 1);
+    AuthClient::new(root)
+        .auth_disable(AuthDisableRequest {})
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn the_last_administrator_with_a_password_cannot_lock_itself_out() {
+    let mesh = Mesh::form(1).await;
+    let node = mesh.node(0);
+    add_without_password(node, "root").await;
+    add_user(node, "", ANN).await.unwrap();
+    for user in ["root", "ann"] {
+        grant(node, "", user, "root").await.unwrap();
+    }
+    auth(node).auth_enable(AuthEnableRequest {}).await.unwrap();
+    let ann = sign_in(node, ANN).await.unwrap();
+    let delete_ann = || AuthUserDeleteRequest {
+        name: "ann".to_owned(),
+    };
+    assert_lockout(revoke(node, &ann, "ann", "root").await);
+    assert_lockout(auth(node).user_delete(by(&ann, delete_ann())).await);
+    let mut own_certificate = AuthClient::new(with_certificate(node, "ann"));
+    assert_lockout(own_certificate.user_delete(delete_ann()).await);
+
+    let root = with_certificate(node, "root");
+    let downgrade = || DowngradeRequest {
+        action: DowngradeAction::Validate.into(),
+        version: "0.1".to_owned(),
+    };
+    let mut maintenance = MaintenanceClient::new(root.clone());
+    maintenance.downgrade(downgrade()).await.unwrap();
+    AuthClient::new(root)
+        .user_delete(delete_ann())
+        .await
+        .unwrap();
+    assert_lockout(maintenance.downgrade(downgrade()).await);
+}
