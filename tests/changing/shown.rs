@@ -27,6 +27,7 @@ fn subject(address: SocketAddr, ca: &Authority) -> Result<String, Box<dyn Error>
     let calling = Calling::load(CallingTerms {
         ca: Some(Named::new("trusted_ca", ca.ca())),
         names: Vec::new(),
+        pinned_sha256: Vec::new(),
         own: None,
         minimum: Version::V12,
         alpn: Vec::new(),

@@ -31,7 +31,7 @@ pub struct ListenerTls {
 }
 
 /// How the endpoints of a cluster are called.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClusterTls {
     /// The CAs that are trusted; none: those of the system.
     pub trusted_ca: Option<CaSource>,

@@ -262,6 +262,7 @@ pub(crate) fn calling_terms(
     Ok(CallingTerms {
         ca: tls.trusted_ca.as_ref().map(trusted_ca),
         names: tls.subject_alt_names.to_vec(),
+        pinned_sha256: Vec::new(),
         own: own.transpose()?,
         minimum: version(tls.minimum_version),
         alpn: tls.alpn.to_vec(),

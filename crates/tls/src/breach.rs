@@ -6,11 +6,14 @@ use std::fmt;
 
 use rustls::{CertificateError, Error, InvalidMessage, PeerIncompatible};
 
+use crate::advice::advice;
+
 /// Why a TLS connection cannot go on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Breach {
     class: BreachClass,
     text: String,
+    has_advice: bool,
 }
 
 /// What kind of breach it is.
@@ -92,10 +95,17 @@ impl Breach {
         self.class
     }
 
+    /// Whether the text names a misconfiguration and its fix.
+    pub(crate) fn has_advice(&self) -> bool {
+        self.has_advice
+    }
+
     pub(crate) fn of(fault: &Error) -> Self {
+        let advice = advice(fault);
         Self {
             class: class(fault),
-            text: fault.to_string(),
+            has_advice: advice.is_some(),
+            text: advice.unwrap_or_else(|| fault.to_string()),
         }
     }
 
@@ -103,6 +113,7 @@ impl Breach {
         Self {
             class: BreachClass::Protocol,
             text: fault.to_string(),
+            has_advice: false,
         }
     }
 }

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use rustls::ClientConfig;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::ServerName;
 
 use crate::breach::Breach;
@@ -16,8 +17,10 @@ use crate::files::{Fault, Named, read, system_cas};
 use crate::listening::Expiry;
 use crate::material::{provider, roots, system_roots};
 use crate::names::Pair;
+use crate::pem_contents::Purpose;
+use crate::pinned::Pinned;
 use crate::reload::{Reloaded, Source};
-use crate::session::Session;
+use crate::session::{FailureLog, Session};
 use crate::trust::{Expected, Servers};
 use crate::version::{Version, versions};
 
@@ -28,6 +31,9 @@ pub struct CallingTerms {
     pub ca: Option<Named>,
     /// One of these names must be in an endpoint's certificate; empty: the one it is called by.
     pub names: Vec<Box<str>>,
+    /// SHA-256 fingerprints in lower-case hexadecimal. If there are any, exactly these certificates are
+    /// trusted, and `ca` and `names` are not used.
+    pub pinned_sha256: Vec<Box<str>>,
     /// What this end shows, if anything: a certificate and its key.
     pub own: Option<(Named, Named)>,
     /// The oldest version that is spoken.
@@ -37,7 +43,7 @@ pub struct CallingTerms {
 }
 
 /// The TLS of connections to one cluster.
-pub struct Calling(Reloaded<CallingTerms>);
+pub struct Calling(Reloaded<CallingTerms>, Option<Arc<FailureLog>>);
 
 impl fmt::Debug for Calling {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -65,7 +71,13 @@ impl Calling {
     /// # Errors
     /// [`Fault`] names the file, what is wrong with it, and what helps.
     pub fn load(terms: CallingTerms) -> Result<Self, Fault> {
-        Reloaded::load(terms).map(Self)
+        Ok(Self(Reloaded::load(terms)?, None))
+    }
+
+    /// Makes its sessions log failed handshakes under the name of this cluster, at a limited rate.
+    #[must_use]
+    pub fn with_failure_log(self, cluster: String) -> Self {
+        Self(self.0, Some(Arc::new(FailureLog::new(cluster))))
     }
 
     /// What it was loaded with.
@@ -79,11 +91,33 @@ impl Calling {
     /// # Errors
     /// The name is none, or the system has no randomness.
     pub fn session(&self, host: Option<&str>, address: IpAddr) -> Result<Session, Breach> {
+        self.session_offering(host, address, None)
+    }
+
+    /// Like [`Calling::session`], but offers only HTTP/1.1 in ALPN.
+    ///
+    /// # Errors
+    /// As for [`Calling::session`].
+    pub fn session_http1(&self, host: Option<&str>, address: IpAddr) -> Result<Session, Breach> {
+        self.session_offering(host, address, Some(b"http/1.1"))
+    }
+
+    /// `protocol` replaces the configured ALPN names.
+    fn session_offering(
+        &self,
+        host: Option<&str>,
+        address: IpAddr,
+        protocol: Option<&[u8]>,
+    ) -> Result<Session, Breach> {
         let name = match host {
             Some(host) => ServerName::try_from(host.to_owned()).map_err(Breach::other)?,
             None => ServerName::IpAddress(address.into()),
         };
-        Session::client(Arc::clone(&self.0.made().config), name)
+        let config = Arc::clone(&self.0.made().config);
+        let alpn =
+            protocol.map_or_else(|| config.alpn_protocols.clone(), |only| vec![only.to_vec()]);
+        let session = Session::client(config, name, alpn)?;
+        Ok(session.logging_to(self.1.clone(), address))
     }
 
     /// Looks at the files once; new ones come into force if they can be used.
@@ -102,6 +136,20 @@ impl Calling {
     }
 }
 
+impl CallingTerms {
+    /// `ca` is the content of the CA file.
+    fn verifier(&self, ca: &[u8]) -> Result<Arc<dyn ServerCertVerifier>, Fault> {
+        if !self.pinned_sha256.is_empty() {
+            return Ok(Arc::new(Pinned::new(self.pinned_sha256.clone())));
+        }
+        let roots = match &self.ca {
+            Some(file) => roots(file, ca, &[Purpose::Servers])?,
+            None => system_roots(&system_cas("ca"), ca)?,
+        };
+        Ok(Arc::new(Servers::new(roots, Expected::new(&self.names))))
+    }
+}
+
 impl Source for CallingTerms {
     type Contents = Contents;
     type Made = Made;
@@ -110,6 +158,7 @@ impl Source for CallingTerms {
         let own = self.own.as_ref();
         let own = own.map(|(certificate, key)| Ok((read(certificate)?, read(key)?)));
         let ca = match &self.ca {
+            _ if !self.pinned_sha256.is_empty() => Vec::new(),
             Some(file) => read(file)?,
             None => read(&system_cas("ca"))?,
         };
@@ -120,16 +169,11 @@ impl Source for CallingTerms {
     }
 
     fn make(&self, contents: &Contents, _: Option<(&Contents, &Made)>) -> Result<Made, Fault> {
-        let roots = match &self.ca {
-            Some(file) => roots(file, &contents.ca)?,
-            None => system_roots(&system_cas("ca"), &contents.ca),
-        };
-        let servers = Servers::new(roots, Expected::new(&self.names));
         let builder = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(versions(self.minimum))
             .expect("the provider has suites of these versions")
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(servers));
+            .with_custom_certificate_verifier(self.verifier(&contents.ca)?);
         let (mut config, expiry) = match (&self.own, &contents.own) {
             (Some((certificate, key)), Some(read)) => {
                 let pair = Pair::of((certificate, key), (&read.0, &read.1), now())?;

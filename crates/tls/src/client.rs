@@ -24,6 +24,7 @@ use tower_service::Service;
 use crate::credentials::{Credentials, now};
 use crate::files::{Contents, Fault, Files, system_cas};
 use crate::material::{Material, Own, provider, system_roots};
+use crate::pem_contents::Purpose;
 use crate::said::Call;
 use crate::trust::{Expected, Servers};
 
@@ -80,11 +81,11 @@ impl Dialer {
                 trusted_ca: None,
                 ..files.clone()
             };
-            let material = Material::of(&own, &contents, now())?;
+            let material = Material::of(&own, &contents, &[], now())?;
             let read = contents.trusted_ca.as_deref().unwrap_or_default();
-            (material, system_roots(&ca, read))
+            (material, system_roots(&ca, read)?)
         } else {
-            let material = Material::of(&files, &contents, now())?;
+            let material = Material::of(&files, &contents, &[Purpose::Servers], now())?;
             let roots = material
                 .roots
                 .clone()

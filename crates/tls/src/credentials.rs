@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use rustls::pki_types::ServerName;
 use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::net::TcpStream;
@@ -17,6 +18,7 @@ use crate::client::client_config;
 use crate::files::{Contents, Fault, Files};
 use crate::handshakes::Handshakes;
 use crate::material::{Material, check_peer, provider};
+use crate::pem_contents::Purpose;
 use crate::reload::{Reloaded, Source};
 use crate::server::ServerStream;
 use crate::trust::{Expected, Trust};
@@ -55,7 +57,8 @@ pub struct Credentials {
 /// Where the certificates of a port come from.
 struct Port {
     files: Files,
-    purpose: Use,
+    /// The host by which other nodes call this port; `None` on a port for clients.
+    peer_host: Option<ServerName<'static>>,
 }
 
 /// What the files make.
@@ -68,8 +71,8 @@ struct Made {
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Not the state: it has the private key.
-        let Port { files, purpose } = &self.port.source;
-        write!(f, "Credentials({purpose:?}, {files:?})")
+        let Port { files, peer_host } = &self.port.source;
+        write!(f, "Credentials({peer_host:?}, {files:?})")
     }
 }
 
@@ -83,10 +86,44 @@ impl Credentials {
     /// # Panics
     /// Without those files: whoever takes the settings checks that they are given.
     pub fn load(files: Files, purpose: Use) -> Result<Arc<Self>, Fault> {
+        let peer_host = match purpose {
+            Use::Clients => None,
+            Use::Peers(address) => Some(ServerName::IpAddress(address.into())),
+        };
+        Self::load_port(Port { files, peer_host })
+    }
+
+    /// Like [`Credentials::load`] with [`Use::Peers`], for a node that the others call by `host`: a DNS
+    /// name, or an IP address without brackets.
+    ///
+    /// # Errors
+    /// As for [`Credentials::load`], and if no certificate can be valid for `host`.
+    ///
+    /// # Panics
+    /// As for [`Credentials::load`].
+    pub fn load_for_peers(files: Files, host: &str) -> Result<Arc<Self>, Fault> {
+        let peer_host = ServerName::try_from(host.to_owned()).map_err(|_| {
+            let own = files.own.as_ref();
+            let (certificate, _) = own.expect("the caller checks that a certificate is given");
+            certificate.fault(
+                format!("no certificate can be valid for {host:?}"),
+                "advertise a DNS name or an IP address to peers",
+            )
+        })?;
+        let peer_host = Some(peer_host);
+        Self::load_port(Port { files, peer_host })
+    }
+
+    fn load_port(port: Port) -> Result<Arc<Self>, Fault> {
         Ok(Arc::new(Self {
-            port: Reloaded::load(Port { files, purpose })?,
+            port: Reloaded::load(port)?,
             handshakes: Arc::default(),
         }))
+    }
+
+    /// Whether every client must present a certificate from a trusted CA.
+    pub fn verifies_clients(&self) -> bool {
+        self.files().trusted_ca.is_some()
     }
 
     /// A connection that somebody opened; its handshake goes on as it is read or written.
@@ -149,7 +186,7 @@ impl Source for Port {
     }
 
     fn make(&self, contents: &Contents, _: Option<(&Contents, &Made)>) -> Result<Made, Fault> {
-        make(&self.files, contents, self.purpose)
+        make(&self.files, contents, self.peer_host.as_ref())
     }
 
     fn shown(&self) -> String {
@@ -178,18 +215,26 @@ pub(crate) fn now() -> u64 {
     since.map_or(0, |since| since.as_secs())
 }
 
-fn make(files: &Files, contents: &Contents, purpose: Use) -> Result<Made, Fault> {
+fn make(
+    files: &Files,
+    contents: &Contents,
+    peer_host: Option<&ServerName<'_>>,
+) -> Result<Made, Fault> {
     let now = now();
-    let material = Material::of(files, contents, now)?;
+    let purposes: &[Purpose] = match peer_host {
+        None => &[Purpose::Clients],
+        Some(_) => &[Purpose::Clients, Purpose::Servers],
+    };
+    let material = Material::of(files, contents, purposes, now)?;
     let own = material
         .own
         .expect("settings without a certificate of one's own make no port");
-    let client = match purpose {
-        Use::Clients => None,
-        Use::Peers(address) => {
+    let client = match peer_host {
+        None => None,
+        Some(host) => {
             let roots = material.roots.as_ref();
             let roots = roots.expect("settings without a CA make no port for peers");
-            check_peer(files, &own, roots, address, now)?;
+            check_peer(files, &own, roots, host, now)?;
             Some(client_config(Arc::clone(roots), Some(&own)))
         }
     };
@@ -204,9 +249,9 @@ fn make(files: &Files, contents: &Contents, purpose: Use) -> Result<Made, Fault>
         _ => builder.with_no_client_auth(),
     };
     let mut server = builder.with_cert_resolver(own.resolver());
-    server.alpn_protocols = match purpose {
-        Use::Clients => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
-        Use::Peers(_) => vec![b"h2".to_vec()],
+    server.alpn_protocols = match peer_host {
+        None => vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()],
+        Some(_) => vec![b"h2".to_vec()],
     };
     // Nothing is resumed: each handshake checks the certificates anew, by the CA of now.
     server.session_storage = Arc::new(NoServerSessionStorage {});
@@ -287,6 +332,77 @@ mod tests {
         let shown = format!("{credentials:?}");
         let line = key.lines().nth(1).unwrap();
         assert!(shown.contains("a.key") && !shown.contains(line), "{shown}");
+    }
+
+    /// Files with a self-signed certificate for `localhost` and the user `root`, which is its own CA.
+    fn self_trusting(dir: &Path) -> Files {
+        let mut parameters = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
+        parameters
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, "root");
+        let key = KeyPair::generate().unwrap();
+        let certificate = parameters.self_signed(&key).unwrap();
+        std::fs::write(dir.join("a.crt"), certificate.pem()).unwrap();
+        std::fs::write(dir.join("a.key"), key.serialize_pem()).unwrap();
+        Files {
+            trusted_ca: Some(Named::new("--cacert", dir.join("a.crt"))),
+            ..files(dir)
+        }
+    }
+
+    /// The Common Name that a port learns from a client that dials it by DNS name.
+    async fn learned_name(port: &Credentials, client: Files) -> Option<String> {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let uri = format!(
+            "https://localhost:{}",
+            listener.local_addr().unwrap().port()
+        );
+        let dial = async {
+            let dialer = crate::Dialer::tls(client).unwrap();
+            let mut stream = dialer.dial(uri.parse().unwrap()).await.unwrap();
+            // The port may have refused the certificate already.
+            let _ = stream.write_all(b"x").await;
+            let _ = stream.flush().await;
+            let _ = stream.read(&mut [0]).await;
+        };
+        let accept = async {
+            let mut stream = port.accept(listener.accept().await.unwrap().0, || ());
+            let identity = stream.client_identity();
+            assert_eq!(identity.common_name(), None);
+            let _ = stream.read(&mut [0]).await;
+            identity.common_name().map(str::to_owned)
+        };
+        tokio::join!(accept, dial).0
+    }
+
+    #[tokio::test]
+    async fn only_a_verified_certificate_names_the_client() {
+        let [dir, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let trusted = self_trusting(dir.path());
+        let verifying = Credentials::load(trusted.clone(), Use::Clients).unwrap();
+        let name = learned_name(&verifying, trusted.clone()).await;
+        assert_eq!(name.as_deref(), Some("root"));
+        let untrusted = Files {
+            own: self_trusting(other.path()).own,
+            ..trusted.clone()
+        };
+        assert_eq!(learned_name(&verifying, untrusted).await, None);
+        let open = Credentials::load(files(dir.path()), Use::Clients).unwrap();
+        assert_eq!(learned_name(&open, trusted).await, None);
+        assert!(verifying.verifies_clients() && !open.verifies_clients());
+    }
+
+    #[test]
+    fn a_peer_certificate_must_be_valid_for_the_advertised_host() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = self_trusting(dir.path());
+        Credentials::load_for_peers(files.clone(), "localhost").unwrap();
+        for host in ["b.example", "127.0.0.1", "::1", "not a host"] {
+            let error = Credentials::load_for_peers(files.clone(), host).unwrap_err();
+            assert!(error.to_string().contains(host), "{error}");
+        }
     }
 
     #[tokio::test]

@@ -6,6 +6,8 @@ use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
 use crate::identity::{element, said};
+use crate::pem_blocks::blocks;
+use crate::subject::common_name;
 use crate::validity::Validity;
 
 type Feed = fn(&[u8]);
@@ -13,9 +15,21 @@ type Feed = fn(&[u8]);
 /// By name.
 pub const TARGETS: &[(&str, Feed)] = &[("certificate", certificate)];
 
+/// Every block that is read survives being written and read again.
+fn pem_file(bytes: &[u8]) {
+    for block in blocks(bytes).into_iter().flatten() {
+        let written = pem::encode(&pem::Pem::new("CERTIFICATE", block.der.clone()));
+        let again = blocks(written.as_bytes());
+        assert!(matches!(&again[..], [Ok(again)] if again.der == block.der));
+    }
+}
+
 /// What upstreams are told of it fits into a header, and no name in it passes for something else.
 fn certificate(bytes: &[u8]) {
     let _ = Validity::of(bytes);
+    assert_ne!(common_name(bytes).as_deref(), Some(""));
+    pem_file(bytes);
+    pem_file(&[b"-----BEGIN A-----\n", bytes, b"\n-----END A-----"].concat());
     let der = CertificateDer::from(bytes);
     let told = element(&der);
     assert!(

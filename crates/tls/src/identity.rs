@@ -5,50 +5,34 @@
 
 use std::fmt::Write as _;
 
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use rustls::pki_types::CertificateDer;
-use sha2::{Digest, Sha256};
 use webpki::EndEntityCert;
 
-use crate::validity::{Der, OID, SEQUENCE, SET, subject};
+use crate::pinned::fingerprint;
+use crate::subject::distinguished_name;
 
-/// The types of names that have a word (RFC 4514, 3, and what certificates have beside).
-const TYPES: [(&[u8], &str); 10] = [
-    (&[0x55, 4, 3], "CN"),
-    (&[0x55, 4, 5], "serialNumber"),
-    (&[0x55, 4, 6], "C"),
-    (&[0x55, 4, 7], "L"),
-    (&[0x55, 4, 8], "ST"),
-    (&[0x55, 4, 10], "O"),
-    (&[0x55, 4, 11], "OU"),
-    (
-        &[0x09, 0x92, 0x26, 0x89, 0x93, 0xf2, 0x2c, 0x64, 1, 25],
-        "DC",
-    ),
-    (
-        &[0x09, 0x92, 0x26, 0x89, 0x93, 0xf2, 0x2c, 0x64, 1, 1],
-        "UID",
-    ),
-    (
-        &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 1],
-        "emailAddress",
-    ),
-];
+/// The characters that could end a field or the line. Header edits insert names without quotes.
+const DELIMITERS: &AsciiSet = &CONTROLS
+    .add(b' ')
+    .add(b',')
+    .add(b';')
+    .add(b'=')
+    .add(b'"')
+    .add(b'\\');
 
 /// `Hash=…;Subject="…"`, with a `URI` and a `DNS` for each such name.
 pub(crate) fn element(certificate: &CertificateDer<'_>) -> String {
-    let mut text = "Hash=".to_owned();
-    for byte in Sha256::digest(certificate) {
-        let _ = write!(text, "{byte:02x}");
-    }
-    if let Some(subject) = subject(certificate) {
+    let mut text = format!("Hash={}", fingerprint(certificate));
+    if let Some(subject) = distinguished_name(certificate) {
         // Its own escapes keep it from ending the quotes.
-        let _ = write!(text, ";Subject=\"{}\"", distinguished(subject));
+        let _ = write!(text, ";Subject=\"{subject}\"");
     }
     if let Ok(certificate) = EndEntityCert::try_from(certificate) {
         let uris = certificate.valid_uri_names().map(|name| ("URI", name));
         let hosts = certificate.valid_dns_names().map(|name| ("DNS", name));
         for (key, name) in uris.chain(hosts) {
-            let _ = write!(text, ";{key}={}", encoded(name));
+            let _ = write!(text, ";{key}={}", utf8_percent_encode(name, DELIMITERS));
         }
     }
     text
@@ -77,58 +61,6 @@ pub fn said<'a>(element: &'a str, key: &'a str) -> impl Iterator<Item = &'a str>
         let quoted = value.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
         Some(quoted.unwrap_or(value))
     })
-}
-
-/// What would end a field, or the line, percent-encoded: header changes put the text where there are no
-/// quotes around it.
-fn encoded(name: &str) -> String {
-    let mut encoded = String::with_capacity(name.len());
-    for byte in name.bytes() {
-        if byte.is_ascii_graphic() && !b",;=\"\\".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            let _ = write!(encoded, "%{byte:02X}");
-        }
-    }
-    encoded
-}
-
-/// A name of parts, the last one first (RFC 4514); a part that cannot be read is left out.
-fn distinguished(name: &[u8]) -> String {
-    let mut parts = Vec::new();
-    let mut sets = Der(name);
-    while let Some(set) = sets.next(SET) {
-        let mut set = Der(set);
-        while let Some(part) = set.next(SEQUENCE) {
-            let mut part = Der(part);
-            let kind = part.next(OID);
-            let word = TYPES.iter().find(|(oid, _)| Some(*oid) == kind);
-            let text = part.tag().and_then(|tag| part.next(tag));
-            let text = text.and_then(|text| std::str::from_utf8(text).ok());
-            if let (Some((_, word)), Some(text)) = (word, text) {
-                parts.push(format!("{word}={}", escaped(text)));
-            }
-        }
-    }
-    parts.reverse();
-    parts.join(",")
-}
-
-/// What would end a part of a name does not (RFC 4514, 2.4), nor anything but ASCII a line.
-fn escaped(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b',' | b'+' | b'"' | b'\\' | b'<' | b'>' | b';' | b'=' => {
-                escaped.extend(['\\', char::from(byte)]);
-            }
-            b' '..=b'~' => escaped.push(char::from(byte)),
-            _ => {
-                let _ = write!(escaped, "\\{byte:02X}");
-            }
-        }
-    }
-    escaped
 }
 
 #[cfg(test)]

@@ -10,15 +10,18 @@ use rustls::ServerConfig;
 use rustls::server::{NoServerSessionStorage, ProducesTickets};
 
 use crate::admission::{Admission, Admitted};
+use crate::advice::REISSUE;
 use crate::breach::Breach;
 use crate::credentials::now;
 use crate::files::{Fault, Named, read};
 use crate::material::{provider, roots};
 use crate::names::{Pair, Presented};
+use crate::pem_contents::Purpose;
 use crate::reload::{Reloaded, Source};
 use crate::session::Session;
 use crate::trust::{Expected, Trust};
 use crate::version::{Version, versions};
+use crate::warning_limit::WarningLimit;
 
 /// How a listener speaks TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,7 +51,7 @@ pub struct ClientTerms {
 }
 
 /// The TLS of one listener.
-pub struct Listening(Reloaded<ListenerTerms>);
+pub struct Listening(Reloaded<ListenerTerms>, WarningLimit);
 
 impl fmt::Debug for Listening {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -86,7 +89,7 @@ impl Listening {
     /// # Errors
     /// [`Fault`] names the file, what is wrong with it, and what helps.
     pub fn load(terms: ListenerTerms) -> Result<Self, Fault> {
-        Reloaded::load(terms).map(Self)
+        Ok(Self(Reloaded::load(terms)?, WarningLimit::default()))
     }
 
     /// What takes this one's place, on other terms. Clients resume what they began here, unless
@@ -96,7 +99,7 @@ impl Listening {
     /// As for [`Listening::load`].
     pub fn succeed(&self, terms: ListenerTerms) -> Result<Self, Fault> {
         if terms.clients == self.terms().clients && terms.minimum == self.terms().minimum {
-            self.0.succeed(terms).map(Self)
+            Ok(Self(self.0.succeed(terms)?, WarningLimit::default()))
         } else {
             Self::load(terms)
         }
@@ -113,6 +116,12 @@ impl Listening {
     /// The system has no randomness.
     pub fn session(&self) -> Result<Session, Breach> {
         Session::server(Arc::clone(&self.0.made().config))
+    }
+
+    /// Whether a failed handshake should be logged as a warning: the operator can fix its cause, and no
+    /// similar one was logged recently.
+    pub fn should_warn(&self, failure: &Breach) -> bool {
+        failure.has_advice() && self.1.allows(failure.class())
     }
 
     /// What clients are asked for right now.
@@ -156,6 +165,11 @@ impl Source for ListenerTerms {
             Pair::of((certificate, key), (&read.0, &read.1), now())
         });
         let pairs = pairs.collect::<Result<Vec<_>, Fault>>()?;
+        for ((file, _), pair) in self.certificates.iter().zip(&pairs) {
+            if !pair.has_alt_names() {
+                tracing::warn!(%file, remedy = REISSUE, "a certificate has no subject alternative names, so no server name selects it and most clients refuse it");
+            }
+        }
         let expiries = self.certificates.iter().zip(&pairs);
         let expiries = expiries.map(|((certificate, _), pair)| Expiry {
             file: certificate.place(),
@@ -233,7 +247,7 @@ fn new_ticketer() -> Result<Arc<dyn ProducesTickets>, rustls::Error> {
 impl ClientTerms {
     fn admitted(&self, read: &[u8]) -> Result<Admitted, Fault> {
         Ok(Admitted {
-            roots: roots(&self.ca, read)?,
+            roots: roots(&self.ca, read, &[Purpose::Clients])?,
             optional: self.optional,
             names: self.names.clone(),
         })

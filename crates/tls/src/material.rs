@@ -2,26 +2,28 @@
 //!
 //! Owns every check that can be made before anybody connects. Reads no file and no clock.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, RootCertStore};
 
+use crate::advice::REISSUE;
+use crate::certificate::is_before_v3;
 use crate::files::{Contents, Fault, Files, Named, read};
+use crate::pem_contents::{
+    Entry, Purpose, WANTED_KEY, certificates, private_key, readable_certificates,
+};
 use crate::trust::{Expected, Servers, Trust};
-use crate::validity::{Validity, date, is_without_extensions};
+use crate::validity::{Validity, date};
 
 pub(crate) const WANTED: &str = "give a certificate in PEM (-----BEGIN CERTIFICATE-----), first the own one, \
                       then those between it and its CA";
-const WANTED_KEY: &str = "give the private key in PEM: PKCS#8, PKCS#1 or SEC1, not encrypted";
 const KEYS: &str = "make a certificate with an ECDSA key on P-256, P-384 or P-521, an Ed25519 key, or an RSA key of 2048 to 4096 bits";
 pub(crate) const WANTED_CA: &str =
     "give the certificates of the CAs in PEM (-----BEGIN CERTIFICATE-----)";
@@ -55,8 +57,14 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 }
 
 impl Material {
-    /// Checks what was read from `files`, as of `now`, in seconds since the Unix epoch.
-    pub(crate) fn of(files: &Files, contents: &Contents, now: u64) -> Result<Self, Fault> {
+    /// Checks what was read from `files`, as of `now`, in seconds since the Unix epoch. The CAs
+    /// will be trusted for `purposes`.
+    pub(crate) fn of(
+        files: &Files,
+        contents: &Contents,
+        purposes: &[Purpose],
+        now: u64,
+    ) -> Result<Self, Fault> {
         let own = match (&files.own, &contents.own) {
             (Some((certificate, key)), Some(read)) => {
                 Some(own((certificate, key), (&read.0, &read.1), now)?)
@@ -64,7 +72,7 @@ impl Material {
             _ => None,
         };
         let roots = match (&files.trusted_ca, &contents.trusted_ca) {
-            (Some(file), Some(read)) => Some(roots(file, read)?),
+            (Some(file), Some(read)) => Some(roots(file, read, purposes)?),
             _ => None,
         };
         Ok(Self { own, roots })
@@ -104,16 +112,16 @@ pub(crate) fn key_of(
 ) -> Result<(CertifiedKey, Validity), Fault> {
     let (file, key_file) = files;
     let chain = certificates(file, read.0, WANTED)?;
+    let chain: Vec<_> = chain.into_iter().map(|entry| entry.der).collect();
     let validity = chain.first().and_then(|first| Validity::of(first));
     let validity = validity.ok_or_else(|| file.fault("the certificate is malformed", WANTED))?;
-    if chain.first().is_some_and(|own| is_without_extensions(own)) {
+    if chain.first().is_some_and(|own| is_before_v3(own)) {
         return Err(file.fault(
             "the certificate is of X.509 version 1, which is not supported: it does not say which hosts it is for",
-            "make one of version 3 with subject alternative names (`openssl x509 -req` does with -extfile)",
+            REISSUE,
         ));
     }
-    let key = PrivateKeyDer::from_pem_slice(read.1)
-        .map_err(|fault| key_file.fault(pem_fault(&fault, "private key"), WANTED_KEY))?;
+    let key = private_key(key_file, read.1)?;
     let key = CertifiedKey::from_der(chain, key, &provider()).map_err(|fault| match fault {
         rustls::Error::InconsistentKeys(_) => key_file.fault(
             format!("it is not the key of the certificate in {}", file.place()),
@@ -128,48 +136,47 @@ pub(crate) fn key_of(
     Ok((key, validity))
 }
 
-pub(crate) fn roots(file: &Named, read: &[u8]) -> Result<Arc<RootCertStore>, Fault> {
+/// The CAs in a file that may be trusted for all of `purposes`: at least one.
+pub(crate) fn roots(
+    file: &Named,
+    read: &[u8],
+    purposes: &[Purpose],
+) -> Result<Arc<RootCertStore>, Fault> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(file, read, WANTED_CA)? {
-        let added = roots.add(certificate);
-        added.map_err(|fault| file.fault(fault, WANTED_CA))?;
+    for (index, entry) in certificates(file, read, WANTED_CA)?.into_iter().enumerate() {
+        let number = index + 1;
+        if !purposes.iter().all(|purpose| entry.allows(*purpose)) {
+            tracing::warn!(%file, number, "a CA is not trusted: its trust settings exclude this use");
+            continue;
+        }
+        let malformed = |_| file.fault(format!("certificate {number} is malformed"), WANTED_CA);
+        roots.add(entry.der).map_err(malformed)?;
+    }
+    if roots.is_empty() {
+        return Err(file.fault(
+            "the trust settings of its TRUSTED CERTIFICATE blocks exclude this use",
+            "give another CA, or remove the settings with `openssl x509 -in FILE`",
+        ));
     }
     Ok(Arc::new(roots))
 }
 
-/// The CAs that this system trusts: of hundreds some may be beyond us, and are left out.
-pub(crate) fn system_roots(file: &Named, read: &[u8]) -> Arc<RootCertStore> {
+/// The CAs that this system trusts for servers: at least one. Unusable ones are logged and left out.
+pub(crate) fn system_roots(file: &Named, read: &[u8]) -> Result<Arc<RootCertStore>, Fault> {
     let mut roots = RootCertStore::empty();
-    let found = certificates(file, read, WANTED_CA).unwrap_or_default();
-    roots.add_parsable_certificates(found);
-    Arc::new(roots)
-}
-
-fn certificates(
-    file: &Named,
-    read: &[u8],
-    wanted: &'static str,
-) -> Result<Vec<CertificateDer<'static>>, Fault> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(read).collect();
-    let found = found.map_err(|fault| file.fault(pem_fault(&fault, "certificate"), wanted))?;
-    if found.is_empty() {
-        return Err(file.fault("there is no PEM certificate in it", wanted));
+    let found = readable_certificates(file, read).into_iter();
+    let trusted = found.filter(|entry| entry.allows(Purpose::Servers));
+    let (added, malformed) = roots.add_parsable_certificates(trusted.map(|entry| entry.der));
+    if malformed > 0 {
+        tracing::warn!(%file, malformed, "malformed CA certificates are ignored");
     }
-    Ok(found)
-}
-
-/// What is wrong, in words that quote nothing: a key whose lines were joined is one long line, and a
-/// fault of the parser shows all of it.
-fn pem_fault(fault: &pem::Error, what: &str) -> String {
-    let why = match fault {
-        pem::Error::NoItemsFound => return format!("there is no PEM {what} in it"),
-        pem::Error::IllegalSectionStart { .. } | pem::Error::MissingSectionEnd { .. } => {
-            "a line with -----END is missing; is it whole, and is every line on its own?"
-        }
-        pem::Error::Base64Decode(_) => "between BEGIN and END is no base64",
-        _ => "it cannot be read",
-    };
-    format!("it is no PEM ({why})")
+    if added == 0 {
+        return Err(file.fault(
+            "the system's CA bundle has no usable certificate",
+            "install the package ca-certificates, or configure the CA to trust",
+        ));
+    }
+    Ok(Arc::new(roots))
 }
 
 /// Whether a certificate and a private key can be shown together, whenever the certificate is valid.
@@ -193,7 +200,9 @@ pub fn check_pair(certificate: &Named, key: &Named) -> Result<(), Fault> {
 /// [`Fault`], for the first that is not.
 pub fn check_valid_at(now: u64, chain: &Named) -> Result<(), Fault> {
     let certificates = certificates(chain, &read(chain)?, WANTED).unwrap_or_default();
-    let mut validities = certificates.iter().filter_map(|one| Validity::of(one));
+    let mut validities = certificates
+        .iter()
+        .filter_map(|Entry { der, .. }| Validity::of(der));
     validities.try_for_each(|validity| check_time(chain, validity, now))
 }
 
@@ -202,16 +211,16 @@ pub fn check_valid_at(now: u64, chain: &Named) -> Result<(), Fault> {
 /// # Errors
 /// [`Fault`].
 pub fn check_ca(ca: &Named) -> Result<(), Fault> {
-    roots(ca, &read(ca)?).map(drop)
+    roots(ca, &read(ca)?, &[]).map(drop)
 }
 
 /// Checks that the certificate serves both ends of a connection between nodes, as the others will:
-/// of the trusted CA, for `address`, to serve and to call.
+/// of the trusted CA, for `host`, to serve and to call.
 pub(crate) fn check_peer(
     files: &Files,
     own: &Own,
     roots: &Arc<RootCertStore>,
-    address: IpAddr,
+    host: &ServerName<'_>,
     now: u64,
 ) -> Result<(), Fault> {
     let (Some((file, _)), Some(ca_file)) = (&files.own, &files.trusted_ca) else {
@@ -221,10 +230,9 @@ pub(crate) fn check_peer(
         return Ok(());
     };
     let now = UnixTime::since_unix_epoch(Duration::from_secs(now));
-    let name = ServerName::IpAddress(address.into());
     let server = Servers::new(Arc::clone(roots), Expected::any());
-    let serves = server.verify_server_cert(certificate, between, &name, &[], now);
-    serves.map_err(|fault| peer_fault(file, ca_file, &fault, Some(address)))?;
+    let serves = server.verify_server_cert(certificate, between, host, &[], now);
+    serves.map_err(|fault| peer_fault(file, ca_file, &fault, Some(host)))?;
     let client = Trust::of_clients(ca_file, Arc::clone(roots), Expected::any(), false)?;
     let calls = client.verify_client_cert(certificate, between, now);
     calls.map_err(|fault| peer_fault(file, ca_file, &fault, None))?;
@@ -235,23 +243,24 @@ fn peer_fault(
     file: &Named,
     ca_file: &Named,
     fault: &rustls::Error,
-    address: Option<IpAddr>,
+    host: Option<&ServerName<'_>>,
 ) -> Fault {
     use CertificateError as Why;
     let rustls::Error::InvalidCertificate(why) = fault else {
         return file.fault(fault, WANTED);
     };
-    match (why, address) {
+    match (why, host) {
         (Why::UnknownIssuer, _) => {
             let ca = ca_file.place();
             let what = format!("the certificate is not signed by a CA in {ca}");
             file.fault(what, "give one of that CA, or the CA that signed it")
         }
-        (Why::NotValidForName | Why::NotValidForNameContext { .. }, Some(address)) => file.fault(
+        (Why::NotValidForName | Why::NotValidForNameContext { .. }, Some(host)) => file.fault(
             format!(
-                "the certificate is not valid for {address}, where the other nodes call this one"
+                "the certificate is not valid for {}, where the other nodes call this one",
+                host.to_str()
             ),
-            "make one with the IP of --peer-addr among its subject alternative names",
+            "make one with the advertised peer host among its subject alternative names",
         ),
         (Why::InvalidPurpose | Why::InvalidPurposeContext { .. }, Some(_)) => file.fault(
             "the certificate may not serve",
@@ -311,16 +320,15 @@ ZvgFD61IAFd6PAydMCXtXpmDg3rKAiBca30L3kLNykqTJSOJVDkFYvKzrE+PKgzM
                 key.clone(),
                 "private_key: it is not the key of the certificate in Secret/a; ",
             ),
-            // Lines that were joined are one that the parser would quote.
             (
                 &certificate,
-                key.replace('\n', " "),
-                "private_key: it is no PEM (a line with",
+                key.replace('\n', "\\n"),
+                "private_key: its line breaks are written as",
             ),
             (
                 &certificate,
                 key.replace("-----END", "END"),
-                "private_key: it is no PEM (",
+                "private_key: an -----END line is missing",
             ),
             (&certificate, key.replace(secret, "!"), "private_key: "),
             (

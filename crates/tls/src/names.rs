@@ -12,6 +12,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use webpki::EndEntityCert;
 
+use crate::certificate::has_alt_names;
 use crate::files::{Fault, Named};
 use crate::material::{WANTED, key_of};
 use crate::validity::date;
@@ -47,6 +48,11 @@ impl Pair {
             not_after: validity.not_after,
             key: Arc::new(key),
         })
+    }
+
+    /// Whether the certificate has subject alternative names of any type.
+    pub(crate) fn has_alt_names(&self) -> bool {
+        self.key.cert.first().is_some_and(|own| has_alt_names(own))
     }
 
     /// Shows it to whoever asks, for the end that calls.

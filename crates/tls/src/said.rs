@@ -7,6 +7,8 @@ use std::io;
 
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
 
+use crate::advice::advice;
+
 /// How the words begin when the other end turned this end's certificate away.
 const REFUSED: &str = "not let in: ";
 
@@ -50,6 +52,9 @@ impl Call {
 
     fn words(&self, fault: &rustls::Error) -> String {
         let Self { authority, ca, own } = self;
+        if let Some(advice) = advice(fault) {
+            return format!("{authority}: {advice}");
+        }
         match fault {
             rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
                 format!("the port speaks plain text, not TLS: use http://{authority}")

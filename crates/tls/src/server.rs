@@ -7,7 +7,7 @@
 use std::future::Future;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -18,7 +18,10 @@ use tokio::time::Sleep;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::{FallibleAccept, TlsStream};
 
+use crate::breach::Breach;
+use crate::client_identity::ClientIdentity;
 use crate::handshakes::Place;
+use crate::warning_limit::WarningLimit;
 
 /// How long a handshake may take, and after a failed one the last word.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
@@ -37,7 +40,7 @@ const TO_OTHERS: &[u8] = &[0x15, 3, 1, 0, 2, 2, 70];
 type Stranger = Box<dyn FnOnce() + Send>;
 
 /// A connection that somebody opened.
-pub struct ServerStream(State);
+pub struct ServerStream(State, ClientIdentity);
 
 enum State {
     Plain(TcpStream),
@@ -49,7 +52,12 @@ enum State {
 impl ServerStream {
     /// A connection without TLS.
     pub fn plain(stream: TcpStream) -> Self {
-        Self(State::Plain(stream))
+        Self(State::Plain(stream), ClientIdentity::default())
+    }
+
+    /// A handle to the client's identity, which the handshake fills.
+    pub fn client_identity(&self) -> ClientIdentity {
+        self.1.clone()
     }
 
     /// A connection that begins with a handshake, if there is a place for one.
@@ -61,22 +69,28 @@ impl ServerStream {
     ) -> Self {
         let Some(place) = place else {
             stranger();
-            return Self(State::Closed);
+            return Self(State::Closed, ClientIdentity::default());
         };
-        Self(State::Opening(Box::new(Opening {
+        let opening = Box::new(Opening {
             step: Step::Look(stream),
             config,
             deadline: Box::pin(tokio::time::sleep(HANDSHAKE_TIME)),
             stranger: Some(stranger),
             _place: place,
-        })))
+        });
+        Self(State::Opening(opening), ClientIdentity::pending())
     }
 
     /// Goes on with the handshake. Afterwards this is open, or closed.
     fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if let State::Opening(opening) = &mut self.0 {
             self.0 = match ready!(opening.poll(context)) {
-                Some(stream) => State::Tls(Box::new(stream)),
+                Some(stream) => {
+                    if let Some([verified, ..]) = stream.get_ref().1.peer_certificates() {
+                        self.1.set(verified);
+                    }
+                    State::Tls(Box::new(stream))
+                }
                 None => State::Closed,
             };
         }
@@ -135,8 +149,7 @@ impl Opening {
                     }
                     Poll::Ready(Ok(stream)) => return Poll::Ready(Some(stream)),
                     Poll::Ready(Err((fault, stream))) => {
-                        let from = stream.peer_addr().ok();
-                        tracing::debug!(%fault, ?from, "a TLS handshake failed");
+                        log_failure(&fault, &stream);
                         self.count();
                         self.step = Step::Tell(stream, &[]);
                     }
@@ -196,6 +209,19 @@ impl Opening {
         if let Some(stranger) = self.stranger.take() {
             stranger();
         }
+    }
+}
+
+/// Logs a failed handshake: as a warning if the operator can fix its cause.
+fn log_failure(fault: &io::Error, stream: &TcpStream) {
+    static WARNINGS: LazyLock<WarningLimit> = LazyLock::new(WarningLimit::default);
+    let from = stream.peer_addr().ok();
+    let known = fault.get_ref().and_then(|inner| inner.downcast_ref());
+    match known.map(Breach::of) {
+        Some(fault) if fault.has_advice() && WARNINGS.allows(fault.class()) => {
+            tracing::warn!(%fault, ?from, "a TLS handshake failed");
+        }
+        _ => tracing::debug!(%fault, ?from, "a TLS handshake failed"),
     }
 }
 

@@ -3,8 +3,11 @@
 //! Owns the handshake and the records. Never touches a socket and never waits: who drives it does
 //! both, in whatever pieces it likes.
 
+mod records;
+
 use std::fmt;
 use std::io::{self, BufRead as _, IoSlice, Write as _};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use rustls::pki_types::ServerName;
@@ -14,11 +17,39 @@ use crate::breach::Breach;
 #[cfg(test)]
 use crate::breach::BreachClass;
 use crate::identity::element;
+use crate::warning_limit::WarningLimit;
+use records::RecordPosition;
 
 /// One end of a TLS connection.
 pub struct Session {
     connection: Connection,
     ended: bool,
+    /// Tracked for clients only.
+    position: Option<RecordPosition>,
+    /// Where a failed handshake is logged, and the server's address.
+    log: Option<(Arc<FailureLog>, IpAddr)>,
+}
+
+/// Logs the failed handshakes with the endpoints of one cluster.
+#[derive(Debug)]
+pub(crate) struct FailureLog {
+    cluster: String,
+    limit: WarningLimit,
+}
+
+impl FailureLog {
+    pub(crate) fn new(cluster: String) -> Self {
+        Self {
+            cluster,
+            limit: WarningLimit::default(),
+        }
+    }
+
+    fn record(&self, address: IpAddr, fault: &Breach) {
+        if self.limit.allows(fault.class()) {
+            tracing::warn!(cluster = %self.cluster, %address, %fault, "a TLS handshake with an upstream failed");
+        }
+    }
 }
 
 impl fmt::Debug for Session {
@@ -37,18 +68,36 @@ impl Session {
     pub(crate) fn client(
         config: Arc<ClientConfig>,
         name: ServerName<'static>,
+        alpn: Vec<Vec<u8>>,
     ) -> Result<Self, Breach> {
-        let connection = ClientConnection::new(config, name).map_err(|fault| Breach::of(&fault))?;
+        let connection = ClientConnection::new_with_alpn(config, name, alpn);
+        let connection = connection.map_err(|fault| Breach::of(&fault))?;
         Ok(Self::new(connection.into()))
     }
 
     fn new(mut connection: Connection) -> Self {
         // Its limit is the caller's: who seals writes before it seals more.
         connection.set_buffer_limit(None);
+        let is_client = matches!(connection, Connection::Client(_));
         Self {
             connection,
             ended: false,
+            position: is_client.then(RecordPosition::default),
+            log: None,
         }
+    }
+
+    pub(crate) fn logging_to(mut self, log: Option<Arc<FailureLog>>, server: IpAddr) -> Self {
+        self.log = log.map(|log| (log, server));
+        self
+    }
+
+    fn failure(&self, error: &rustls::Error) -> Breach {
+        let breach = Breach::of(error);
+        if let Some((log, server)) = self.log.as_ref().filter(|_| self.is_handshaking()) {
+            log.record(*server, &breach);
+        }
+        breach
     }
 
     /// Takes what arrived; what it says goes to `plain`, piece by piece. After a breach there may
@@ -57,6 +106,9 @@ impl Session {
     /// # Errors
     /// The connection cannot go on.
     pub fn open(&mut self, mut arrived: &[u8], mut plain: impl FnMut(&[u8])) -> Result<(), Breach> {
+        if let Some(position) = &mut self.position {
+            position.advance(arrived);
+        }
         while !arrived.is_empty() {
             // Nothing counts that comes after the end.
             if self
@@ -68,7 +120,7 @@ impl Session {
                 break;
             }
             let state = self.connection.process_new_packets();
-            let state = state.map_err(|fault| Breach::of(&fault))?;
+            let state = state.map_err(|fault| self.failure(&fault))?;
             self.ended = state.peer_has_closed();
             if state.plaintext_bytes_to_read() == 0 {
                 continue;
@@ -91,6 +143,13 @@ impl Session {
     /// Whether the other end said that it sends no more. Without that, an end is a cut.
     pub fn was_ended(&self) -> bool {
         self.ended
+    }
+
+    /// Whether it is an orderly end if the transport closes now, without `close_notify`. Many servers
+    /// close that way, so a client accepts it between two records; a server never does.
+    pub fn accepts_eof(&self) -> bool {
+        let position = self.position.as_ref();
+        position.is_some_and(RecordPosition::is_between_records) && !self.is_handshaking()
     }
 
     /// Makes records of these pieces, which follow each other; they then wait to be written.
@@ -138,3 +197,5 @@ impl Session {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod verification_tests;

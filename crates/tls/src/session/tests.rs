@@ -25,6 +25,7 @@ fn pair(folder: &Path) -> (Listening, Calling) {
     let calling = Calling::load(CallingTerms {
         ca: Some(certificate),
         names: Vec::new(),
+        pinned_sha256: Vec::new(),
         own: None,
         minimum: Version::V12,
         alpn: vec!["http/1.1".into()],
@@ -33,7 +34,7 @@ fn pair(folder: &Path) -> (Listening, Calling) {
 }
 
 /// All records that wait at `from`, given to `to` in pieces of this size; what `to` makes of them.
-fn carry(from: &mut Session, to: &mut Session, piece: usize) -> Result<Vec<u8>, Breach> {
+pub(super) fn carry(from: &mut Session, to: &mut Session, piece: usize) -> Result<Vec<u8>, Breach> {
     let mut records = Vec::new();
     while from.has_records() {
         from.write_records(&mut records).unwrap();
@@ -106,4 +107,63 @@ fn nothing_private_is_shown() {
         listening.session().unwrap()
     );
     assert!(shown.contains("a.key") && !shown.contains(line), "{shown}");
+}
+
+#[test]
+fn a_client_accepts_eof_only_between_records() {
+    let (mut server, mut client) = open(7);
+    carry(&mut server, &mut client, 7).unwrap();
+    assert!(client.accepts_eof() && !server.accepts_eof());
+    server.seal_all(&[IoSlice::new(&[7; 300])]);
+    let mut record = Vec::new();
+    server.write_records(&mut record).unwrap();
+    for (index, byte) in record.iter().enumerate() {
+        client.open(&[*byte], |_| {}).unwrap();
+        assert_eq!(client.accepts_eof(), index + 1 == record.len(), "{index}");
+    }
+}
+
+#[test]
+fn a_server_name_with_a_port_is_refused_with_advice() {
+    let folder = tempfile::tempdir().unwrap();
+    let (listening, calling) = pair(folder.path());
+    let mut client = calling
+        .session(Some("a.example-443"), [127, 0, 0, 1].into())
+        .unwrap();
+    assert!(!client.accepts_eof());
+    let mut hello = Vec::new();
+    client.write_records(&mut hello).unwrap();
+    let at = hello.windows(5).position(|text| text == b"e-443").unwrap();
+    hello[at + 1] = b':';
+    let failure = listening
+        .session()
+        .unwrap()
+        .open(&hello, |_| {})
+        .unwrap_err();
+    let text = failure.to_string();
+    assert!(
+        text.contains("includes a port") && text.contains("`openssl s_client"),
+        "{text}"
+    );
+    assert!(listening.should_warn(&failure));
+    assert!(!listening.should_warn(&Breach::other("a port scanner")));
+}
+
+#[test]
+fn one_session_can_offer_only_http1() {
+    let folder = tempfile::tempdir().unwrap();
+    let (listening, calling) = pair(folder.path());
+    let calling = Calling::load(CallingTerms {
+        alpn: vec!["h2".into(), "http/1.1".into()],
+        ..calling.terms().clone()
+    });
+    let (calling, host, address) = (calling.unwrap(), Some("a.example"), [127, 0, 0, 1].into());
+    for (client, expected) in [
+        (calling.session_http1(host, address), "http/1.1"),
+        (calling.session(host, address), "h2"),
+    ] {
+        let mut server = listening.session().unwrap();
+        carry(&mut client.unwrap(), &mut server, 4096).unwrap();
+        assert_eq!(server.alpn(), Some(expected.as_bytes()));
+    }
 }
