@@ -7,7 +7,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use chacha20poly1305::{AeadInPlace, Key as KeyBytes, KeyInit, XChaCha20Poly1305, XNonce};
+use data_encoding::HEXLOWER_PERMISSIVE;
 
 /// The length of a key.
 const KEY_BYTES: usize = 32;
@@ -123,6 +126,7 @@ impl KeyRing {
 
     /// Reads the text of a key file.
     pub fn parse(text: &str) -> Result<Self, KeyFault> {
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let mut keys: Vec<Key> = Vec::new();
         for (number, line) in (1..).zip(text.lines()) {
             let line = line.split('#').next().unwrap_or_default().trim();
@@ -212,39 +216,14 @@ fn from_hex(text: &str) -> Option<Vec<u8>> {
     if text.len() != 2 * KEY_BYTES {
         return None;
     }
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    text.as_bytes()
-        .chunks_exact(2)
-        .map(|pair| u8::try_from(digit(pair[0])? * 16 + digit(pair[1])?).ok())
-        .collect()
+    HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()
 }
 
 /// Standard and URL alphabet, with or without padding; bits beyond the last byte must be zero.
 fn from_base64(text: &str) -> Option<Vec<u8>> {
-    let padding = text.len() - text.trim_end_matches('=').len();
-    if padding > 0 && (padding > 2 || !text.len().is_multiple_of(4)) {
-        return None;
-    }
-    let mut bytes = Vec::with_capacity(KEY_BYTES);
-    let (mut bits, mut count) = (0u32, 0u32);
-    for byte in text[..text.len() - padding].bytes() {
-        let value = match byte {
-            b'A'..=b'Z' => byte - b'A',
-            b'a'..=b'z' => byte - b'a' + 26,
-            b'0'..=b'9' => byte - b'0' + 52,
-            b'+' | b'-' => 62,
-            b'/' | b'_' => 63,
-            _ => return None,
-        };
-        bits = (bits << 6) | u32::from(value);
-        count += 6;
-        if count >= 8 {
-            count -= 8;
-            bytes.push((bits >> count) as u8);
-            bits &= (1 << count) - 1;
-        }
-    }
-    (bits == 0 && count < 6).then_some(bytes)
+    let standard = text.replace('-', "+").replace('_', "/");
+    let padded = STANDARD.decode(&standard);
+    padded.or_else(|_| STANDARD_NO_PAD.decode(&standard)).ok()
 }
 
 #[cfg(test)]

@@ -1,115 +1,36 @@
 //! What changed between two texts, line by line.
 //!
-//! Owns the longest common subsequence (the table method, Wagner and Fischer 1974) and the form of
-//! `diff -u` without line numbers. Never knows what the texts are.
+//! Owns the form of `diff -u` without line numbers. Never knows what the texts are.
+
+use similar::{Algorithm, ChangeTag, capture_diff_slices, group_diff_ops};
 
 /// Unchanged lines shown around a change.
 const CONTEXT: usize = 2;
 
-/// The largest table (lines × lines). Beyond it the middle of the texts is shown as replaced:
-/// right, only longer than needed.
-const CELLS_MAX: usize = 4 << 20;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Line<'a> {
-    Same(&'a str),
-    Gone(&'a str),
-    New(&'a str),
-}
-
 /// The changed lines with `+ ` and `- ` before them, some unchanged ones with two spaces, and `...`
 /// where lines are left out. Empty when the texts are the same.
 pub(crate) fn changed_lines(before: &str, after: &str) -> Vec<String> {
-    if before == after {
-        return Vec::new();
-    }
     let (old, new): (Vec<_>, Vec<_>) = (before.lines().collect(), after.lines().collect());
-    let lines = compare(&old, &new);
-    let shown = near_changes(&lines);
+    let operations = capture_diff_slices(Algorithm::Myers, &old, &new);
     let mut rendered = Vec::new();
-    let mut gap = false;
-    for (line, shown) in lines.iter().zip(shown) {
-        if !shown {
-            gap = true;
-            continue;
-        }
-        if std::mem::take(&mut gap) {
+    for hunk in group_diff_ops(operations, CONTEXT) {
+        if hunk
+            .first()
+            .is_some_and(|first| first.old_range().start > 0)
+        {
             rendered.push("...".to_owned());
         }
-        rendered.push(match line {
-            Line::Same(text) => format!("  {text}"),
-            Line::Gone(text) => format!("- {text}"),
-            Line::New(text) => format!("+ {text}"),
-        });
+        let changes = hunk.iter().flat_map(|it| it.iter_changes(&old, &new));
+        rendered.extend(changes.map(|change| {
+            let sign = match change.tag() {
+                ChangeTag::Equal => ' ',
+                ChangeTag::Delete => '-',
+                ChangeTag::Insert => '+',
+            };
+            format!("{sign} {}", change.value())
+        }));
     }
     rendered
-}
-
-fn near_changes(lines: &[Line<'_>]) -> Vec<bool> {
-    let mut shown = vec![false; lines.len()];
-    for at in (0..lines.len()).filter(|at| !matches!(lines[*at], Line::Same(_))) {
-        let until = (at + CONTEXT + 1).min(lines.len());
-        shown[at.saturating_sub(CONTEXT)..until].fill(true);
-    }
-    shown
-}
-
-fn compare<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<Line<'a>> {
-    let head = old
-        .iter()
-        .zip(new)
-        .take_while(|(old, new)| old == new)
-        .count();
-    let (old_rest, new_rest) = (&old[head..], &new[head..]);
-    let tail = old_rest
-        .iter()
-        .rev()
-        .zip(new_rest.iter().rev())
-        .take_while(|(a, b)| a == b)
-        .count();
-    let old_middle = &old_rest[..old_rest.len() - tail];
-    let new_middle = &new_rest[..new_rest.len() - tail];
-    let mut lines: Vec<_> = old[..head].iter().map(|text| Line::Same(text)).collect();
-    if old_middle.len().saturating_mul(new_middle.len()) > CELLS_MAX {
-        lines.extend(old_middle.iter().map(|text| Line::Gone(text)));
-        lines.extend(new_middle.iter().map(|text| Line::New(text)));
-    } else {
-        lines.extend(align(old_middle, new_middle));
-    }
-    lines.extend(old[old.len() - tail..].iter().map(|text| Line::Same(text)));
-    lines
-}
-
-fn align<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<Line<'a>> {
-    // common[i][j]: how many lines old[i..] and new[j..] have in common, in one flat table.
-    let width = new.len() + 1;
-    let mut common = vec![0_u32; (old.len() + 1) * width];
-    for i in (0..old.len()).rev() {
-        for j in (0..new.len()).rev() {
-            common[i * width + j] = if old[i] == new[j] {
-                common[(i + 1) * width + j + 1] + 1
-            } else {
-                common[(i + 1) * width + j].max(common[i * width + j + 1])
-            };
-        }
-    }
-    let (mut i, mut j) = (0, 0);
-    let mut lines = Vec::new();
-    while i < old.len() && j < new.len() {
-        if old[i] == new[j] {
-            lines.push(Line::Same(old[i]));
-            (i, j) = (i + 1, j + 1);
-        } else if common[(i + 1) * width + j] >= common[i * width + j + 1] {
-            lines.push(Line::Gone(old[i]));
-            i += 1;
-        } else {
-            lines.push(Line::New(new[j]));
-            j += 1;
-        }
-    }
-    lines.extend(old[i..].iter().map(|text| Line::Gone(text)));
-    lines.extend(new[j..].iter().map(|text| Line::New(text)));
-    lines
 }
 
 #[cfg(test)]
@@ -139,6 +60,14 @@ mod tests {
         assert_eq!(changed_lines("", "a\nb"), ["+ a", "+ b"]);
         assert_eq!(changed_lines("a\nb", ""), ["- a", "- b"]);
         assert!(changed_lines("a", "a").is_empty());
+    }
+
+    #[test]
+    fn distant_changes_in_a_long_text_are_separate_hunks() {
+        let before: String = (0..5000).map(|n| format!("{n}\n")).collect();
+        let after = format!("first\n{before}last\n");
+        let expected = ["+ first", "  0", "  1", "...", "  4998", "  4999", "+ last"];
+        assert_eq!(changed_lines(&before, &after), expected);
     }
 
     #[test]

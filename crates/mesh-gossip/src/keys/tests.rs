@@ -11,6 +11,14 @@ fn hexadecimal_and_base64_are_the_same_key() {
     let hex = KeyRing::parse(HEX).unwrap();
     let base64 = KeyRing::parse(BASE64).unwrap();
     assert_eq!(hex.sealing().id, base64.sealing().id);
+    let from_windows = format!("\u{feff}{BASE64}\r\n");
+    for text in [
+        &*HEX.to_uppercase(),
+        BASE64.trim_end_matches('='),
+        &from_windows,
+    ] {
+        assert_eq!(KeyRing::parse(text).unwrap().sealing().id, hex.sealing().id);
+    }
     assert_ne!(hex.sealing().id, KeyRing::development().sealing().id);
 }
 

@@ -4,40 +4,19 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use ipnet::IpNet;
+
 use super::{WordFault, text_form};
 
-/// Addresses that begin alike, as `10.0.0.0/8`; one alone without `/`.
+/// A CIDR range such as `10.0.0.0/8`, or a single address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Network {
-    first: IpAddr,
-    /// So many bits are alike.
-    bits: u8,
-}
+pub struct Network(IpNet);
 
 impl Network {
-    /// Whether an address is in it. One of IPv4 that is written as IPv6 counts as what it is.
+    /// Whether the range contains an address. An IPv4-mapped IPv6 address counts as IPv4.
     pub fn contains(&self, address: IpAddr) -> bool {
-        let address = address.to_canonical();
-        address.is_ipv4() == self.first.is_ipv4() && begin(address, self.bits) == self.first
+        self.0.contains(&address.to_canonical())
     }
-}
-
-/// The address with all but its first bits cleared.
-fn begin(address: IpAddr, bits: u8) -> IpAddr {
-    match address {
-        IpAddr::V4(ip) => {
-            let mask = u32::MAX.checked_shl(32 - u32::from(bits)).unwrap_or(0);
-            IpAddr::V4((ip.to_bits() & mask).into())
-        }
-        IpAddr::V6(ip) => {
-            let mask = u128::MAX.checked_shl(128 - u32::from(bits)).unwrap_or(0);
-            IpAddr::V6((ip.to_bits() & mask).into())
-        }
-    }
-}
-
-fn whole(address: IpAddr) -> u8 {
-    if address.is_ipv4() { 32 } else { 128 }
 }
 
 impl FromStr for Network {
@@ -53,31 +32,28 @@ impl FromStr for Network {
         let usual = "write one as 10.0.0.0/8 or fd00::/8, or an address";
         let first: IpAddr = address.parse().map_err(|_| fault(usual))?;
         let first = first.to_canonical();
-        let bits = match bits {
-            None => whole(first),
+        let range = match bits {
+            None => IpNet::from(first),
             Some(digits) => {
                 let plain = digits.bytes().all(|byte| byte.is_ascii_digit());
                 let bits = digits.parse().ok().filter(|_| plain);
-                bits.filter(|bits| *bits <= whole(first))
+                bits.and_then(|bits| IpNet::new(first, bits).ok())
                     .ok_or_else(|| fault(usual))?
             }
         };
-        let begin = begin(first, bits);
-        if begin != first {
-            return Err(fault(&format!(
-                "it begins at {begin}: write {begin}/{bits}"
-            )));
+        if range.network() != first {
+            let (begin, meant) = (range.network(), range.trunc());
+            return Err(fault(&format!("it begins at {begin}: write {meant}")));
         }
-        Ok(Self { first, bits })
+        Ok(Self(range))
     }
 }
 
 impl fmt::Display for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.first.fmt(f)?;
-        match self.bits == whole(self.first) {
-            true => Ok(()),
-            false => write!(f, "/{}", self.bits),
+        match self.0.prefix_len() == self.0.max_prefix_len() {
+            true => self.0.addr().fmt(f),
+            false => self.0.fmt(f),
         }
     }
 }
