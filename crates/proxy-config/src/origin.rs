@@ -85,6 +85,13 @@ pub enum Source {
     Registered(Arc<str>),
     /// DNS, asked for this name.
     Resolved(DnsName),
+    /// DNS, as one of several addresses of an SRV target, which share the weight of its record.
+    SrvTarget {
+        /// The name of the service.
+        name: DnsName,
+        /// The number of addresses that share the weight.
+        addresses: u32,
+    },
 }
 
 impl fmt::Display for Source {
@@ -92,7 +99,7 @@ impl fmt::Display for Source {
         match self {
             Self::Config => f.write_str("written"),
             Self::Registered(id) => write!(f, "registered as {id}"),
-            Self::Resolved(name) => write!(f, "found as {name}"),
+            Self::Resolved(name) | Self::SrvTarget { name, .. } => write!(f, "found as {name}"),
         }
     }
 }
@@ -119,9 +126,35 @@ impl Cluster {
         let found = found.filter(|(_, endpoint)| seen.insert(endpoint.address));
         let found = found.map(|(lookup, endpoint)| lookup.endpoint(endpoint));
         let endpoints = self.endpoints.iter().cloned().chain(found);
+        let mut endpoints: Vec<Endpoint> = endpoints.take(ENDPOINTS_MAX).collect();
+        divide_shared_weights(&mut endpoints);
         Arc::new(Self {
-            endpoints: endpoints.take(ENDPOINTS_MAX).collect(),
+            endpoints: endpoints.into_iter().collect(),
             ..Self::clone(self)
         })
     }
+}
+
+/// Divides the weight of each SRV target among its addresses (RFC 2782 weighs targets). Weights are
+/// integers, so those of all endpoints are first multiplied by the smallest factor that makes every
+/// division exact, or by the largest that does not overflow.
+fn divide_shared_weights(endpoints: &mut [Endpoint]) {
+    let sharers = |endpoint: &Endpoint| match endpoint.source {
+        Source::SrvTarget { addresses, .. } => u64::from(addresses.max(1)),
+        _ => 1,
+    };
+    let heaviest = endpoints.iter().map(|endpoint| endpoint.weight).max();
+    let scale_max = u64::from(u32::MAX / heaviest.unwrap_or(1).max(1));
+    let scale = endpoints.iter().fold(1, |scale, endpoint| {
+        let needed = sharers(endpoint) / gcd(sharers(endpoint), endpoint.weight.into());
+        (scale / gcd(scale, needed) * needed).min(scale_max)
+    });
+    for endpoint in endpoints {
+        let weight = (u64::from(endpoint.weight) * scale).div_ceil(sharers(endpoint));
+        endpoint.weight = u32::try_from(weight).unwrap_or(u32::MAX);
+    }
+}
+
+fn gcd(a: u64, b: u64) -> u64 {
+    if b == 0 { a } else { gcd(b, a % b) }
 }

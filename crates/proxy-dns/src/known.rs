@@ -78,7 +78,7 @@ impl Known {
         (now, draw): (Instant, f64),
     ) -> Duration {
         self.was_asked = true;
-        let pause = match outcome {
+        let pause = match outcome.and_then(|answer| self.unless_failed(answer)) {
             Ok(answer) => self.answered(answer, times, now),
             Err(fault) => {
                 let since = self.trouble.take().map_or(now, |trouble| trouble.since);
@@ -93,6 +93,19 @@ impl Known {
             }
         };
         pause.mul_f64(1.0 - draw * f64::from(JITTER_PERCENT) / 100.0)
+    }
+
+    /// Turns an answer into a failure if DNS failed for a candidate that matters. While it fails for
+    /// the name in use, a later name of the search list must not take its traffic.
+    fn unless_failed(&self, answer: Answer) -> Result<Answer, Unanswered> {
+        let is_in_use = |name: &str| !self.found.is_empty() && *name == *self.whole;
+        let is_gone = answer.passed.iter().any(|name| is_in_use(name));
+        let is_undecided = answer.found.is_empty() && !is_gone;
+        let mut failed = answer.failed.iter();
+        match failed.find(|(name, _)| is_undecided || is_in_use(name)) {
+            Some((_, error)) => Err(error.clone()),
+            None => Ok(answer),
+        }
     }
 
     fn answered(&mut self, answer: Answer, times: &Times, now: Instant) -> Duration {

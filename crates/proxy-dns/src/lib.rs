@@ -4,9 +4,14 @@
 //! The only crate that names hickory. Owns when a name is asked and which answers count. Never runs on a
 //! proxy worker, and never knows what the endpoints are used for.
 
+mod client;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod known;
+mod message;
 mod names;
 mod resolver;
+mod settings;
 
 pub use known::Times;
 pub use names::{Kept, Names, Standing};

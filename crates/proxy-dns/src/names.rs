@@ -355,6 +355,17 @@ impl Entry {
 
     fn told(&self, name: &DnsName) -> (Origin, Arc<[Endpoint]>) {
         let hostname: Arc<str> = name.hostname().into();
+        let mut addresses: BTreeMap<_, u32> = BTreeMap::new();
+        for found in &self.known.found {
+            *addresses.entry(found.record()).or_default() += 1;
+        }
+        let source = |found: &Found| match (name, addresses[&found.record()]) {
+            (DnsName::Service(_), addresses @ 2..) => Source::SrvTarget {
+                name: name.clone(),
+                addresses,
+            },
+            _ => Source::Resolved(name.clone()),
+        };
         let endpoint = |found: &Found| Endpoint {
             address: found.address,
             socket: None,
@@ -363,7 +374,7 @@ impl Entry {
             priority: found.priority,
             labels: Labels::default(),
             hostname: Some(hostname.clone()),
-            source: Source::Resolved(name.clone()),
+            source: source(found),
         };
         let endpoints = self.known.found.iter().map(endpoint).collect();
         (Origin::Name(name.clone()), endpoints)

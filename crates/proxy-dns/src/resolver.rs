@@ -1,32 +1,28 @@
-//! One question to DNS, and what its answers amount to.
+//! Resolves a configured name to endpoints: the hosts file, the search list, and SRV targets.
 //!
-//! Owns the settings (the system's, unless servers are given) and the search list. Never remembers an
-//! answer: each question goes out.
+//! Follows glibc's rules, so that a name leads where it does for other programs on the host. Never
+//! caches a response.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
-use hickory_resolver::config::{
-    ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
-};
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use hickory_resolver::net::{DnsError, NetError};
-use hickory_resolver::proto::op::{Query, ResponseCode};
+use hickory_resolver::Hosts;
+use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::rdata::SRV;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
-use hickory_resolver::system_conf::read_system_conf;
-use hickory_resolver::{Hosts, TokioResolver};
 use proxy_config::{DnsName, ENDPOINTS_MAX};
 use serde::{Deserialize, Serialize};
 
+use crate::client::{Client, QueryError};
+use crate::message::Records;
+use crate::settings::{Candidate, Settings, absolute_name};
+
 /// So long the system's settings count before they are read anew.
 const SETTINGS_LAST: Duration = Duration::from_secs(10);
-/// A server that says nothing for so long is asked again, or another one.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// The hosts of one service that are asked for at a time.
 const TARGETS_AT_ONCE: usize = 16;
 /// So many hosts of one service are used; further ones are left out.
@@ -39,10 +35,17 @@ pub struct Found {
     pub priority: u32,
     /// Where it listens.
     pub address: SocketAddr,
-    /// Of a service, its record's weight, at least 1.
+    /// Of a service, its record's weight, at least 1. The addresses of one record share it.
     pub weight: u32,
     /// Of a service, the host whose address it is; else empty.
     pub target: Box<str>,
+}
+
+impl Found {
+    /// Identifies the SRV record that it comes from.
+    pub(crate) fn record(&self) -> (u32, &str, u16) {
+        (self.priority, &self.target, self.address.port())
+    }
 }
 
 /// What DNS said to a name.
@@ -59,6 +62,8 @@ pub(crate) struct Answer {
     pub(crate) whole: Box<str>,
     /// Those that were to be tried before it. DNS says that there are none.
     pub(crate) passed: Vec<Box<str>>,
+    /// Those that were to be tried before it, and for which DNS failed.
+    pub(crate) failed: Vec<(Box<str>, Unanswered)>,
 }
 
 /// DNS did not answer, or said that it cannot.
@@ -70,6 +75,7 @@ pub(crate) struct Unanswered(pub(crate) String);
 #[derive(Debug)]
 pub struct Resolver {
     servers: Vec<SocketAddr>,
+    timeout: Option<Duration>,
     settled: Mutex<Option<(Instant, Arc<Settled>)>>,
 }
 
@@ -78,8 +84,16 @@ impl Resolver {
     pub fn new(servers: Vec<SocketAddr>) -> Self {
         Self {
             servers,
+            timeout: None,
             settled: Mutex::default(),
         }
+    }
+
+    /// Gives each server this long for one attempt, instead of the system's timeout.
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        let timeout = Some(timeout);
+        Self { timeout, ..self }
     }
 
     pub(crate) async fn ask(&self, name: &DnsName) -> Result<Answer, Unanswered> {
@@ -96,13 +110,13 @@ impl Resolver {
         {
             return Ok(settled.clone());
         }
-        let servers = self.servers.clone();
+        let (servers, timeout) = (self.servers.clone(), self.timeout);
         // Files are read.
-        let making = tokio::task::spawn_blocking(move || Settled::new(&servers));
+        let making = tokio::task::spawn_blocking(move || Settled::new(servers, timeout));
         let made = making
             .await
             .map_err(|ended| Unanswered(ended.to_string()))?;
-        let settled = Arc::new(made.map_err(|fault| Unanswered(fault.to_string()))?);
+        let settled = Arc::new(made);
         *self.lock() = Some((Instant::now(), settled.clone()));
         Ok(settled)
     }
@@ -115,17 +129,8 @@ impl Resolver {
 /// A way to ask, by the settings of one moment.
 #[derive(Debug)]
 struct Settled {
-    resolver: TokioResolver,
+    client: Client,
     hosts: Hosts,
-    search: Vec<Name>,
-    ndots: usize,
-}
-
-/// The records of one type.
-#[derive(Debug, Default)]
-struct Records {
-    data: Vec<RData>,
-    ttl: Option<u32>,
 }
 
 /// The addresses of a host.
@@ -138,99 +143,82 @@ struct Host {
 }
 
 impl Settled {
-    fn new(servers: &[SocketAddr]) -> Result<Self, NetError> {
-        let (config, options) = if servers.is_empty() {
-            read_system_conf().unwrap_or_else(|_| {
-                // As the system's own resolver does (resolv.conf(5)).
-                let local = NameServerConfig::udp_and_tcp([127, 0, 0, 1].into());
-                let config = ResolverConfig::from_parts(None, Vec::new(), vec![local]);
-                (config, ResolverOpts::default())
-            })
-        } else {
-            let servers = servers.iter().map(server).collect();
-            let config = ResolverConfig::from_parts(None, Vec::new(), servers);
-            (config, ResolverOpts::default())
+    fn new(servers: Vec<SocketAddr>, timeout: Option<Duration>) -> Self {
+        let mut settings = match servers.is_empty() {
+            true => Settings::from_system(),
+            false => Settings::with_servers(servers),
         };
-        let hosts = Hosts::from_system().unwrap_or_default();
-        Self::with(config, options, hosts)
+        settings.timeout = timeout.unwrap_or(settings.timeout);
+        Self::with(settings, &std::fs::read("/etc/hosts").unwrap_or_default())
     }
 
-    fn with(
-        config: ResolverConfig,
-        mut options: ResolverOpts,
-        hosts: Hosts,
-    ) -> Result<Self, NetError> {
-        options.cache_size = 0;
-        // It would look there for each kind of address by itself, and ask DNS for the other one.
-        options.use_hosts_file = ResolveHosts::Never;
-        options.timeout = options.timeout.min(SILENCE_MAX);
-        let (search, ndots) = (config.search().to_vec(), options.ndots);
-        let provider = TokioRuntimeProvider::default();
-        let resolver = TokioResolver::builder_with_config(config, provider).with_options(options);
-        Ok(Self {
-            resolver: resolver.build()?,
-            hosts,
-            search,
-            ndots,
-        })
+    fn with(settings: Settings, hosts_file: &[u8]) -> Self {
+        let mut hosts = Hosts::default();
+        // Valid UTF-8 in memory is always readable, and invalid lines are skipped.
+        let _ = hosts.read_hosts_conf(String::from_utf8_lossy(hosts_file).as_bytes());
+        let client = Client::new(settings);
+        Self { client, hosts }
     }
 
     /// The whole names that `text` may stand for, in the order to try them.
-    fn candidates(&self, text: &str) -> Result<Vec<Name>, Unanswered> {
-        let malformed = |fault| Unanswered(format!("{text} is no name for DNS: {fault}"));
-        let name = Name::from_ascii(text).map_err(malformed)?;
-        let mut whole = name.clone();
-        whole.set_fqdn(true);
+    fn candidates(&self, text: &str) -> Result<Vec<Candidate>, Unanswered> {
+        let name = absolute_name(text);
+        let name = name.ok_or_else(|| Unanswered(format!("{text} is not a valid DNS name")))?;
         // What `/etc/hosts` has is meant as it is written, before any domain is added.
-        if name.is_fqdn() || self.known(&whole).is_some() {
-            return Ok(vec![whole]);
+        if self.known(&name).is_some() {
+            let is_searched = false;
+            return Ok(vec![Candidate { name, is_searched }]);
         }
-        let below = self.search.iter();
-        let mut names: Vec<Name> = below
-            .filter_map(|domain| name.clone().append_domain(domain).ok())
-            .collect();
-        let dots = text.bytes().filter(|byte| *byte == b'.').count();
-        let at = if dots >= self.ndots { 0 } else { names.len() };
-        names.insert(at, whole);
-        Ok(names)
+        Ok(self.client.settings.candidates(text, &name))
     }
 
-    /// The records of one type; none where DNS says so.
-    async fn records(&self, name: &Name, of: RecordType) -> Result<Records, Unanswered> {
-        // Another question may have left its answer there a moment ago.
-        self.resolver.clear_cache();
-        match self.resolver.lookup(name.clone(), of).await {
-            Ok(lookup) => {
-                let answers = lookup.answers();
-                let wanted = answers.iter().filter(|record| record.record_type() == of);
-                Ok(Records {
-                    data: wanted.map(|record| record.data.clone()).collect(),
-                    ttl: answers.iter().map(|record| record.ttl).min(),
-                })
+    /// Looks up the candidates for `text` until one `exists`, and notes in the answer how the others
+    /// ended. As in glibc, SERVFAIL continues the search, while a timeout or another error skips
+    /// the rest of the search list, but not the name as it is written.
+    async fn search<T, F: Future<Output = Result<T, QueryError>>>(
+        &self,
+        text: &str,
+        lookup: impl Fn(Name) -> F,
+        exists: fn(&T) -> bool,
+    ) -> Result<(Answer, Option<T>), Unanswered> {
+        let (mut answer, mut last) = (Answer::default(), None);
+        let mut abandoned: Option<QueryError> = None;
+        for Candidate { name, is_searched } in self.candidates(text)? {
+            let whole = name.to_ascii().into();
+            let result = match abandoned.clone().filter(|_| is_searched) {
+                Some(error) => Err(error),
+                None => lookup(name).await,
+            };
+            match result {
+                Ok(found) if exists(&found) => {
+                    return Ok((Answer { whole, ..answer }, Some(found)));
+                }
+                Ok(nothing) => {
+                    answer.passed.push(whole);
+                    last = Some(nothing);
+                }
+                Err(error) => {
+                    answer.failed.push((whole, Unanswered(error.text.clone())));
+                    if is_searched && !error.continues_search {
+                        abandoned = Some(error);
+                    }
+                }
             }
-            Err(NetError::Dns(DnsError::NoRecordsFound(none)))
-                if matches!(
-                    none.response_code,
-                    ResponseCode::NXDomain | ResponseCode::NoError
-                ) =>
-            {
-                Ok(Records {
-                    data: Vec::new(),
-                    ttl: none.negative_ttl,
-                })
-            }
-            Err(fault) => Err(Unanswered(format!("{name} {of}: {fault}"))),
         }
+        Ok((answer, last))
     }
 
-    async fn addresses(&self, name: &Name) -> Result<Host, Unanswered> {
+    async fn addresses(&self, name: &Name) -> Result<Host, QueryError> {
         if let Some(host) = self.known(name) {
             return Ok(host);
         }
-        let (v4, mut v6) = tokio::join!(
-            self.records(name, RecordType::A),
-            self.records(name, RecordType::AAAA)
-        );
+        let types: &[RecordType] = match self.client.settings.no_aaaa {
+            true => &[RecordType::A],
+            false => &[RecordType::A, RecordType::AAAA],
+        };
+        let mut results = self.client.lookup(name, types).await.into_iter();
+        let mut next = || results.next().unwrap_or_else(|| Ok(Records::default()));
+        let (v4, mut v6) = (next(), next());
         let silent = match (&v4, &v6) {
             (Err(_), Ok(_)) => Some(false),
             (Ok(_), Err(_)) => Some(true),
@@ -244,7 +232,12 @@ impl Settled {
             (Err(fault), Err(_)) => return Err(fault),
             // That there are none of one kind says nothing of the other.
             (Err(fault), Ok(none)) | (Ok(none), Err(fault)) if none.data.is_empty() => {
-                return Err(fault);
+                // The server does respond, so the search goes on.
+                let continues_search = fault.continues_search || types.len() > 1;
+                return Err(QueryError {
+                    continues_search,
+                    ..fault
+                });
             }
             (v4, v6) => (v4.unwrap_or_default(), v6.unwrap_or_default()),
         };
@@ -267,7 +260,11 @@ impl Settled {
             let addresses = records.filter_map(|record| record.data.ip_addr());
             addresses.collect::<Vec<_>>()
         });
-        let addresses = usable(v4, v6);
+        let mut addresses = usable(v4, v6);
+        // RFC 6761, section 6.3.
+        if addresses.is_empty() && name.is_localhost() {
+            addresses = usable([Ipv4Addr::LOCALHOST.into()], [Ipv6Addr::LOCALHOST.into()]);
+        }
         (!addresses.is_empty()).then(|| Host {
             addresses,
             ..Host::default()
@@ -275,47 +272,32 @@ impl Settled {
     }
 
     async fn host(&self, text: &str, port: u16) -> Result<Answer, Unanswered> {
-        let (mut ttl, mut passed) = (None, Vec::new());
-        for name in self.candidates(text)? {
-            // A fault ends the search: the next name may be another host's.
-            let host = self.addresses(&name).await?;
-            ttl = host.ttl;
-            let whole = name.to_ascii().into();
-            if host.addresses.is_empty() {
-                passed.push(whole);
-                continue;
-            }
-            let found = host.addresses.iter().map(|address| Found {
-                priority: 0,
-                address: SocketAddr::new(*address, port),
-                weight: 1,
-                target: "".into(),
-            });
-            return Ok(Answer {
-                found: in_order(found),
-                ttl: seconds(ttl),
-                silent: host.silent.map(|of| ("".into(), of)).into_iter().collect(),
-                whole,
-                passed,
-            });
-        }
+        let lookup = |name: Name| async move { self.addresses(&name).await };
+        let exists = |host: &Host| !host.addresses.is_empty();
+        let (answer, host) = self.search(text, lookup, exists).await?;
+        let host: Host = host.unwrap_or_default();
+        let found = host.addresses.iter().map(|address| Found {
+            priority: 0,
+            address: SocketAddr::new(*address, port),
+            weight: 1,
+            target: "".into(),
+        });
         Ok(Answer {
-            ttl: seconds(ttl),
-            ..Answer::default()
+            found: in_order(found),
+            ttl: seconds(host.ttl),
+            silent: host.silent.map(|of| ("".into(), of)).into_iter().collect(),
+            ..answer
         })
     }
 
     async fn service(&self, text: &str) -> Result<Answer, Unanswered> {
-        let (mut records, mut answer) = (Records::default(), Answer::default());
-        for name in self.candidates(text)? {
-            records = self.records(&name, RecordType::SRV).await?;
-            let whole = name.to_ascii().into();
-            if !records.data.is_empty() {
-                answer.whole = whole;
-                break;
-            }
-            answer.passed.push(whole);
-        }
+        let lookup = |name: Name| async move {
+            let mut results = self.client.lookup(&name, &[RecordType::SRV]).await;
+            results.remove(0)
+        };
+        let exists = |records: &Records| !records.data.is_empty();
+        let (mut answer, records) = self.search(text, lookup, exists).await?;
+        let records: Records = records.unwrap_or_default();
         let services = records.data.iter().filter_map(|data| match data {
             // The root is nobody: there is decidedly no such service (RFC 2782).
             RData::SRV(service) if !service.target.is_root() => Some(service),
@@ -339,7 +321,7 @@ impl Settled {
                 Err(why) => {
                     let both = [(label.clone(), false), (label, true)];
                     answer.silent.extend(both);
-                    fault.get_or_insert(why);
+                    fault.get_or_insert(Unanswered(why.text));
                     continue;
                 }
             };
@@ -381,12 +363,6 @@ fn targets(services: &[&SRV]) -> Vec<Name> {
     let targets = targets.into_iter().map(|(_, target)| target);
     let targets = targets.filter(|target| seen.insert(*target));
     targets.take(TARGETS_MAX).cloned().collect()
-}
-
-fn server(address: &SocketAddr) -> NameServerConfig {
-    let mut ways = vec![ConnectionConfig::udp(), ConnectionConfig::tcp()];
-    ways.iter_mut().for_each(|way| way.port = address.port());
-    NameServerConfig::new(address.ip(), true, ways)
 }
 
 fn seconds(ttl: Option<u32>) -> Option<Duration> {

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use dns::{DnsServer, Mood};
-use proxy_config::compiled::{Endpoint, Origin};
-use proxy_config::{DnsName, ENDPOINTS_MAX};
+use proxy_config::compiled::{Endpoint, Origin, Target};
+use proxy_config::{DnsName, ENDPOINTS_MAX, compile, parse_documents};
 use proxy_dns::{Kept, Names, Resolver, Times};
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -45,7 +45,7 @@ impl Rig {
     ) -> Self {
         let told = Told::default();
         let hears = told.clone();
-        let resolver = Resolver::new(vec![server.address]);
+        let resolver = Resolver::new(vec![server.address]).with_timeout(Duration::from_secs(2));
         let names = Names::new(resolver, times, before, move |moved| {
             hears.lock().unwrap().extend(moved);
         });
@@ -175,6 +175,39 @@ async fn a_service_has_hosts_ports_ranks_and_weights() {
     // The root: there is decidedly no such service.
     server.service("_http._tcp.shop.test", &[(0, 0, 0, "")]);
     rig.until(name, &[]).await;
+}
+
+#[tokio::test]
+async fn the_addresses_of_an_srv_target_share_its_weight() {
+    let server = DnsServer::start(60);
+    let name = "srv:_http._tcp.shop.test";
+    let hosts = [
+        (0, 1, 80, "one.test"),
+        (0, 1, 80, "three.test"),
+        (0, 4, 80, "two.test"),
+    ];
+    server.service("_http._tcp.shop.test", &hosts);
+    server.host("one.test", &["10.0.1.1"]);
+    server.host("two.test", &["10.0.2.1", "10.0.2.2"]);
+    server.host("three.test", &["10.0.3.1", "10.0.3.2", "10.0.3.3"]);
+    let rig = Rig::start(&server, Vec::new(), &[name]).await;
+    let text = format!("{{kind: Cluster, name: a, endpoints: ['10.0.0.1:80', '{name}']}}");
+    let set = parse_documents("in", &text).unwrap().into_iter().collect();
+    let checked = compile(&set, &target(), None, Default::default());
+    let cluster = checked.config.clusters.values().next().unwrap();
+    let found = rig.told.lock().unwrap()[0].1.clone();
+    let cluster = cluster.with_found(|_| Some(&found));
+    let weights: Vec<u32> = cluster.endpoints.iter().map(|one| one.weight).collect();
+    // The static endpoint, then the targets with one, two and three addresses: 1 : 1 : 4 : 1.
+    assert_eq!(weights, [3, 3, 6, 6, 1, 1, 1]);
+}
+
+fn target() -> Target {
+    Target {
+        node: "n1".parse().unwrap(),
+        labels: Default::default(),
+        proxy_ip: [127, 0, 0, 1].into(),
+    }
 }
 
 #[tokio::test]

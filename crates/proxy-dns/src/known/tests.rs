@@ -152,3 +152,30 @@ fn what_was_not_said_stays_as_it_was_and_no_more() {
     asked.learn(of(vec![found("c.", "10.0.0.3:5")], &[("b.", false)]));
     assert_eq!(asked.ports(), [4, 5]);
 }
+
+#[test]
+fn a_failure_in_the_search_list_matters_only_for_the_name_in_use() {
+    let of = |whole: &str, failed: &str, addresses: &[&str]| Answer {
+        whole: whole.into(),
+        failed: vec![(failed.into(), Unanswered("SERVFAIL".to_owned()))],
+        ..answer(30, addresses).unwrap()
+    };
+    let mut asked = Asked::new();
+    asked.learn(Ok(of("", "api.a.", &[])));
+    assert_eq!(asked.known.trouble.as_ref().unwrap().text, "SERVFAIL");
+    asked.learn(Ok(of("api.b.", "api.a.", &["10.0.0.1:1"])));
+    assert!(asked.known.trouble.is_none());
+    for _ in 0..10 {
+        asked.learn(Ok(of("api.c.", "api.b.", &["10.0.0.2:2"])));
+    }
+    assert_eq!(asked.ports(), [1]);
+    // A domain that always fails does not keep a deleted name alive.
+    for _ in 0..2 {
+        let passed = vec!["api.b.".into()];
+        asked.learn(Ok(Answer {
+            passed,
+            ..of("", "api.a.", &[])
+        }));
+    }
+    assert!(asked.ports().is_empty());
+}

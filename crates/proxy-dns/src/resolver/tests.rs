@@ -2,6 +2,7 @@
 
 #[path = "../../../../tests/harness/dns.rs"]
 mod dns;
+mod servers;
 
 use dns::DnsServer;
 
@@ -9,11 +10,11 @@ use super::*;
 
 /// Asks this server, as a machine does whose domain is `corp.test`.
 fn settled(dns: &DnsServer, hosts: &str) -> Settled {
-    let domain = Name::from_ascii("corp.test.").unwrap();
-    let config = ResolverConfig::from_parts(None, vec![domain], vec![server(&dns.address)]);
-    let mut known = Hosts::default();
-    known.read_hosts_conf(hosts.as_bytes()).unwrap();
-    Settled::with(config, ResolverOpts::default(), known).unwrap()
+    let settings = Settings {
+        servers: vec![dns.address],
+        ..Settings::parse("search corp.test", None)
+    };
+    Settled::with(settings, hosts.as_bytes())
 }
 
 async fn addresses(settled: &Settled, name: &str) -> Vec<String> {
@@ -30,6 +31,10 @@ async fn the_file_of_hosts_comes_first_and_dns_adds_nothing_to_it() {
     let settled = settled(&dns, "10.0.0.8 api\n::1 db.test\n");
     assert_eq!(addresses(&settled, "api").await, ["10.0.0.8:80"]);
     assert_eq!(addresses(&settled, "db.test").await, ["[::1]:80"]);
+    assert_eq!(
+        addresses(&settled, "app.localhost").await[0],
+        "127.0.0.1:80"
+    );
     assert_eq!(dns.questions(), 0);
     assert_eq!(addresses(&settled, "api.corp").await, Vec::<String>::new());
     assert!(dns.questions() > 0);
