@@ -375,6 +375,14 @@ fn bad_config_that_is_put_as_a_key_is_refused_by_the_leader() {
     let better = good.replace("\"endpoints\"", "\"balance\":\"random\",\"endpoints\"");
     put(ONE_KEY, &better).ok();
     assert_eq!(stored(&mesh).0, before.0 + 1);
+    // YAML is accepted too, and stored as canonical JSON.
+    let yaml = format!(
+        "endpoints: [{}]\nconnect_timeout: 0.25s\n",
+        upstream.address
+    );
+    put(ONE_KEY, &yaml).ok();
+    let value = mesh.skein(&["get", ONE_KEY]).ok().stdout;
+    assert!(value.contains(r#""connect_timeout":"250ms""#), "{value}");
 }
 
 #[test]

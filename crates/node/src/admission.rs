@@ -4,6 +4,8 @@
 //! Secrets are sealed on the way (`secrets`).
 //! Never writes; never looks at keys outside the config.
 
+mod canonical;
+
 use bytes::Bytes;
 use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, Version};
 use proxy_config::{Change, ConfigSet, Fault, check_registration, newer_than};
@@ -38,9 +40,16 @@ impl ConfigAdmission {
 
 impl Admission for ConfigAdmission {
     fn admit(&self, image: &Image, command: Command) -> Result<Command, Refusal> {
-        let command = secrets::sealed(&self.keys, image, command, Purpose::Store)?;
-        self.judge(image, &command)?;
-        Ok(command)
+        let admit = |command| {
+            let command = secrets::sealed(&self.keys, image, command, Purpose::Store)?;
+            self.judge(image, &command).map(|()| command)
+        };
+        // Values nearly always arrive in the stored form, so only a refusal pays for a second look.
+        admit(command.clone()).or_else(|refusal| match canonical::rewrite(&self.keys, command) {
+            Ok(Some(rewritten)) => admit(rewritten),
+            Ok(None) => Err(refusal),
+            Err(faults) => Err(told(&faults)),
+        })
     }
 
     fn conceal(&self, command: Command) -> Command {

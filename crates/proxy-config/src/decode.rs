@@ -5,6 +5,9 @@
 
 mod access;
 mod error;
+mod foreign;
+mod keyword;
+mod scalar;
 
 use std::cell::RefCell;
 use std::fmt;
@@ -15,9 +18,22 @@ use crate::fault::suggest;
 use crate::tree::{Node, Place, Style, Value};
 use access::{Fields, Items};
 pub(crate) use error::DecodeError;
+pub(crate) use keyword::Keyword;
+use scalar::{Refusal, Scalar};
 
 /// The most faults that are told of one document.
 const FAULTS_MAX: usize = 64;
+
+/// What is being decoded, which decides the spellings that are accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Input {
+    /// A value in the store: only the spellings that every version of Skein reads.
+    Stored,
+    /// A resource as a person wrote it: every unambiguous spelling.
+    Resource,
+    /// Any other settings that a person wrote. Errors do not point to fields of resources.
+    Settings,
+}
 
 /// One fault of a tree.
 #[derive(Debug)]
@@ -33,6 +49,7 @@ pub(crate) struct Finding {
 pub(crate) fn decode<T: DeserializeOwned>(
     node: &Node,
     elsewhere: &'static [&'static str],
+    input: Input,
 ) -> Result<T, Vec<Finding>> {
     let mut findings = Vec::new();
     while findings.len() < FAULTS_MAX {
@@ -42,6 +59,7 @@ pub(crate) fn decode<T: DeserializeOwned>(
             step: None,
             unknown: &unknown,
             elsewhere,
+            input,
         };
         let result = T::deserialize(root).map_err(|error| error.locate(&root));
         findings.append(&mut unknown.into_inner());
@@ -113,6 +131,7 @@ struct Decoder<'a> {
     /// Unknown fields: told, and passed over.
     unknown: &'a RefCell<Vec<Finding>>,
     elsewhere: &'static [&'static str],
+    input: Input,
 }
 
 impl<'a> Decoder<'a> {
@@ -120,7 +139,19 @@ impl<'a> Decoder<'a> {
         self.step.map(Step::to_string).unwrap_or_default()
     }
 
+    /// The name of the field whose value this is; empty for the root and for list items.
+    fn field_name(&self) -> &'a str {
+        match self.step.map(|step| step.name) {
+            Some(StepName::Field(name)) => name,
+            _ => "",
+        }
+    }
+
     fn mismatch(&self, expected: &str) -> DecodeError {
+        self.mismatch_with(expected, &format!("give {expected}"))
+    }
+
+    fn mismatch_with(&self, expected: &str, remedy: &str) -> DecodeError {
         let found = match &self.node.value {
             _ if self.node.is_nothing() => "nothing".to_owned(),
             Value::Scalar(text, Style::Quoted) => format!("the text {text:?}"),
@@ -129,9 +160,9 @@ impl<'a> Decoder<'a> {
             Value::Map(_) => "a map".to_owned(),
         };
         let remedy = if self.node.is_nothing() {
-            "give a value or leave the field out".to_owned()
+            "give a value or leave the field out"
         } else {
-            format!("give {expected}")
+            remedy
         };
         let text = format!("expected {expected}, found {found}; {remedy}");
         DecodeError::from_text(text).locate(self)
@@ -139,17 +170,34 @@ impl<'a> Decoder<'a> {
 
     /// The scalar as a text.
     fn as_text(&self) -> Result<&'a str, DecodeError> {
-        self.node.text().ok_or_else(|| self.mismatch("text"))
+        self.node.text().ok_or_else(|| {
+            // Envoy's long form of a duration.
+            match self
+                .node
+                .field("seconds")
+                .or_else(|| self.node.field("nanos"))
+            {
+                Some(_) => self.mismatch_with("text", "write a duration as 5s or 250ms"),
+                None => self.mismatch("text"),
+            }
+        })
     }
 
-    /// The scalar as a number or truth value.
-    fn as_word<T: std::str::FromStr>(&self, expected: &str) -> Result<T, DecodeError> {
-        match &self.node.value {
-            Value::Scalar(text, Style::Plain | Style::Bare) => {
-                text.parse().map_err(|_| self.mismatch(expected))
+    /// The scalar as a number or boolean.
+    fn as_scalar<T: Scalar>(&self, expected: &str) -> Result<T, DecodeError> {
+        let read = match (&self.node.value, self.input) {
+            (Value::Scalar(text, Style::Plain | Style::Bare), Input::Stored) => {
+                text.parse().map_err(|_| Refusal::Invalid)
             }
-            _ => Err(self.mismatch(expected)),
-        }
+            (Value::Scalar(text, _), Input::Resource | Input::Settings) => {
+                T::read(scalar::without_percent_sign(self.field_name(), text))
+            }
+            _ => Err(Refusal::Invalid),
+        };
+        read.map_err(|refusal| match refusal {
+            Refusal::Invalid => self.mismatch(expected),
+            Refusal::Ambiguous(remedy) => self.mismatch_with(expected, remedy),
+        })
     }
 
     fn items<'de, V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
@@ -161,7 +209,7 @@ impl<'a> Decoder<'a> {
                     next: 0,
                 })
                 .map_err(|error| error.locate(&self)),
-            _ => Err(self.mismatch("a list")),
+            _ => Err(self.mismatch_with("a list", "give a list, such as [a] or [a, b]")),
         }
     }
 
@@ -171,7 +219,8 @@ impl<'a> Decoder<'a> {
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
         let Value::Map(entries) = &self.node.value else {
-            return Err(self.mismatch("a map of fields"));
+            let remedy = foreign::map_remedy(self.field_name(), known.unwrap_or_default());
+            return Err(self.mismatch_with("a map of fields", remedy));
         };
         visitor
             .visit_map(Fields {
@@ -187,7 +236,7 @@ impl<'a> Decoder<'a> {
 macro_rules! numbers {
     ($($method:ident $visit:ident $type:ty, $expected:literal;)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
-            let number: $type = self.as_word($expected)?;
+            let number: $type = self.as_scalar($expected)?;
             visitor.$visit(number).map_err(|error: DecodeError| error.locate(&self))
         }
     )*};
@@ -195,6 +244,11 @@ macro_rules! numbers {
 
 impl<'de> Deserializer<'de> for Decoder<'_> {
     type Error = DecodeError;
+
+    /// This is how types with several spellings learn that they are read from the store.
+    fn is_human_readable(&self) -> bool {
+        self.input != Input::Stored
+    }
 
     /// Asked for by fields with a short and a long form.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
@@ -267,13 +321,12 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
 
     fn deserialize_enum<V: Visitor<'de>>(
         self,
-        _: &'static str,
-        _: &'static [&'static str],
+        name: &'static str,
+        known: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
-        let word = serde::de::value::StrDeserializer::new(self.as_text()?);
-        visitor
-            .visit_enum(word)
+        Keyword::new(self.as_text()?, self.is_human_readable())
+            .deserialize_enum(name, known, visitor)
             .map_err(|error: DecodeError| error.locate(&self))
     }
 
@@ -287,19 +340,11 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
 }
 
 /// The text for a field that a struct does not have.
-fn unknown_field(name: &str, known: &[&str]) -> String {
+fn unknown_field(name: &str, known: &[&str], input: Input) -> String {
     if name == "filters" {
         return format!("`{name}` is not supported yet; remove it");
     }
-    // Who knows Envoy gets a straight answer.
-    let ours = match name {
-        "direct_response" => "respond",
-        "outlier_detection" => "outlier",
-        "hash_policy" => "hash",
-        _ => "",
-    };
-    match known.contains(&ours) {
-        true => format!("unknown field `{name}`; here it is `{ours}`"),
-        false => format!("unknown field `{name}`; {}", suggest(name, known)),
-    }
+    let foreign = (input != Input::Settings).then(|| foreign::field_remedy(name, known));
+    let remedy = foreign.flatten().unwrap_or_else(|| suggest(name, known));
+    format!("unknown field `{name}`; {remedy}")
 }

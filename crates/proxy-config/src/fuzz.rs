@@ -46,13 +46,17 @@ fn yaml(bytes: &[u8]) {
     compiles(&resources.into_iter().collect());
 }
 
-/// What the store could hold under the keys of each kind.
+/// What the store could hold, or a client could put, under the keys of each kind.
 fn json(bytes: &[u8]) {
     for kind in Kind::ALL {
         let key = format!("/skein/config/default/{kind}/a");
         if let Ok(resource) = parse_value(&key, bytes) {
             assert_eq!(resource.key(), key);
             compiles(&std::iter::once(resource).collect());
+        }
+        if let Ok(resource) = parse_put(&key, bytes) {
+            let stored = parse_value(&key, &resource.canonical_json());
+            assert_eq!(stored.expect("canonical JSON"), resource);
         }
     }
 }

@@ -11,6 +11,7 @@ mod clusters;
 mod compile;
 pub mod compiled;
 mod connections;
+mod decimal;
 mod decode;
 mod diff;
 mod expect;
@@ -61,10 +62,14 @@ pub use graph::{Graph, GraphEdge, GraphNode, GraphNodeKind, graph, graph_with};
 pub use header::{HeaderChange, HeaderChanges, HeaderTemplate, Variable};
 pub use host::{Authority, Domain, HostFault, normalize_host, split_host};
 pub use origin::ENDPOINTS_MAX;
-pub use parse::{parse_documents, parse_sources, parse_value};
+pub use parse::{
+    decode_text, parse_documents, parse_put, parse_settings, parse_sources, parse_value,
+};
 pub use path::{EscapedSlashes, PathFault, RequestPath, normalize_path};
 pub use pattern::{PathTemplate, Pattern};
-pub use registration::{REGISTRATION_BYTES_MAX, Registration, Registry, check_registration};
+pub use registration::{
+    REGISTRATION_BYTES_MAX, Registration, Registry, canonical_registration, check_registration,
+};
 pub use resource::{Kind, ParseKindError, RESOURCE_BYTES_MAX, Resource, ResourceId};
 pub use rewrite::{RewriteFault, SearchPattern, TemplateText};
 pub use router::{
@@ -75,7 +80,7 @@ pub use schema::json_schema;
 pub use set::{Change, ConfigSet};
 pub use since::newer_than;
 pub use tree::INPUT_BYTES_MAX;
-pub use units::{Size, Time, UnitFault};
+pub use units::{Size, Time, UnitFault, parse_duration};
 pub use words::{
     Address, AlpnName, Bind, CertificatePem, DEFAULT_NAMESPACE, DnsName, FilePath, GrpcName,
     HeaderName, HeaderText, HostPort, Method, Name, Network, PathText, PrivateKey, ProbePath,

@@ -4,6 +4,10 @@
 //! Never links.
 
 mod alone;
+mod diagnose;
+mod lenient;
+#[cfg(test)]
+mod spelling_tests;
 #[cfg(test)]
 mod tests;
 
@@ -12,7 +16,7 @@ use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 
-use crate::decode::{Finding, decode};
+use crate::decode::{Finding, Input, decode};
 use crate::fault::{Fault, Location};
 use crate::resource::{
     ClusterSpec, DefaultsSpec, Kind, ListenerSpec, Metadata, RESOURCE_BYTES_MAX, Resource,
@@ -20,6 +24,8 @@ use crate::resource::{
 };
 use crate::tree::{Entry, Node, Place, Style, SyntaxFault, Value, parse_json, parse_yaml};
 use crate::words::DEFAULT_NAMESPACE;
+
+pub use lenient::{decode_text, parse_put, parse_settings};
 
 /// A longer name is none, and is not told.
 const NAME_BYTES_TOLD: usize = 64;
@@ -43,19 +49,9 @@ pub fn parse_sources<'a>(
     let mut resources = Vec::new();
     let mut faults = Vec::new();
     for (source, text) in sources {
-        let reader = Reader {
-            file: Some(source.into()),
-        };
-        match parse_yaml(text) {
-            Err(fault) => faults.push(reader.syntax(source, &fault)),
-            Ok(documents) => {
-                for (index, document) in documents.into_iter().enumerate() {
-                    match reader.read(document, &format!("{source}: document {}", index + 1)) {
-                        Ok(resource) => resources.push(resource),
-                        Err(mut found) => faults.append(&mut found),
-                    }
-                }
-            }
+        match diagnose::with_causes(source, text, |text| read_source(source, text)) {
+            Ok(mut found) => resources.append(&mut found),
+            Err(mut found) => faults.append(&mut found),
         }
     }
     let mut seen: HashMap<ResourceId, &Resource> = HashMap::new();
@@ -78,30 +74,38 @@ pub fn parse_sources<'a>(
     }
 }
 
-/// Reads what the store holds under `key`.
+fn read_source(source: &str, text: &str) -> Result<Vec<Resource>, Vec<Fault>> {
+    let reader = Reader::lenient(source);
+    let documents = parse_yaml(text).map_err(|fault| vec![reader.syntax(source, &fault)])?;
+    let (mut resources, mut faults) = (Vec::new(), Vec::new());
+    for (index, document) in documents.into_iter().enumerate() {
+        match reader.read(document, &format!("{source}: document {}", index + 1)) {
+            Ok(resource) => resources.push(resource),
+            Err(mut found) => faults.append(&mut found),
+        }
+    }
+    match faults.is_empty() {
+        true => Ok(resources),
+        false => Err(faults),
+    }
+}
+
+/// Reads what the store holds under `key`: JSON, in the spellings that every version reads.
 ///
 /// # Errors
 /// All faults of the value, also where it says another kind or name than its key.
 pub fn parse_value(key: &str, value: &[u8]) -> Result<Resource, Vec<Fault>> {
-    let Some(id) = ResourceId::from_key(key) else {
-        let text = "this is not the key of a resource; write /skein/config/<namespace>/<kind>/<name>, \
-                    or use `skein apply`";
-        return Err(vec![Fault::new(key, "", text)]);
-    };
+    let id = id_of_key(key)?;
     let label = id.to_string();
-    let reader = Reader { file: None };
+    let reader = Reader {
+        file: None,
+        input: Input::Stored,
+    };
     let mut resource = match parse_json(value) {
         Ok(tree) => reader.read(tree, &label)?,
         Err(fault) => return Err(vec![reader.syntax(&label, &fault)]),
     };
-    if resource.id() != id {
-        let text = format!(
-            "the value under this key says that it is {}; write it under {}",
-            resource.id(),
-            resource.key()
-        );
-        return Err(vec![Fault::new(label, "", &text)]);
-    }
+    check_id(&resource, &id)?;
     // It stays for long, and may have thousands of routes.
     if let Spec::VirtualHost(spec) = &mut resource.spec {
         spec.routes.shrink_to_fit();
@@ -109,13 +113,42 @@ pub fn parse_value(key: &str, value: &[u8]) -> Result<Resource, Vec<Fault>> {
     Ok(resource)
 }
 
+fn id_of_key(key: &str) -> Result<ResourceId, Vec<Fault>> {
+    ResourceId::from_key(key).ok_or_else(|| {
+        let text = "this is not the key of a resource; write /skein/config/<namespace>/<kind>/<name>, \
+                    or use `skein apply`";
+        vec![Fault::new(key, "", text)]
+    })
+}
+
+fn check_id(resource: &Resource, id: &ResourceId) -> Result<(), Vec<Fault>> {
+    if resource.id() == *id {
+        return Ok(());
+    }
+    let text = format!(
+        "the value under this key says that it is {}; write it under {}",
+        resource.id(),
+        resource.key()
+    );
+    Err(vec![Fault::new(id.to_string(), "", &text)])
+}
+
 /// Turns trees into resources.
 struct Reader {
     /// The input's name; none for stored values, which have no places either.
     file: Option<Arc<str>>,
+    input: Input,
 }
 
 impl Reader {
+    /// A reader of what a person wrote in `source`.
+    fn lenient(source: &str) -> Self {
+        Self {
+            file: Some(source.into()),
+            input: Input::Resource,
+        }
+    }
+
     fn location(&self, place: Place) -> Option<Location> {
         let file = self.file.clone()?;
         (place.line > 0).then_some(Location {
@@ -139,13 +172,13 @@ impl Reader {
             findings.into_iter().map(fault).collect()
         };
         let spec = match kind {
-            Kind::Defaults => spec::<DefaultsSpec>(&rest).map(Spec::Defaults),
-            Kind::Cluster => spec::<Box<ClusterSpec>>(&rest).map(Spec::Cluster),
-            Kind::VirtualHost => spec::<VirtualHostSpec>(&rest).map(Spec::VirtualHost),
-            Kind::Listener => spec::<ListenerSpec>(&rest).map(Spec::Listener),
-            Kind::Secret => spec::<SecretSpec>(&rest).map(Spec::Secret),
+            Kind::Defaults => spec::<DefaultsSpec>(&rest, self.input).map(Spec::Defaults),
+            Kind::Cluster => spec::<Box<ClusterSpec>>(&rest, self.input).map(Spec::Cluster),
+            Kind::VirtualHost => spec::<VirtualHostSpec>(&rest, self.input).map(Spec::VirtualHost),
+            Kind::Listener => spec::<ListenerSpec>(&rest, self.input).map(Spec::Listener),
+            Kind::Secret => spec::<SecretSpec>(&rest, self.input).map(Spec::Secret),
         };
-        match (decode::<Metadata>(&metadata, &[]), spec) {
+        match (decode::<Metadata>(&metadata, &[], self.input), spec) {
             (Ok(metadata), Ok(spec)) => {
                 let resource = Resource {
                     metadata,
@@ -156,7 +189,7 @@ impl Reader {
                 let size = resource.canonical_json().len();
                 if size > RESOURCE_BYTES_MAX {
                     let text = format!(
-                        "it has {size} bytes, more than the limit of {} KiB; split it",
+                        "its stored form has {size} bytes, more than the limit of {} KiB; split it",
                         RESOURCE_BYTES_MAX >> 10
                     );
                     findings.push(Finding {
@@ -194,13 +227,20 @@ impl Reader {
             ));
         }
         let Some(node) = tree.field("kind") else {
-            let text = format!("`kind` is missing; {}", Kind::suggest(""));
+            let text = match tree.field("static_resources") {
+                Some(_) => {
+                    "this is an Envoy bootstrap file; write one document for each Listener, \
+                            VirtualHost and Cluster, as docs/coming-from.md shows"
+                        .to_owned()
+                }
+                None => format!("`kind` is missing; {}", Kind::suggest("")),
+            };
             return Err(fault("", &text, tree));
         };
         let word = node.text().unwrap_or_default();
-        let kind = Kind::ALL
-            .into_iter()
-            .find(|kind| kind.as_str() == word)
+        let is_lenient = self.input != Input::Stored;
+        let kind = (word.parse::<Kind>().ok())
+            .filter(|kind| is_lenient || kind.as_str() == word)
             .ok_or_else(|| {
                 fault(
                     "kind",
@@ -224,7 +264,12 @@ impl Reader {
         };
         let schema = tree.field("schema");
         let is_ours = |node: &Node| match &node.value {
-            Value::Scalar(text, Style::Plain | Style::Bare) => **text == *SCHEMA.to_string(),
+            Value::Scalar(text, Style::Plain | Style::Bare) if !is_lenient => {
+                **text == *SCHEMA.to_string()
+            }
+            Value::Scalar(..) if is_lenient => {
+                decode::<u32>(node, &[], self.input).is_ok_and(|schema| schema == SCHEMA)
+            }
             _ => false,
         };
         match schema.filter(|node| !is_ours(node)) {
@@ -240,7 +285,7 @@ impl Reader {
     }
 }
 
-fn spec<T: DeserializeOwned>(rest: &Node) -> Result<T, Vec<Finding>> {
+fn spec<T: DeserializeOwned>(rest: &Node, input: Input) -> Result<T, Vec<Finding>> {
     const COMMON_FIELDS: &[&str] = &[
         "kind",
         "schema",
@@ -250,7 +295,7 @@ fn spec<T: DeserializeOwned>(rest: &Node) -> Result<T, Vec<Finding>> {
         "annotations",
         "nodes",
     ];
-    decode(rest, COMMON_FIELDS)
+    decode(rest, COMMON_FIELDS, input)
 }
 
 /// Parts the fields of [`Metadata`] from those of the kind; what `head` read goes.

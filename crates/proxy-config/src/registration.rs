@@ -17,6 +17,7 @@ use crate::compiled::{Endpoint, ResourceName, Source};
 use crate::fault::Fault;
 use crate::host::normalize_host;
 use crate::origin::PRIORITY_MAX;
+use crate::parse::{decode_text, parse_settings};
 use crate::set::Change;
 use crate::words::{Address, Name};
 
@@ -189,6 +190,17 @@ pub fn check_registration(key: &[u8], value: &[u8]) -> Option<Fault> {
             .map(|text| fault(&service, &id, &text)),
         Err(text_of_fault) => Some(Fault::new(&*text, "key", &text_of_fault)),
     }
+}
+
+/// The stored form of a registration that is written as YAML, or as JSON with spellings that only
+/// people use, such as `"weight": "2"`. `None` if the value is not such a map.
+pub fn canonical_registration(value: &[u8]) -> Option<Vec<u8>> {
+    if value.len() > REGISTRATION_BYTES_MAX {
+        return None;
+    }
+    let text = decode_text("value", value).ok()?;
+    let fields: Fields = parse_settings("value", &text).ok()?;
+    serde_json::to_vec(&fields).ok()
 }
 
 fn fault(service: &ResourceName, id: &str, text: &str) -> Fault {

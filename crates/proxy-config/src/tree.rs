@@ -3,11 +3,13 @@
 //! Owns the composition of YAML events and of JSON into one shape, within limits. Never decides
 //! what a field means.
 
+mod encoding;
 mod json;
 mod yaml;
 
 use std::cell::Cell;
 
+pub(crate) use encoding::{check_size, decode_bytes};
 pub(crate) use json::parse_json;
 pub(crate) use yaml::parse_yaml;
 
@@ -72,7 +74,7 @@ pub(crate) struct SyntaxFault {
 }
 
 impl SyntaxFault {
-    fn new(text: impl Into<String>, place: Place) -> Self {
+    pub(crate) fn new(text: impl Into<String>, place: Place) -> Self {
         Self {
             text: text.into(),
             place,

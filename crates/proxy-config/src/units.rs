@@ -1,11 +1,13 @@
-//! Durations and sizes as config writes them: `500ms`, `64KiB`.
+//! Durations and sizes: the one grammar of config files and command-line flags.
 //!
-//! Owns their canonical text: the largest unit that needs no fraction.
+//! Every unambiguous spelling is accepted (`0.25s`, `1h 30m`, `1.5 MiB`). The canonical text, which
+//! is the stored form, uses the largest unit that needs no fraction.
 
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use crate::decimal::{Decimal, has_comma, has_thousands_point};
 use crate::words::text_form;
 
 /// The longest duration; more is surely a mistake and is refused.
@@ -13,6 +15,7 @@ const TIME_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The largest size; more is surely a mistake and is refused.
 const SIZE_MAX: u64 = 1 << 40;
 
+/// The units of the stored form, in milliseconds. Older nodes read no others.
 const TIME_UNITS: [(&str, u64); 5] = [
     ("d", 86_400_000),
     ("h", 3_600_000),
@@ -20,6 +23,7 @@ const TIME_UNITS: [(&str, u64); 5] = [
     ("s", 1000),
     ("ms", 1),
 ];
+/// The units of the stored form, in bytes. Older nodes read no others.
 const SIZE_UNITS: [(&str, u64); 4] = [
     ("GiB", 1 << 30),
     ("MiB", 1 << 20),
@@ -27,68 +31,144 @@ const SIZE_UNITS: [(&str, u64); 4] = [
     ("B", 1),
 ];
 
-/// A duration: whole numbers with units, such as `500ms`, `2s` or `1h30m`.
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
+/// A duration of at most 365 days, in whole milliseconds: `500ms`, `0.25s` or `1h30m`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Time(pub Duration);
 
-/// A number of bytes: a whole number with a unit, such as `64KiB`.
+/// A number of bytes: `64KiB`, `1.5MiB` or `65536`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Size(pub u64);
 
-/// The text is no duration or size.
+/// The text is not a duration or size.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UnitFault {
     /// Not of the form number and unit.
-    #[error(
-        "`{0}` is not a duration; write a whole number and a unit, such as 500ms, 2s, 5m or 1h"
-    )]
+    #[error("`{0}` is not a duration; write a number and a unit, such as 500ms, 2.5s, 1h30m or 3d")]
     Time(String),
+    /// A bare number: nginx would read seconds, HAProxy milliseconds.
+    #[error("`{0}` has no unit; write {0}s for seconds or {0}ms for milliseconds")]
+    NoTimeUnit(String),
+    /// `M` means months to nginx and systemd.
+    #[error(
+        "`{0}` is ambiguous: `M` may mean minutes or months; write `m` for minutes, `d` for days"
+    )]
+    MinutesOrMonths(String),
+    /// Not a whole number of milliseconds.
+    #[error("`{0}` is finer than a millisecond; round it to whole milliseconds")]
+    TimeTooFine(String),
     /// More than `TIME_MAX`.
     #[error("`{0}` is more than 365 days; give a shorter time")]
     TimeTooLong(String),
     /// Not of the form number and unit.
-    #[error("`{0}` is not a size; write a whole number and a unit, such as 512B, 64KiB or 1MiB")]
+    #[error("`{0}` is not a size; write a number and a unit, such as 512B, 64KiB or 1.5MiB")]
     Size(String),
+    /// A unit such as `MB` or `m`, which programs disagree on.
+    #[error(
+        "`{text}` is ambiguous: programs count that unit in powers of 1000 or of 1024; \
+         write {binary}, or {decimal}B"
+    )]
+    DecimalOrBinary {
+        /// The size as it was written.
+        text: String,
+        /// The size with the binary unit.
+        binary: String,
+        /// The number of bytes with the decimal unit.
+        decimal: u128,
+    },
     /// More than `SIZE_MAX`.
     #[error("`{0}` is more than 1024 GiB; give a smaller size")]
     SizeTooLarge(String),
+    /// A separator that depends on the locale.
+    #[error(
+        "`{0}` is ambiguous: the separator may mark decimals or thousands; \
+         write a point for decimals and nothing between thousands"
+    )]
+    Separator(String),
 }
 
-/// Takes one number and its unit off the front: the count in the smallest unit, and the rest.
-fn take<'a>(text: &'a str, units: &[(&str, u64)]) -> Option<(u64, &'a str)> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, rest) = text.split_at(digits);
-    let letters = rest.bytes().take_while(u8::is_ascii_alphabetic).count();
-    let (unit, rest) = rest.split_at(letters);
-    let (_, factor) = units.iter().find(|(name, _)| *name == unit)?;
-    let number: u64 = if number.len() > 18 {
-        u64::MAX
-    } else {
-        number.parse().ok()?
+/// Parses a duration like [`Time`], but without its limit of 365 days.
+///
+/// # Errors
+/// The text is not a duration, is ambiguous, or is not a whole number of milliseconds.
+pub fn parse_duration(text: &str) -> Result<Duration, UnitFault> {
+    let text = text.trim();
+    if has_comma(text) {
+        return Err(UnitFault::Separator(text.to_owned()));
+    }
+    let invalid = || UnitFault::Time(text.to_owned());
+    let too_fine = || UnitFault::TimeTooFine(text.to_owned());
+    let expanded = expand_iso_8601(text);
+    let mut rest = expanded.as_deref().unwrap_or(text);
+    rest = rest.strip_prefix('+').unwrap_or(rest);
+    if let Some((number, "")) = Decimal::split_off(rest) {
+        return match number.is_zero() {
+            true => Ok(Duration::ZERO),
+            false => Err(UnitFault::NoTimeUnit(text.to_owned())),
+        };
+    }
+    let mut nanos = 0u128;
+    loop {
+        let (number, unit, after) = split_term(rest).ok_or_else(invalid)?;
+        if unit == "M" {
+            return Err(UnitFault::MinutesOrMonths(text.to_owned()));
+        }
+        let term = number.times(nanos_per(unit).ok_or_else(invalid)?);
+        if !term.is_exact {
+            return Err(too_fine());
+        }
+        nanos = nanos.saturating_add(term.value);
+        rest = after.trim_start();
+        if rest.is_empty() {
+            break;
+        }
+    }
+    let millis = u64::try_from(nanos / u128::from(NANOS_PER_MILLI));
+    let millis = millis.map_err(|_| UnitFault::TimeTooLong(text.to_owned()))?;
+    match nanos.is_multiple_of(NANOS_PER_MILLI.into()) {
+        true => Ok(Duration::from_millis(millis)),
+        false => Err(too_fine()),
+    }
+}
+
+/// Rewrites `P1DT2H30M` as `1D2h30m`. Months stay `M`, and so are refused.
+fn expand_iso_8601(text: &str) -> Option<String> {
+    let period = text.strip_prefix('P')?;
+    let (days, time) = period.split_once('T').unwrap_or((period, ""));
+    Some(format!("{days}{}", time.to_ascii_lowercase()))
+}
+
+/// Splits off one number and its unit, which may be empty.
+fn split_term(text: &str) -> Option<(Decimal, &str, &str)> {
+    let (number, rest) = Decimal::split_off(text)?;
+    let rest = rest.trim_start();
+    let after = rest.trim_start_matches(char::is_alphabetic);
+    Some((number, &rest[..rest.len() - after.len()], after))
+}
+
+fn nanos_per(unit: &str) -> Option<u64> {
+    let millis = match &*unit.to_ascii_lowercase() {
+        "ns" => return Some(1),
+        "us" | "\u{b5}s" | "\u{3bc}s" => return Some(1000),
+        "ms" | "msec" | "msecs" | "millis" | "millisecond" | "milliseconds" => 1,
+        "s" | "sec" | "secs" | "second" | "seconds" => 1000,
+        "m" | "min" | "mins" | "minute" | "minutes" => 60_000,
+        "h" | "hr" | "hrs" | "hour" | "hours" => 3_600_000,
+        "d" | "day" | "days" => 86_400_000,
+        "w" | "week" | "weeks" => 7 * 86_400_000,
+        _ => return None,
     };
-    Some((number.saturating_mul(*factor), rest))
+    Some(millis * NANOS_PER_MILLI)
 }
 
 impl FromStr for Time {
     type Err = UnitFault;
 
     fn from_str(text: &str) -> Result<Self, UnitFault> {
-        let mut total = 0u64;
-        let mut rest = text;
-        loop {
-            let (count, behind) =
-                take(rest, &TIME_UNITS).ok_or_else(|| UnitFault::Time(text.to_owned()))?;
-            total = total.saturating_add(count);
-            if behind.is_empty() {
-                break;
-            }
-            rest = behind;
-        }
-        let time = Duration::from_millis(total);
-        if time > TIME_MAX {
-            Err(UnitFault::TimeTooLong(text.to_owned()))
-        } else {
-            Ok(Self(time))
+        match parse_duration(text)? {
+            time if time <= TIME_MAX => Ok(Self(time)),
+            _ => Err(UnitFault::TimeTooLong(text.to_owned())),
         }
     }
 }
@@ -111,11 +191,39 @@ impl fmt::Display for Time {
 impl FromStr for Size {
     type Err = UnitFault;
 
+    /// A bare number counts bytes. A fraction of a larger unit is rounded up to whole bytes.
     fn from_str(text: &str) -> Result<Self, UnitFault> {
-        match take(text, &SIZE_UNITS) {
-            Some((size, "")) if size <= SIZE_MAX => Ok(Self(size)),
-            Some((_, "")) => Err(UnitFault::SizeTooLarge(text.to_owned())),
-            _ => Err(UnitFault::Size(text.to_owned())),
+        let text = text.trim();
+        if has_comma(text) || has_thousands_point(text) {
+            return Err(UnitFault::Separator(text.to_owned()));
+        }
+        let invalid = || UnitFault::Size(text.to_owned());
+        let Some((number, unit, "")) = split_term(text.strip_prefix('+').unwrap_or(text)) else {
+            return Err(invalid());
+        };
+        let lower = unit.to_ascii_lowercase();
+        let bytes = if matches!(&*lower, "" | "b" | "byte" | "bytes") {
+            Some(number.times(1)).filter(|bytes| bytes.is_exact)
+        } else {
+            let mut prefixes = (1..).zip(['k', 'm', 'g', 't']);
+            let prefix = prefixes.find(|(_, letter)| lower.starts_with(*letter));
+            let (power, letter) = prefix.ok_or_else(invalid)?;
+            match &lower[1..] {
+                "i" | "ib" => Some(number.times(1024u64.pow(power))),
+                "" | "b" => {
+                    let count = text[..text.len() - unit.len()].trim_end();
+                    return Err(UnitFault::DecimalOrBinary {
+                        text: text.to_owned(),
+                        binary: format!("{count}{}iB", letter.to_ascii_uppercase()),
+                        decimal: number.times(1000u64.pow(power)).value,
+                    });
+                }
+                _ => None,
+            }
+        };
+        match u64::try_from(bytes.ok_or_else(invalid)?.value) {
+            Ok(bytes) if bytes <= SIZE_MAX => Ok(Self(bytes)),
+            _ => Err(UnitFault::SizeTooLarge(text.to_owned())),
         }
     }
 }
@@ -128,87 +236,27 @@ impl fmt::Display for Size {
     }
 }
 
+/// Whether a valid duration or size has only whole numbers, each followed by one of `units`.
+fn has_stored_form(text: &str, units: &[(&str, u64)]) -> bool {
+    let is_digit = |c: char| c.is_ascii_digit();
+    let mut between = text.split(is_digit).filter(|part| !part.is_empty());
+    text.starts_with(is_digit)
+        && !text.ends_with(is_digit)
+        && between.all(|part| units.iter().any(|(unit, _)| *unit == part))
+}
+
 text_form!(
     Time,
-    "A duration, such as 500ms, 2s, 5m or 1h.",
-    "^([0-9]+(ms|s|m|h|d))+$"
+    "A duration, such as 500ms, 0.25s, 1h30m or 3d.",
+    "^(0|P[0-9.DTHMSW]+|([0-9_.]+ *[A-Za-z]+ *)+)$",
+    stored = |text| has_stored_form(text, &TIME_UNITS)
 );
 text_form!(
     Size,
-    "A number of bytes, such as 512B, 64KiB or 1MiB.",
-    "^[0-9]+(B|KiB|MiB|GiB)$"
+    "A number of bytes, such as 512B, 64KiB or 1.5MiB.",
+    "^[0-9_.]+ *([KMGTkmgt][Ii])?[Bb]?$",
+    stored = |text| has_stored_form(text, &SIZE_UNITS)
 );
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn durations_read_and_write_in_their_largest_whole_unit() {
-        for (text, millis, canonical) in [
-            ("500ms", 500, "500ms"),
-            ("1000ms", 1000, "1s"),
-            ("90s", 90_000, "90s"),
-            ("1h30m", 5_400_000, "90m"),
-            ("0ms", 0, "0s"),
-            ("2d", 172_800_000, "2d"),
-        ] {
-            let time: Time = text.parse().unwrap();
-            assert_eq!(
-                (time.0.as_millis(), time.to_string().as_str()),
-                (millis, canonical)
-            );
-            assert_eq!(canonical.parse::<Time>().unwrap(), time);
-        }
-    }
-
-    #[test]
-    fn odd_durations_are_refused() {
-        for bad in [
-            "",
-            "5",
-            "s",
-            "-1s",
-            "1.5s",
-            "5 s",
-            "5S",
-            "1sx",
-            "٣s",
-            "99999999999999999999",
-        ] {
-            assert!(
-                matches!(bad.parse::<Time>(), Err(UnitFault::Time(_))),
-                "{bad}"
-            );
-        }
-        for long in ["366d", "99999999999999999999d"] {
-            assert!(
-                matches!(long.parse::<Time>(), Err(UnitFault::TimeTooLong(_))),
-                "{long}"
-            );
-        }
-    }
-
-    #[test]
-    fn sizes_read_and_write_in_their_largest_whole_unit() {
-        for (text, bytes, canonical) in [
-            ("64KiB", 65536, "64KiB"),
-            ("1024B", 1024, "1KiB"),
-            ("1536B", 1536, "1536B"),
-            ("0B", 0, "0B"),
-        ] {
-            let size: Size = text.parse().unwrap();
-            assert_eq!((size.0, size.to_string().as_str()), (bytes, canonical));
-        }
-        for bad in ["", "64", "64KB", "64kib", "-1B", "1KiB2B"] {
-            assert!(
-                matches!(bad.parse::<Size>(), Err(UnitFault::Size(_))),
-                "{bad}"
-            );
-        }
-        assert!(matches!(
-            "2048GiB".parse::<Size>(),
-            Err(UnitFault::SizeTooLarge(_))
-        ));
-    }
-}
+mod tests;

@@ -35,8 +35,15 @@ pub const DEFAULT_NAMESPACE: &str = "default";
 const PATH_BYTES_MAX: usize = 4096;
 
 /// Serde and JSON Schema through `FromStr` and `Display`.
+///
+/// A type whose `FromStr` accepts more spellings than Skein 0.1 did passes `stored`: the test for the
+/// spellings that every version reads. Only those are valid in the store, whose decoder is the one
+/// that is not "human readable".
 macro_rules! text_form {
     ($type:ty, $about:literal, $pattern:literal) => {
+        $crate::words::text_form!($type, $about, $pattern, stored = |_| true);
+    };
+    ($type:ty, $about:literal, $pattern:literal, stored = $stored:expr) => {
         impl serde::Serialize for $type {
             fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
                 out.collect_str(self)
@@ -45,7 +52,16 @@ macro_rules! text_form {
 
         impl<'de> serde::Deserialize<'de> for $type {
             fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-                String::deserialize(input)?.parse().map_err(serde::de::Error::custom)
+                let has_stored_form: fn(&str) -> bool = $stored;
+                let is_lenient = input.is_human_readable();
+                let text = String::deserialize(input)?;
+                let value: Self = text.parse().map_err(serde::de::Error::custom)?;
+                if is_lenient || has_stored_form(&text) {
+                    return Ok(value);
+                }
+                Err(serde::de::Error::custom(format_args!(
+                    "`{text}` is not in the stored form; write `{value}`"
+                )))
             }
         }
 
@@ -216,7 +232,8 @@ impl FromStr for Bind {
     type Err = WordFault;
 
     fn from_str(text: &str) -> Result<Self, WordFault> {
-        let bind = match text.strip_prefix(':') {
+        let bare_port = (!text.contains(':')).then_some(text);
+        let bind = match text.strip_prefix(':').or(bare_port) {
             Some(port) => port.parse().ok().map(|port| Self { ip: None, port }),
             None => text.parse().ok().map(|address: SocketAddr| Self {
                 ip: Some(address.ip()),
@@ -245,7 +262,8 @@ impl fmt::Display for Bind {
 text_form!(
     Bind,
     "`:port` for the node's proxy address, or `ip:port`. `0.0.0.0` is all addresses of IPv4, and `[::]` all of IPv6 alone: both take a listener each.",
-    "^.*:[0-9]+$"
+    "^(.*:)?[0-9]+$",
+    stored = |text| text.contains(':')
 );
 
 /// A path to match: begins with `/`, has no query, and is in the form to which requests are
@@ -327,7 +345,7 @@ impl fmt::Display for ProbePath {
 
 text_form!(ProbePath, "A path, beginning with `/`.", "^/[^#]*$");
 
-/// An HTTP method, in capitals.
+/// An HTTP method, in upper case however it was written.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Method(Box<str>);
 
@@ -342,16 +360,11 @@ impl FromStr for Method {
     type Err = WordFault;
 
     fn from_str(text: &str) -> Result<Self, WordFault> {
-        let fits = !text.is_empty()
-            && text.len() <= 32
-            && text
-                .bytes()
-                .all(|byte| is_token(byte) && !byte.is_ascii_lowercase());
-        if fits {
-            return Ok(Self(text.into()));
+        if (1..=32).contains(&text.len()) && text.bytes().all(is_token) {
+            return Ok(Self(text.to_ascii_uppercase().into()));
         }
         Err(WordFault(format!(
-            "{text:?} is not a method; write it in capitals, such as GET"
+            "{text:?} is not a method; write one word, such as GET"
         )))
     }
 }
@@ -362,7 +375,12 @@ impl fmt::Display for Method {
     }
 }
 
-text_form!(Method, "An HTTP method, in capitals.", "^[^a-z\\s]+$");
+text_form!(
+    Method,
+    "An HTTP method, such as GET.",
+    "^\\S+$",
+    stored = |text| !text.bytes().any(|byte| byte.is_ascii_lowercase())
+);
 
 /// The name of a header, in lower case however it was written.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -9,7 +9,9 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use node::doubt_secret;
-use proxy_config::{DEFAULT_NAMESPACE, Name, Resource, Written, parse_sources};
+use proxy_config::{
+    DEFAULT_NAMESPACE, Fault, INPUT_BYTES_MAX, Name, Resource, Written, decode_text, parse_sources,
+};
 
 use crate::failure::{Failure, FaultLine};
 
@@ -22,9 +24,8 @@ const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 /// The deepest folder that is searched below a named one.
 const DEPTH_MAX: usize = 16;
 
-/// How much of one input is read. The parser refuses less than this as too large, so that a larger
-/// input is refused with its remedy and never held in memory as a whole.
-const INPUT_BYTES_MAX: u64 = 16 << 20;
+/// How much of one input is read: just enough to know that it is too large.
+const READ_BYTES_MAX: u64 = INPUT_BYTES_MAX as u64 + 1;
 
 /// The most files of one command; more are refused.
 const FILES_MAX: usize = 10_000;
@@ -212,23 +213,27 @@ fn read(path: &Path) -> Result<String, Failure> {
     let result = if is_stdin(path) {
         io::stdin()
             .lock()
-            .take(INPUT_BYTES_MAX)
+            .take(READ_BYTES_MAX)
             .read_to_end(&mut bytes)
     } else {
-        File::open(path).and_then(|file| file.take(INPUT_BYTES_MAX).read_to_end(&mut bytes))
+        File::open(path).and_then(|file| file.take(READ_BYTES_MAX).read_to_end(&mut bytes))
     };
     let name = path.display();
     result.map_err(|error| Failure::failed(format!("cannot read {name}: {error}")))?;
-    String::from_utf8(bytes).map_err(|error| {
-        let at = error.utf8_error().valid_up_to();
-        let text = format!("{name}: byte {at} is no UTF-8 text; save the file as UTF-8");
-        let file = Some(name.to_string());
-        Failure::invalid_lines(vec![FaultLine {
-            text,
-            file,
-            ..Default::default()
-        }])
-    })
+    match decode_text(&name.to_string(), &bytes) {
+        Ok(text) => Ok(text.into_owned()),
+        Err(faults) => Err(invalid_file(&faults, path)),
+    }
+}
+
+/// A failure whose errors name their file, even those that have no line.
+fn invalid_file(faults: &[Fault], path: &Path) -> Failure {
+    let line = |fault| FaultLine {
+        file: Some(path.display().to_string()),
+        resource: None,
+        ..FaultLine::from(fault)
+    };
+    Failure::invalid_lines(faults.iter().map(line).collect())
 }
 
 #[cfg(test)]
@@ -343,11 +348,12 @@ mod tests {
     fn a_huge_input_is_refused_not_loaded() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("huge.yaml");
-        fs::write(&path, vec![b'#'; 10 << 20]).unwrap();
+        fs::write(&path, "é".repeat(10 << 20)).unwrap();
         let failure = load(&[&path], None).unwrap_err();
         assert_eq!(failure.kind, Kind::Refused);
+        let cause = "huge.yaml: the input is larger than the limit of 8 MiB; split it";
         assert!(
-            failure.faults[0].text.contains("huge.yaml"),
+            failure.faults[0].text.ends_with(cause),
             "{}",
             failure.faults[0].text
         );

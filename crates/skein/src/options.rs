@@ -7,6 +7,7 @@ use std::io::BufRead;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use proxy_config::{UnitFault, parse_duration};
 use store_client::Credentials;
 use tls::{Dialer, Files, Named};
 
@@ -72,6 +73,7 @@ pub(crate) struct Options {
         long,
         value_name = "text|json",
         hide_possible_values = true,
+        ignore_case = true,
         default_value = "text"
     )]
     pub(crate) output: Format,
@@ -186,26 +188,14 @@ impl Options {
     }
 }
 
-/// Reads `500ms`, `2s`, `1m` or `1h`: a whole number above 0 and its unit.
+/// Reads a duration above zero, in the grammar of the config.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let unit_at = text
-        .find(|c: char| !c.is_ascii_digit())
-        .unwrap_or(text.len());
-    let (number, unit) = text.split_at(unit_at);
-    let unit_ms = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        _ => 0,
-    };
-    match number
-        .parse::<u64>()
-        .ok()
-        .and_then(|number| number.checked_mul(unit_ms))
-    {
-        Some(ms) if ms > 0 => Ok(Duration::from_millis(ms)),
-        _ => Err("expected a number above 0 with a unit: 500ms, 2s, 1m or 1h".to_owned()),
+    match parse_duration(text) {
+        Ok(Duration::ZERO) => Err("expected a duration above zero, such as 500ms".to_owned()),
+        Ok(duration) => Ok(duration),
+        // Flags have no limit of 365 days, only that of the type.
+        Err(UnitFault::TimeTooLong(_)) => Err("the duration is too long".to_owned()),
+        Err(error) => Err(error.to_string()),
     }
 }
 
@@ -258,14 +248,15 @@ mod tests {
     fn durations_need_a_unit_and_a_value() {
         assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(duration("2m"), Ok(Duration::from_secs(120)));
+        assert_eq!(duration("1.5s"), Ok(Duration::from_millis(1500)));
+        assert_eq!(duration("3d"), duration("72h"));
+        assert_eq!(duration("87600h"), Ok(Duration::from_secs(87_600 * 3600)));
         for bad in [
             "",
             "5",
             "0s",
             "-1s",
-            "1 s",
             "s",
-            "1.5s",
             "99999999999999999999s",
             "9999999999999999h",
         ] {

@@ -72,7 +72,7 @@ impl Fields<'_> {
             let all: Vec<_> = known.iter().chain(self.owner.elsewhere).copied().collect();
             self.owner.unknown.borrow_mut().push(Finding {
                 path: step.to_string(),
-                text: unknown_field(&entry.key, &all),
+                text: unknown_field(&entry.key, &all, self.owner.input),
                 place: entry.place,
             });
         }

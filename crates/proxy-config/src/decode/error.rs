@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::de::{Error, Expected, Unexpected};
 
-use super::{Decoder, Finding, unknown_field};
+use super::{Decoder, Finding, Input, foreign, unknown_field};
 use crate::fault::suggest;
 use crate::tree::Node;
 
@@ -81,11 +81,13 @@ impl Error for DecodeError {
     }
 
     fn unknown_variant(word: &str, known: &'static [&'static str]) -> Self {
-        Self::from_text(format!("unknown word `{word}`; {}", suggest(word, known)))
+        let remedy = foreign::keyword_remedy(word, known);
+        let remedy = remedy.map_or_else(|| suggest(word, known), str::to_owned);
+        Self::from_text(format!("unknown word `{word}`; {remedy}"))
     }
 
     fn unknown_field(name: &str, known: &'static [&'static str]) -> Self {
-        Self::from_text(unknown_field(name, known))
+        Self::from_text(unknown_field(name, known, Input::Resource))
     }
 
     fn missing_field(name: &'static str) -> Self {

@@ -59,7 +59,7 @@ fn a_wrong_type_does_not_hide_the_next_fault() {
          endpoints: [nowhere, 10.0.0.1:80, { address: 10.0.0.2:80, wieght: 2 }]\n\
          balance: round_robbin\n\
          connect_timeout: 5\n\
-         panic_threshold: '50'\n\
+         panic_threshold: 'half'\n\
          limits: 7\n\
          probe:\n  \
            every: fast\n",
@@ -69,8 +69,8 @@ fn a_wrong_type_does_not_hide_the_next_fault() {
         "endpoints[0]: \"nowhere\" is not an address to connect to; write ip:port",
         "endpoints[2].wieght: unknown field `wieght`; did you mean `weight`?",
         "balance: unknown word `round_robbin`; did you mean `round_robin`? (in.yaml:4:10)",
-        "connect_timeout: `5` is not a duration; write a whole number and a unit",
-        "panic_threshold: expected a whole number from 0 to 255, found the text \"50\"",
+        "connect_timeout: `5` has no unit; write 5s for seconds or 5ms for milliseconds",
+        "panic_threshold: expected a whole number from 0 to 255, found the text \"half\"",
         "limits: expected a map of fields, found `7`; give a map of fields",
         "probe.every: `fast` is not a duration",
     ];
@@ -424,10 +424,10 @@ fn words_that_older_yaml_takes_for_truth_values_stay_words() {
     assert_eq!(one(&resource.to_yaml()), resource, "{}", resource.to_yaml());
     let found = faults(
         "kind: VirtualHost\nname: h\ndomains: [a]\nroutes:\n\
-         - { to: a, match: { headers: [{ name: x, present: yes }] } }\n",
+         - { to: a, match: { headers: [{ name: x, present: maybe }] } }\n",
     );
     assert!(
-        found[0].contains("present: expected true or false, found `yes`"),
+        found[0].contains("present: expected true or false, found `maybe`"),
         "{found:?}"
     );
 }
@@ -544,7 +544,7 @@ fn documents_without_content_and_anchors_are_fine() {
 #[test]
 fn bombs_are_refused_before_they_cost_anything() {
     let big = format!("# {}", "x".repeat(10 << 20));
-    assert!(faults(&big)[0].contains("more than the limit of 8 MiB; split it"));
+    assert!(faults(&big)[0].contains("larger than the limit of 8 MiB; split it"));
     for deep in [
         "[".repeat(100_000),
         "- ".repeat(100_000),

@@ -3,10 +3,11 @@
 use std::fmt;
 
 use schemars::JsonSchema;
-use serde::de::value::{MapAccessDeserializer, StrDeserializer};
+use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::decode::Keyword;
 use crate::proxy_protocol::ProxyProtocol;
 use crate::words::Network;
 
@@ -61,7 +62,9 @@ impl Serialize for ProxyProtocolSpec {
 
 impl<'de> Deserialize<'de> for ProxyProtocolSpec {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        struct Either;
+        struct Either {
+            is_lenient: bool,
+        }
 
         impl<'de> Visitor<'de> for Either {
             type Value = ProxyProtocolSpec;
@@ -71,7 +74,7 @@ impl<'de> Deserialize<'de> for ProxyProtocolSpec {
             }
 
             fn visit_str<E: Error>(self, text: &str) -> Result<ProxyProtocolSpec, E> {
-                let word = StrDeserializer::<E>::new(text);
+                let word = Keyword::<E>::new(text, self.is_lenient);
                 ProxyProtocol::deserialize(word).map(ProxyProtocolSpec::Mode)
             }
 
@@ -85,6 +88,7 @@ impl<'de> Deserialize<'de> for ProxyProtocolSpec {
             }
         }
 
-        input.deserialize_any(Either)
+        let is_lenient = input.is_human_readable();
+        input.deserialize_any(Either { is_lenient })
     }
 }

@@ -7,18 +7,12 @@ use std::collections::{HashMap, HashSet};
 
 use serde_saphyr::granit_parser::{Event, Marker, Options, Parser, ScalarStyle, Tag};
 
-use super::{DEPTH_MAX, Entry, INPUT_BYTES_MAX, NODES_MAX, Node, Place, Style, SyntaxFault, Value};
+use super::{DEPTH_MAX, Entry, NODES_MAX, Node, Place, Style, SyntaxFault, Value, check_size};
 
 /// Reads every document of `text`; an empty document gives none.
 pub(crate) fn parse_yaml(text: &str) -> Result<Vec<Node>, SyntaxFault> {
-    if text.len() > INPUT_BYTES_MAX {
-        let text = format!(
-            "the input has {} bytes, more than the limit of {} MiB; split it",
-            text.len(),
-            INPUT_BYTES_MAX >> 20
-        );
-        return Err(SyntaxFault::new(text, Place::default()));
-    }
+    check_size(text.len())?;
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut options = Options::default();
     options.flow_nesting_limit = DEPTH_MAX;
     options.block_nesting_limit = DEPTH_MAX;
@@ -93,11 +87,11 @@ impl Composer {
                 self.close(Node::new(Value::Scalar(text.into(), style), place), anchor)?;
             }
             Event::SequenceStart(_, anchor, tag) => {
-                refuse_tag(tag.as_deref(), place)?;
+                check_tag(tag.as_deref(), &["seq"], place)?;
                 self.start(Parts::List(Vec::new()), anchor, place)?;
             }
             Event::MappingStart(_, anchor, tag) => {
-                refuse_tag(tag.as_deref(), place)?;
+                check_tag(tag.as_deref(), &["map"], place)?;
                 let parts = Parts::Map {
                     entries: Vec::new(),
                     seen: HashSet::new(),
@@ -116,7 +110,7 @@ impl Composer {
                 };
                 let value = match parts {
                     Parts::List(items) => Value::List(items),
-                    Parts::Map { entries, .. } => Value::Map(entries),
+                    Parts::Map { entries, .. } => Value::Map(merged(entries)),
                 };
                 self.close(Node::new(value, place), anchor)?;
             }
@@ -176,17 +170,45 @@ impl Composer {
     }
 }
 
+/// Resolves the merge key: `<<: *base` or `<<: [*a, *b]`. The map's own fields win, then those of
+/// the earlier source.
+fn merged(mut entries: Vec<Entry>) -> Vec<Entry> {
+    let is_map = |node: &Node| matches!(node.value, Value::Map(_));
+    let is_merge = |entry: &Entry| match &entry.node.value {
+        _ if &*entry.key != "<<" => false,
+        Value::List(items) => items.iter().all(is_map),
+        _ => is_map(&entry.node),
+    };
+    let Some(at) = entries.iter().position(is_merge) else {
+        return entries;
+    };
+    let sources = match entries.remove(at).node.value {
+        Value::List(items) => items.into_iter().map(|item| item.value).collect(),
+        map => vec![map],
+    };
+    let mut seen: HashSet<_> = entries.iter().map(|entry| entry.key.clone()).collect();
+    for source in sources {
+        if let Value::Map(inherited) = source {
+            let inherited = inherited.into_iter();
+            entries.extend(inherited.filter(|entry| seen.insert(entry.key.clone())));
+        }
+    }
+    entries
+}
+
 fn scalar_style(style: ScalarStyle, tag: Option<&Tag>, place: Place) -> Result<Style, SyntaxFault> {
     match tag {
         Some(tag) if tag.core_suffix() == Some("str") => Ok(Style::Quoted),
-        Some(_) => refuse_tag(tag, place).map(|()| Style::Plain),
+        Some(_) => check_tag(tag, &["int", "float", "bool"], place).map(|()| Style::Plain),
         None if style == ScalarStyle::Plain => Ok(Style::Plain),
         None => Ok(Style::Quoted),
     }
 }
 
-fn refuse_tag(tag: Option<&Tag>, place: Place) -> Result<(), SyntaxFault> {
-    match tag {
+/// Refuses any tag but the `allowed` ones of YAML's core schema.
+fn check_tag(tag: Option<&Tag>, allowed: &[&str], place: Place) -> Result<(), SyntaxFault> {
+    let is_allowed = |tag: &Tag| tag.core_suffix().is_some_and(|it| allowed.contains(&it));
+    match tag.filter(|tag| !is_allowed(tag)) {
         Some(tag) => {
             let text = format!(
                 "the tag `{}` has no meaning here; remove it",

@@ -87,6 +87,16 @@ impl FromStr for Address {
         if text.starts_with(SERVICE) {
             return text.parse().map(Self::Name);
         }
+        if let Some((scheme, _)) = text.split_once("://") {
+            let tls = match &*scheme.to_ascii_lowercase() {
+                "https" | "grpcs" | "wss" | "tls" => ", and add `tls: {}` to the Cluster",
+                _ => "",
+            };
+            return Err(WordFault(format!(
+                "{text:?} is a URL, not an address to connect to; write ip:port or host:port \
+                 without a scheme or path{tls}"
+            )));
+        }
         match text.parse::<SocketAddr>() {
             Ok(address) if address.port() > 0 && !address.ip().is_unspecified() => {
                 Ok(Self::Ip(address))

@@ -6,11 +6,12 @@ use super::*;
 fn addresses_to_bind() {
     let bind = |text: &str| text.parse::<Bind>();
     assert_eq!(bind(":80").unwrap(), Bind { ip: None, port: 80 });
+    assert_eq!(bind("80"), bind(":80"));
     for text in [":80", "10.0.0.1:80", "[::1]:80"] {
         assert_eq!(bind(text).unwrap().to_string(), text);
     }
     for bad in [
-        "80",
+        "0",
         ":0",
         "host:80",
         ":",
@@ -74,5 +75,6 @@ fn addresses_methods_and_headers() {
         "x-tenant"
     );
     assert!("x tenant".parse::<HeaderName>().is_err() && "".parse::<HeaderName>().is_err());
-    assert!("GET".parse::<Method>().is_ok() && "get".parse::<Method>().is_err());
+    assert_eq!("get".parse::<Method>().unwrap().as_str(), "GET");
+    assert!("GET,POST".parse::<Method>().is_err());
 }

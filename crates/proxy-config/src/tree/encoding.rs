@@ -1,0 +1,62 @@
+//! The bytes of an input to text: its size limit and its encoding.
+//!
+//! UTF-8 is read, and so is UTF-16 with a byte order mark, which Windows tools write. Other
+//! encodings cannot be told apart, so they are refused.
+
+use std::borrow::Cow;
+
+use super::{INPUT_BYTES_MAX, Place, SyntaxFault};
+
+/// Refuses an input of `length` bytes if that is too large. The message gives no size, because a
+/// caller stops reading at the limit.
+pub(crate) fn check_size(length: usize) -> Result<(), SyntaxFault> {
+    if length <= INPUT_BYTES_MAX {
+        return Ok(());
+    }
+    let limit = INPUT_BYTES_MAX >> 20;
+    let text = format!("the input is larger than the limit of {limit} MiB; split it");
+    Err(SyntaxFault::new(text, Place::default()))
+}
+
+pub(crate) fn decode_bytes(bytes: &[u8]) -> Result<Cow<'_, str>, SyntaxFault> {
+    check_size(bytes.len())?;
+    let text = match bytes {
+        [0xff, 0xfe, rest @ ..] => Cow::Owned(decode_utf16(rest, u16::from_le_bytes)?),
+        [0xfe, 0xff, rest @ ..] => Cow::Owned(decode_utf16(rest, u16::from_be_bytes)?),
+        _ => Cow::Borrowed(decode_utf8(bytes)?),
+    };
+    // UTF-32, and UTF-16 without a byte order mark, have a NUL in their first character.
+    if text.bytes().take(2).any(|byte| byte == 0) {
+        return Err(unknown_encoding());
+    }
+    Ok(text)
+}
+
+fn decode_utf8(bytes: &[u8]) -> Result<&str, SyntaxFault> {
+    std::str::from_utf8(bytes).map_err(|error| {
+        let (valid, invalid) = bytes.split_at(error.valid_up_to());
+        let valid = String::from_utf8_lossy(valid);
+        let line = valid.rsplit('\n').next().unwrap_or_default();
+        let place = Place {
+            line: 1 + valid.matches('\n').count(),
+            column: 1 + line.chars().count(),
+        };
+        let text = format!(
+            "the byte {:#04x} is not UTF-8 text; save the file as UTF-8",
+            invalid[0]
+        );
+        SyntaxFault::new(text, place)
+    })
+}
+
+fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, SyntaxFault> {
+    let (pairs, odd) = bytes.as_chunks::<2>();
+    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
+    let text = text.ok().filter(|_| odd.is_empty());
+    text.ok_or_else(unknown_encoding)
+}
+
+fn unknown_encoding() -> SyntaxFault {
+    let text = "the input is binary, or text in an unknown encoding; save the file as UTF-8";
+    SyntaxFault::new(text, Place::default())
+}
