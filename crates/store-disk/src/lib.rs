@@ -26,6 +26,7 @@ mod doubt;
 mod durable;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod histogram;
 mod panics;
 mod room;
 mod rows;
@@ -36,6 +37,7 @@ mod wal;
 pub use data_dir::{DataDir, FreshDataDir, FreshError, Identity, OpenError, Promise, SaveError};
 pub use doubt::Doubt;
 pub use durable::replace_file;
+pub use histogram::{Histogram, SharedHistogram};
 pub use room::is_full;
 pub use rows::{Loaded, ROWS_PENDING_BYTES_MAX, Rows, RowsBatch, RowsError};
 pub use snapshot::{

@@ -20,6 +20,7 @@ use bytes::Bytes;
 
 use crate::data_dir::DataDir;
 use crate::durable;
+use crate::histogram::SharedHistogram;
 
 mod db;
 mod pending;
@@ -54,6 +55,9 @@ const WRITTEN: &str = "rows.written";
 
 /// How long sled may take to tidy up in a folder that is to be removed.
 const TIDYING_MAX: Duration = Duration::from_secs(1);
+
+/// The end of the first bucket of commit times, as in etcd.
+const COMMIT_BUCKET: Duration = Duration::from_millis(1);
 
 /// Why the rows cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -127,6 +131,7 @@ pub(crate) type RowsIter = Box<dyn Iterator<Item = (Bytes, Bytes)> + Send>;
 #[derive(Clone)]
 pub struct Rows {
     shared: Arc<Shared>,
+    commit_times: SharedHistogram,
     _thread: Arc<WriterThread>,
 }
 
@@ -178,7 +183,9 @@ impl Rows {
             }
         }
         let shared = Arc::new(Shared::new());
+        let commit_times = SharedHistogram::new(COMMIT_BUCKET);
         let writer = writer::Writer {
+            commit_times: commit_times.clone(),
             shared: Arc::clone(&shared),
             tree,
             marker,
@@ -196,17 +203,21 @@ impl Rows {
             Ok(handle) => handle,
             Err(source) => return fail("start the writer of", &path, source),
         };
-        let thread = WriterThread {
+        let _thread = Arc::new(WriterThread {
             shared: Arc::clone(&shared),
             handle: Some(handle),
+        });
+        let rows = Self {
+            shared,
+            commit_times,
+            _thread,
         };
-        Ok((
-            Self {
-                shared,
-                _thread: Arc::new(thread),
-            },
-            loaded,
-        ))
+        Ok((rows, loaded))
+    }
+
+    /// How long each write of changes takes. The handle does not keep the rows open.
+    pub fn commit_times(&self) -> SharedHistogram {
+        self.commit_times.clone()
     }
 
     /// Has the next opening try again what an earlier one never finished, in place of taking the rows for lost: for

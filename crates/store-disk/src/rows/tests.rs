@@ -381,3 +381,19 @@ fn rows_that_cannot_write_a_large_page_let_go_of_the_directory() {
     assert!(matches!(home.open(), Err(RowsError::Unfinished { .. })));
     home.assert_rebuildable();
 }
+
+#[test]
+fn each_write_of_changes_is_timed() {
+    let home = Home::new();
+    let rows = home.rows();
+    let times = rows.commit_times();
+    for commits in 0..3 {
+        assert_eq!(times.snapshot().count(), commits);
+        rows.write(RowsBatch {
+            applied: Bytes::from(commits.to_string()),
+            ..RowsBatch::default()
+        });
+        rows.flush().unwrap();
+    }
+    assert!(times.snapshot().seconds() > 0.0);
+}

@@ -4,15 +4,18 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
 use super::db::{LOOKS, LOOKS_AFTER_FAILURE, Pulse, caught};
 use super::pending::{Changes, Shared};
 use super::tree::{Fault, RowTree};
 use crate::durable;
+use crate::histogram::SharedHistogram;
 
 pub(super) struct Writer {
     pub(super) shared: Arc<Shared>,
     pub(super) tree: RowTree,
+    pub(super) commit_times: SharedHistogram,
     /// Left behind by a failure, so that the next opening rebuilds the rows.
     pub(super) marker: PathBuf,
     /// To be made behind the first write of all.
@@ -47,6 +50,7 @@ impl Writer {
     }
 
     fn write(&mut self, changes: Changes) -> Result<(), Fault> {
+        let started = Instant::now();
         let writes = changes.rebuild.is_some() || changes.applied.is_some();
         if let Some((rows, applied)) = changes.rebuild {
             self.tree.rebuild(rows, &applied)?;
@@ -61,6 +65,9 @@ impl Writer {
         // Otherwise sled writes when it likes: the rows may lag, and the log has the disk.
         if changes.flush {
             self.tree.flush()?;
+        }
+        if writes {
+            self.commit_times.observe(started.elapsed());
         }
         // Meanwhile changes gather: the rows lag, and nobody waits for them.
         self.tree.merge(|| self.shared.is_waited_for())
