@@ -45,7 +45,7 @@ pub use propose::{PROPOSAL_BYTES_MAX, PROPOSALS_MAX, ProposeError, Unfit, check_
 pub use reads::{READERS_MAX, ReadError};
 pub use recover::{Left, RecoverError, Uncertain};
 pub use recovery::{Recovery, Source};
-pub use renew::{RenewError, Renewed, restore};
+pub use renew::{RenewError, Renewed, restore, restore_with};
 pub use service::PeerService;
 pub use soundness::Soundness;
 pub use status::{Leader, Member, RaftStatus, Role};

@@ -18,7 +18,7 @@ use openraft::storage::RaftLogStorage;
 use prost::Message;
 use store_api::skeinpb as pb;
 use store_disk::{DataDir, FreshError, OpenError, Rows, SnapshotStore, Wal, WalError, WalOptions};
-use store_mvcc::Image;
+use store_mvcc::{Auth, Image};
 
 use crate::log::{LogStore, cut_short};
 use crate::machine::{Published, State, StateMachine};
@@ -136,6 +136,11 @@ impl Left {
     /// The state, all of the log applied.
     pub fn image(&self) -> &Image {
         &self.image
+    }
+
+    /// Replaces the users and roles of the state that [`Left::renew`] writes.
+    pub fn set_auth(&mut self, auth: Auth) {
+        self.image = self.image.clone().with_auth(auth);
     }
 
     /// Makes the directory that of the only node of a new mesh, with all that is left. What was in

@@ -67,7 +67,22 @@ pub fn restore(
     bump: Option<NonZeroU32>,
     add: impl FnOnce(&Path) -> io::Result<()>,
 ) -> Result<(Renewed, ArchiveInfo, Image), RenewError> {
+    restore_with(archive, data_dir, bump, |image| image, add)
+}
+
+/// As [`restore`], with the archive's state changed by `edit` first.
+///
+/// # Errors
+/// [`RenewError`].
+pub fn restore_with(
+    archive: &Path,
+    data_dir: &Path,
+    bump: Option<NonZeroU32>,
+    edit: impl FnOnce(Image) -> Image,
+    add: impl FnOnce(&Path) -> io::Result<()>,
+) -> Result<(Renewed, ArchiveInfo, Image), RenewError> {
     let (info, image) = read_archive(archive)?;
+    let image = edit(image);
     let image = match bump {
         Some(bump) => bumped(&image, bump)?,
         None => image,
