@@ -5,10 +5,14 @@
 //! yet would count, and an answer that was late could pass for a new one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use model::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
+
+/// Metadata on the heartbeats of a leader that has lost its quorum. Skein 0.1 ignores it.
+pub(crate) const NO_QUORUM_KEY: &str = "skein-no-quorum";
 
 /// The newest answer of one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,9 +27,22 @@ struct Answer {
 #[derive(Debug, Default)]
 pub(crate) struct Leadership {
     answers: watch::Sender<BTreeMap<NodeId, Answer>>,
+    /// The term that this node leads without a quorum; 0 for none.
+    quorum_lost_in: AtomicU64,
 }
 
 impl Leadership {
+    /// Records the term in which this node still leads but has lost its quorum, if there is one.
+    pub(crate) fn set_quorum_lost(&self, term: Option<u64>) {
+        self.quorum_lost_in
+            .store(term.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// Whether this node has lost its quorum as the leader of `term`.
+    pub(crate) fn has_lost_quorum(&self, term: u64) -> bool {
+        self.quorum_lost_in.load(Ordering::Relaxed) == term
+    }
+
     /// Hears that a member took this node for the leader of `term`, when it answered a request of that time.
     pub(crate) fn answered(&self, member: NodeId, term: u64, asked: Instant) {
         let answer = Answer { term, asked };

@@ -9,6 +9,7 @@ mod auth_row;
 mod config;
 pub mod convert;
 mod counters;
+mod follower_lease;
 mod full_disk;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -41,6 +42,7 @@ pub use archive::{ArchiveInfo, ArchiveReadError, Outgoing, read_archive};
 pub use config::{COMPARE_EVERY, SnapshotLimits, StoreConfig};
 pub use counters::{Counters, SyncTimes};
 pub use membership::MembershipError;
+pub use network::PeerStats;
 pub use propose::{PROPOSAL_BYTES_MAX, PROPOSALS_MAX, ProposeError, Unfit, check_fit};
 pub use reads::{READERS_MAX, ReadError};
 pub use recover::{Left, RecoverError, Uncertain};
@@ -50,7 +52,8 @@ pub use service::PeerService;
 pub use soundness::Soundness;
 pub use status::{Leader, Member, RaftStatus, Role};
 pub use store::{StartError, Store};
-pub use timings::Timings;
+pub use store_disk::Histogram;
+pub use timings::{Timings, TimingsError};
 pub use uncompacted::Uncompacted;
 
 /// openraft, with our types.

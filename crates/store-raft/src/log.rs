@@ -7,6 +7,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
@@ -33,6 +34,8 @@ pub(crate) struct LogStore {
     wal: Wal,
     snapshots: SnapshotStore,
     durable: Arc<Durable>,
+    /// How long the last vote took to become durable.
+    vote_time: Arc<Mutex<Duration>>,
 }
 
 /// Up to which index this node's own copy of the state survives a crash.
@@ -91,7 +94,16 @@ impl LogStore {
             wal,
             snapshots,
             durable: Arc::new(durable),
+            vote_time: Arc::default(),
         }
+    }
+
+    /// How long the last vote took to become durable.
+    pub(crate) fn vote_time(&self) -> Duration {
+        *self
+            .vote_time
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn durable(&self) -> Arc<Durable> {
@@ -336,7 +348,13 @@ impl RaftLogStorage<Types> for LogStore {
             return Ok(());
         }
         let vote = encode(&wire::vote_to_pb(vote));
-        completed(|done| self.wal.save_vote(vote, done)).await
+        let started = Instant::now();
+        completed(|done| self.wal.save_vote(vote, done)).await?;
+        *self
+            .vote_time
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = started.elapsed();
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {

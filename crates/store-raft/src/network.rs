@@ -4,15 +4,18 @@
 //! decides what to send again.
 
 mod calls;
+mod heartbeat;
 mod lane;
+mod links;
 mod pipeline;
+pub(crate) mod probes;
 
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{FutureExt, Stream};
+use futures_util::{FutureExt, Stream, StreamExt};
 use model::NodeId;
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
@@ -24,14 +27,13 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use store_api::skeinpb::raft_client::RaftClient;
-use tls::Dialer;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 
-use crate::addresses::Addresses;
-use crate::leadership::Leadership;
-use crate::mesh::{Address, MeshSeat};
+use crate::leadership::{Leadership, NO_QUORUM_KEY};
+use crate::mesh::Address;
 use crate::retention::Outgoing;
 use crate::snapshot::{SnapshotFile, chunks};
 use crate::soundness::Soundness;
@@ -39,17 +41,15 @@ use crate::types::{LeaderId, MemberInfo, Types, VoteId};
 use crate::wire;
 
 pub(crate) use calls::Calls;
+use heartbeat::Heartbeats;
 use lane::Lane;
 pub(crate) use lane::RAFT_MESSAGE_MAX;
-
-/// How long a call may take whose answer waits for nobody's disk but the callee's.
-const CALL_DEADLINE: Duration = Duration::from_secs(2);
+pub(crate) use links::Links;
+pub use links::PeerStats;
 
 /// Makes one [`Peer`] for each member and purpose.
 pub(crate) struct Network {
-    pub(crate) seat: Arc<MeshSeat>,
-    pub(crate) addresses: Arc<Addresses>,
-    pub(crate) tls: Option<Dialer>,
+    pub(crate) links: Arc<Links>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) outgoing: Arc<Outgoing>,
     pub(crate) soundness: watch::Receiver<Soundness>,
@@ -58,14 +58,14 @@ pub(crate) struct Network {
 impl Network {
     fn peer(&self, target: NodeId, info: &MemberInfo, lane: Lane) -> Peer {
         // Whoever calls others has a mesh; the member's own record stands in before the first save.
-        let mesh = self.seat.mesh().unwrap_or(info.mesh_id);
+        let mesh = self.links.seat.mesh().unwrap_or(info.mesh_id);
         Peer {
             target,
             address: Address::new(mesh, target),
             lane,
-            addresses: self.addresses.clone(),
-            client: lane::connect(&info.peer_addr, self.tls.as_ref()),
-            tls: self.tls.clone(),
+            links: self.links.clone(),
+            client: self.links.connect(&info.peer_addr),
+            heartbeats: Heartbeats::default(),
             leadership: self.leadership.clone(),
             outgoing: self.outgoing.clone(),
             soundness: self.soundness.clone(),
@@ -95,10 +95,10 @@ pub(crate) struct Peer {
     target: NodeId,
     address: Address,
     lane: Lane,
-    addresses: Arc<Addresses>,
+    links: Arc<Links>,
     /// An address that cannot be one fails each call, so that the others go on.
     client: Result<RaftClient<Channel>, String>,
-    tls: Option<Dialer>,
+    heartbeats: Heartbeats,
     /// Hears who still follows.
     leadership: Arc<Leadership>,
     outgoing: Arc<Outgoing>,
@@ -113,32 +113,40 @@ impl Peer {
     /// The client of the address at which the member is now: openraft keeps its connections over a
     /// change of the membership, so it is looked up for each call.
     fn client(&mut self) -> CallResult<RaftClient<Channel>> {
-        let now = self.addresses.of(self.target);
+        let now = self.links.addresses.of(self.target);
         if let Some(now) = now.filter(|now| *now != self.connected) {
-            self.client = lane::connect(&now, self.tls.as_ref());
+            self.client = self.links.connect(&now);
             self.connected = now;
         }
         self.client.clone().map_err(unreachable)
     }
 
-    /// Sends one request and waits for its answer, for at most `deadline`.
-    async fn call<T>(
-        &self,
-        deadline: Duration,
-        call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    ) -> CallResult<T> {
-        match tokio::time::timeout(deadline, call).await {
-            Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(self.failed(&status)),
-            Err(_) => Err(unreachable(format!(
-                "{}: no answer in {deadline:?}",
-                self.target
-            ))),
-        }
+    /// The client of the control connection, which all purposes share.
+    fn control(&self) -> CallResult<RaftClient<Channel>> {
+        self.links.control(self.target, &self.connected)
     }
 
-    fn failed(&self, status: &tonic::Status) -> RPCError<Types> {
-        unreachable(format!("{}: {}", self.target, status.message()))
+    /// Counts `message` as sent, and addresses it to the member.
+    fn request<T: prost::Message>(&self, message: T) -> tonic::Request<T> {
+        self.links.sent(self.target, &message);
+        self.address.request(message)
+    }
+
+    /// Waits for the response to a call, for at most `timeout`, and counts it.
+    async fn call<T: prost::Message>(
+        &self,
+        timeout: Duration,
+        call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    ) -> CallResult<T> {
+        let response = self.links.call(self.target, timeout, call).await?;
+        self.links.received(self.target, &response);
+        Ok(response)
+    }
+
+    /// Counts a failed stream.
+    fn failed(&self, reason: &str) -> RPCError<Types> {
+        self.links.send_failed(self.target);
+        unreachable(format!("{}: {reason}", self.target))
     }
 }
 
@@ -155,22 +163,34 @@ fn garbled(error: wire::WireError) -> RPCError<Types> {
 impl RaftNetworkV2<Types> for Peer {
     type SnapshotData = SnapshotFile;
 
+    /// Sends a heartbeat; entries take `stream_append`.
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> CallResult<AppendEntriesResponse<Types>> {
-        let mut client = self.client()?;
-        let (term, asked) = (request.vote.leader_id.term, Instant::now());
-        let request = self.address.request(wire::append_to_pb(request));
-        let reply = self
-            .call(option.hard_ttl(), client.append_entries(request))
-            .await?;
-        let response = wire::append_reply_from_pb(reply).map_err(garbled)?;
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-            self.leadership.answered(self.target, term, asked);
+        let mut client = self.control()?;
+        let (term, previous) = (request.vote.leader_id.term, request.prev_log_id);
+        let mut request = self.request(wire::append_to_pb(request));
+        if self.leadership.has_lost_quorum(term) {
+            let flag = MetadataValue::from_static("1");
+            request.metadata_mut().insert(NO_QUORUM_KEY, flag);
         }
-        Ok(response)
+        let (links, leadership) = (self.links.clone(), self.leadership.clone());
+        let (target, asked) = (self.target, Instant::now());
+        let call = async move {
+            let call = client.append_entries(request);
+            let reply = links.call(target, links.timings.call(), call).await?;
+            links.received(target, &reply);
+            let response = wire::append_reply_from_pb(reply).map_err(garbled)?;
+            if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                leadership.answered(target, term, asked);
+            }
+            Ok(response)
+        };
+        self.heartbeats
+            .send(previous, option.hard_ttl(), call)
+            .await
     }
 
     /// Entries are pipelined: openraft reads the answers in order and resends from the last one
@@ -195,9 +215,10 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> CallResult<VoteResponse<Types>> {
-        let mut client = self.client()?;
-        let request = self.address.request(wire::vote_request_to_pb(&request));
-        let reply = self.call(option.soft_ttl(), client.vote(request)).await?;
+        let _in_flight = self.links.vote_in_flight();
+        let mut client = self.control()?;
+        let request = self.request(wire::vote_request_to_pb(&request));
+        let reply = self.call(option.hard_ttl(), client.vote(request)).await?;
         wire::vote_reply_from_pb(&reply).map_err(garbled)
     }
 
@@ -206,10 +227,10 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> CallResult<VoteResponse<Types>> {
-        let mut client = self.client()?;
-        let request = self.address.request(wire::vote_request_to_pb(&request));
+        let mut client = self.control()?;
+        let request = self.request(wire::vote_request_to_pb(&request));
         let reply = self
-            .call(option.soft_ttl(), client.pre_vote(request))
+            .call(option.hard_ttl(), client.pre_vote(request))
             .await?;
         wire::vote_reply_from_pb(&reply).map_err(garbled)
     }
@@ -217,12 +238,12 @@ impl RaftNetworkV2<Types> for Peer {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<Types>,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> CallResult<TransferLeaderResponse<Types>> {
-        let mut client = self.client()?;
-        let request = self.address.request(wire::transfer_to_pb(&request));
+        let mut client = self.control()?;
+        let request = self.request(wire::transfer_to_pb(&request));
         let reply = self
-            .call(CALL_DEADLINE, client.transfer_leader(request))
+            .call(option.hard_ttl(), client.transfer_leader(request))
             .await?;
         wire::transfer_reply_from_pb(reply).map_err(garbled)
     }
@@ -249,6 +270,11 @@ impl RaftNetworkV2<Types> for Peer {
             snapshot.snapshot,
             self.outgoing.clone(),
         );
+        let (links, target) = (self.links.clone(), self.target);
+        let chunks = chunks.map(move |chunk| {
+            links.sent(target, &chunk);
+            chunk
+        });
         let request = self.address.request(chunks);
         let call = self.call(option.hard_ttl(), client.install_snapshot(request));
         let reply = tokio::select! {

@@ -2,8 +2,8 @@
 //!
 //! Owns the time of the leader's last call and the watch for its sudden death. A killed process is
 //! seen at once: its connections are reset and its port refuses new ones. openraft alone would wait
-//! for the lease and an election timeout. Never acts on silence alone: a host that vanished answers
-//! nothing, and the lease decides.
+//! for an election timeout. Never acts on silence alone: a host that vanished answers nothing, and
+//! the election timeout decides.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -19,7 +19,8 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::Raft;
-use crate::addresses::Addresses;
+use crate::log::LogStore;
+use crate::network::Links;
 use crate::timings::Timings;
 use crate::types::{LeaderId, VoteId};
 
@@ -29,6 +30,8 @@ const HEARTBEATS_CONTESTED: u32 = 30;
 /// When which leader was last heard of, by this process: what a disk tells of a leader is old.
 pub(crate) struct Pulse {
     heard: Mutex<Option<(LeaderId, Instant)>>,
+    /// The leader whose last heartbeat reported that it has lost its quorum.
+    without_quorum: Mutex<Option<LeaderId>>,
     broken: Notify,
     /// This node is no member any more: it stands for nothing.
     retired: AtomicBool,
@@ -42,6 +45,7 @@ impl Pulse {
     pub(crate) fn new() -> Self {
         Self {
             heard: Mutex::new(None),
+            without_quorum: Mutex::new(None),
             broken: Notify::new(),
             retired: AtomicBool::new(false),
             benched: AtomicBool::new(false),
@@ -67,6 +71,26 @@ impl Pulse {
         if heard.is_none_or(|(newest, _)| newest <= leader) {
             *heard = Some((leader, Instant::now()));
         }
+    }
+
+    /// Records whether a leader's heartbeat reported the loss of its quorum.
+    pub(crate) fn report_quorum(&self, leader: LeaderId, lost: bool) {
+        let mut without = self
+            .without_quorum
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if without.is_none_or(|newest| newest <= leader) {
+            *without = lost.then_some(leader);
+        }
+    }
+
+    /// Whether this leader's last heartbeat reported the loss of its quorum.
+    pub(crate) fn lacks_quorum(&self, leader: LeaderId) -> bool {
+        *self
+            .without_quorum
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            == Some(leader)
     }
 
     /// A connection from the leader broke.
@@ -117,7 +141,8 @@ pub(crate) struct Watch {
     pub(crate) me: NodeId,
     pub(crate) raft: Raft,
     pub(crate) pulse: Arc<Pulse>,
-    pub(crate) addresses: Arc<Addresses>,
+    pub(crate) links: Arc<Links>,
+    pub(crate) log: LogStore,
     pub(crate) timings: Timings,
 }
 
@@ -164,7 +189,7 @@ impl Watch {
         let recorded = membership.get_node(&leader)?.peer_addr.clone();
         Some(Followed {
             vote: metrics.vote,
-            peer_addr: self.addresses.of(leader).unwrap_or(recorded),
+            peer_addr: self.links.addresses.of(leader).unwrap_or(recorded),
             silence,
             place: u32::try_from(place).unwrap_or(u32::MAX),
         })
@@ -173,7 +198,7 @@ impl Watch {
     /// Whether nothing listens where the leader did, on a host that answers.
     async fn is_dead(&self, peer_addr: &str) -> bool {
         let connect = TcpStream::connect(peer_addr);
-        let connected = tokio::time::timeout(self.timings.heartbeat, connect).await;
+        let connected = tokio::time::timeout(self.timings.election_min / 2, connect).await;
         matches!(connected, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
     }
 
@@ -211,9 +236,11 @@ impl Watch {
         if split.committed {
             return;
         }
-        // An election may be under way.
-        tokio::time::sleep(self.timings.heartbeat.saturating_mul(place + 1)).await;
-        if newest() == split && self.pulse.may_lead() {
+        // An election may be in progress. Each of its steps takes an fsync and a round trip, and
+        // another campaign would abort it.
+        let step = self.log.vote_time() + self.links.slowest_round_trip();
+        tokio::time::sleep(self.timings.heartbeat.saturating_mul(place + 1) + step * 2).await;
+        if newest() == split && !self.links.awaits_votes() && self.pulse.may_lead() {
             tracing::debug!(
                 term = split.leader_id.term,
                 "no heir has won: asking for votes again"

@@ -1,13 +1,14 @@
 //! The peer port's Raft service: calls from other members, handed to openraft.
 //!
-//! Owns the checks that come first (mesh, target) and the reception of snapshots. Never answers for
-//! openraft.
+//! Owns the checks that come first (mesh, target, the follower's lease) and the reception of snapshots.
+//! Never accepts anything for openraft.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt, stream};
 use lifecycle::Shutdown;
+use model::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::error::{Fatal, RaftError};
 use openraft::raft::AppendEntriesRequest;
@@ -19,8 +20,9 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::Raft;
-use crate::mesh::MeshSeat;
-use crate::network::RAFT_MESSAGE_MAX;
+use crate::follower_lease;
+use crate::leadership::NO_QUORUM_KEY;
+use crate::network::{Links, RAFT_MESSAGE_MAX};
 use crate::pulse::Pulse;
 use crate::snapshot;
 use crate::soundness::comparison::BEYOND;
@@ -32,7 +34,7 @@ use crate::wire;
 #[derive(Clone)]
 pub struct PeerService {
     raft: Raft,
-    seat: Arc<MeshSeat>,
+    links: Arc<Links>,
     pulse: Arc<Pulse>,
     snapshots: SnapshotStore,
     keeper: Arc<Keeper>,
@@ -45,7 +47,7 @@ pub struct PeerService {
 impl PeerService {
     pub(crate) fn new(
         raft: Raft,
-        seat: Arc<MeshSeat>,
+        links: Arc<Links>,
         pulse: Arc<Pulse>,
         snapshots: SnapshotStore,
         keeper: Arc<Keeper>,
@@ -53,7 +55,7 @@ impl PeerService {
     ) -> Self {
         Self {
             raft,
-            seat,
+            links,
             pulse,
             snapshots,
             keeper,
@@ -70,7 +72,7 @@ impl PeerService {
     }
 
     fn checked<T>(&self, request: Request<T>) -> Result<T, Status> {
-        self.seat.check(request.metadata())?;
+        self.links.seat.check(request.metadata())?;
         Ok(request.into_inner())
     }
 
@@ -81,6 +83,31 @@ impl PeerService {
             Ok(()) => Ok(&self.raft),
             Err(fatal) => Err(halted(fatal)),
         }
+    }
+
+    /// Responds to a vote request, or to a pre-vote request.
+    async fn respond_to_candidate(
+        &self,
+        request: Request<pb::VoteRequest>,
+        is_pre_vote: bool,
+    ) -> Result<Response<pb::VoteReply>, Status> {
+        let message = self.checked(request)?;
+        let request = wire::vote_request_from_pb(&message)?;
+        let candidate = request.vote.leader_id.node_id;
+        self.links.received(candidate, &message);
+        let (raft, lease) = (self.running()?, self.links.timings.election_min);
+        let response = match follower_lease::refusal(raft, &self.pulse, lease, &request) {
+            Some(refusal) => refusal,
+            None if is_pre_vote => raft.pre_vote(request).await.map_err(stopped)?,
+            None => raft.vote(request).await.map_err(stopped)?,
+        };
+        Ok(self.respond(candidate, wire::vote_reply_to_pb(&response)))
+    }
+
+    /// Counts `message` as sent to a member, and makes it a response.
+    fn respond<T: prost::Message>(&self, to: NodeId, message: T) -> Response<T> {
+        self.links.sent(to, &message);
+        Response::new(message)
     }
 }
 
@@ -100,14 +127,17 @@ impl RaftCalls for PeerService {
         &self,
         request: Request<pb::AppendEntriesRequest>,
     ) -> Result<Response<pb::AppendEntriesReply>, Status> {
-        let request = wire::append_from_pb(self.checked(request)?)?;
+        let quorum_lost = request.metadata().contains_key(NO_QUORUM_KEY);
+        let request = read_append(&self.links, self.checked(request)?)?;
+        let leader = request.vote.leader_id;
+        self.pulse.report_quorum(leader, quorum_lost);
         listen(&self.pulse, &request);
         let response = self
             .running()?
             .append_entries(request)
             .await
             .map_err(stopped)?;
-        Ok(Response::new(wire::append_reply_to_pb(response)))
+        Ok(self.respond(leader.node_id, wire::append_reply_to_pb(response)))
     }
 
     async fn stream_append(
@@ -115,10 +145,21 @@ impl RaftCalls for PeerService {
         request: Request<Streaming<pb::AppendEntriesRequest>>,
     ) -> Result<Response<Self::StreamAppendStream>, Status> {
         let requests = self.checked(request)?;
-        let requests = incoming(requests, self.pulse.clone(), self.hang_up.clone());
+        let caller = Arc::new(Caller {
+            pulse: self.pulse.clone(),
+            links: self.links.clone(),
+            id: OnceLock::new(),
+        });
+        let requests = incoming(requests, caller.clone(), self.hang_up.clone());
         let answers = self.running()?.stream_append(requests);
-        let replies = answers.map(|answer| match answer {
-            Ok(answer) => Ok(wire::stream_answer_to_pb(answer)),
+        let replies = answers.map(move |answer| match answer {
+            Ok(answer) => {
+                let reply = wire::stream_answer_to_pb(answer);
+                if let Some(leader) = caller.id.get() {
+                    caller.links.sent(*leader, &reply);
+                }
+                Ok(reply)
+            }
             Err(fatal) => Err(halted(&fatal)),
         });
         Ok(Response::new(replies.boxed()))
@@ -128,18 +169,14 @@ impl RaftCalls for PeerService {
         &self,
         request: Request<pb::VoteRequest>,
     ) -> Result<Response<pb::VoteReply>, Status> {
-        let request = wire::vote_request_from_pb(&self.checked(request)?)?;
-        let response = self.running()?.vote(request).await.map_err(stopped)?;
-        Ok(Response::new(wire::vote_reply_to_pb(&response)))
+        self.respond_to_candidate(request, false).await
     }
 
     async fn pre_vote(
         &self,
         request: Request<pb::VoteRequest>,
     ) -> Result<Response<pb::VoteReply>, Status> {
-        let request = wire::vote_request_from_pb(&self.checked(request)?)?;
-        let response = self.running()?.pre_vote(request).await.map_err(stopped)?;
-        Ok(Response::new(wire::vote_reply_to_pb(&response)))
+        self.respond_to_candidate(request, true).await
     }
 
     async fn install_snapshot(
@@ -151,9 +188,24 @@ impl RaftCalls for PeerService {
         let _receiving = self.receiving.try_acquire().map_err(|_| {
             Status::resource_exhausted("skein: another snapshot is being received; try again later")
         })?;
-        let pulse = self.pulse.clone();
-        let beat = move |vote: &VoteId| pulse.beat(vote.leader_id);
-        let (vote, snapshot) = snapshot::receive(chunks, &self.snapshots, beat).await?;
+        let sender = Arc::new(OnceLock::new());
+        let (links, from) = (self.links.clone(), sender.clone());
+        let chunks = chunks.map(move |chunk| {
+            if let (Ok(chunk), Some(from)) = (&chunk, from.get()) {
+                links.received(*from, chunk);
+            }
+            chunk
+        });
+        let (pulse, from) = (self.pulse.clone(), sender.clone());
+        let beat = move |vote: &VoteId| {
+            from.get_or_init(|| vote.leader_id.node_id);
+            pulse.beat(vote.leader_id);
+        };
+        let received = snapshot::receive(chunks, &self.snapshots, beat).await;
+        if let (Err(_), Some(sender)) = (&received, sender.get()) {
+            self.links.receive_failed(*sender);
+        }
+        let (vote, snapshot) = received?;
         let response = raft
             .install_full_snapshot(vote, snapshot)
             .await
@@ -233,28 +285,50 @@ fn listen(pulse: &Pulse, request: &AppendEntriesRequest<Types>) {
     }
 }
 
+/// Decodes an append request, and counts it as received from its leader.
+fn read_append(
+    links: &Links,
+    message: pb::AppendEntriesRequest,
+) -> Result<AppendEntriesRequest<Types>, wire::WireError> {
+    let vote = wire::vote_from_pb(message.vote.as_ref())?;
+    links.received(vote.leader_id.node_id, &message);
+    wire::append_from_pb(message)
+}
+
+/// The leader at the other end of a stream of appends.
+struct Caller {
+    pulse: Arc<Pulse>,
+    links: Arc<Links>,
+    /// Known from its first request on.
+    id: OnceLock<NodeId>,
+}
+
 /// The requests of one stream, up to its end, the first that makes no sense, or the end of this
 /// node. A stream that ends otherwise than by somebody's will is a sign that the sender died.
 fn incoming(
     requests: Streaming<pb::AppendEntriesRequest>,
-    pulse: Arc<Pulse>,
+    caller: Arc<Caller>,
     mut hang_up: Shutdown,
 ) -> impl Stream<Item = AppendEntriesRequest<Types>> + Send + 'static {
     let ending = async move { hang_up.requested().await };
     let requests = Box::pin(requests.take_until(ending));
-    stream::unfold((requests, pulse), |(mut requests, pulse)| async move {
+    stream::unfold((requests, caller), |(mut requests, caller)| async move {
         match requests.next().await.transpose() {
             Ok(Some(request)) => {
-                let request = wire::append_from_pb(request)
+                let request = read_append(&caller.links, request)
                     .inspect_err(|error| tracing::error!(%error, "cannot read an append"))
                     .ok()?;
-                listen(&pulse, &request);
-                Some((request, (requests, pulse)))
+                caller.id.get_or_init(|| request.vote.leader_id.node_id);
+                listen(&caller.pulse, &request);
+                Some((request, (requests, caller)))
             }
             Ok(None) => None,
             Err(status) => {
                 tracing::debug!(%status, "a leader's stream broke");
-                pulse.connection_broke();
+                caller.pulse.connection_broke();
+                if let Some(leader) = caller.id.get() {
+                    caller.links.receive_failed(*leader);
+                }
                 None
             }
         }

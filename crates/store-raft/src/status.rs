@@ -12,10 +12,11 @@ use openraft::type_config::alias::{SerdeInstantOf, WatchReceiverOf};
 use openraft::{Instant, RaftMetrics, ServerState};
 use tokio::sync::watch;
 
-use crate::addresses::Addresses;
 use crate::counters::Counting;
+use crate::leadership::Leadership;
 use crate::log::LogStore;
 use crate::mesh::MeshSeat;
+use crate::network::Links;
 use crate::pulse::Pulse;
 use crate::recovery::{Recovery, Source};
 use crate::types::{LeaderId, MemberInfo, StoredMembership, Types};
@@ -68,7 +69,8 @@ pub struct RaftStatus {
     pub role: Role,
     /// The leader, if one was heard of within the last election timeout.
     pub leader: Option<Leader>,
-    /// Whether writes can be expected to work: a leader is heard of, or this one hears a quorum.
+    /// Whether writes can be expected to work: this node leads and hears a quorum, or it hears a
+    /// leader that does not report the loss of its quorum.
     pub quorum: bool,
     /// The current term.
     pub term: u64,
@@ -91,7 +93,7 @@ pub struct RaftStatus {
     pub learners: Arc<[Member]>,
     /// On the leader: up to which entry each other member's log is known to match; else empty.
     pub matched: Vec<(NodeId, u64)>,
-    /// On the leader: which other members answered it within the last lease; else empty.
+    /// On the leader: which other members answered it within the last election timeout; else empty.
     pub answering: Vec<NodeId>,
     /// Why the store stopped, if a fault stopped it.
     pub fatal: Option<String>,
@@ -201,11 +203,10 @@ const LATEST: Duration = Duration::from_millis(20);
 pub(crate) struct StatusTask {
     pub(crate) seat: Arc<MeshSeat>,
     pub(crate) log: LogStore,
-    pub(crate) addresses: Arc<Addresses>,
+    pub(crate) links: Arc<Links>,
+    pub(crate) leadership: Arc<Leadership>,
     pub(crate) pulse: Arc<Pulse>,
     pub(crate) recovery: Recovery,
-    /// How long a silent leader counts as one.
-    pub(crate) lease: Duration,
     pub(crate) metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
     /// Of the metrics what a write does not change.
     pub(crate) server: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
@@ -270,8 +271,14 @@ impl StatusTask {
         if !same {
             let recorded = membership.nodes();
             let recorded = recorded.map(|(id, info)| (*id, info.peer_addr.clone()));
-            self.addresses.record(recorded.collect());
+            self.links.addresses.record(recorded.collect());
+            let ids = membership.nodes().map(|(id, _)| *id);
+            self.links.set_members(&ids.collect());
         }
+        // A new leader has no quorum until its first responses, but has not lost one.
+        let lost = metrics.last_quorum_acked.is_some() && !self.leads_a_quorum(&metrics);
+        self.leadership
+            .set_quorum_lost(lost.then_some(metrics.current_term));
         self.status.send_if_modified(|status| {
             let mut next = self.translate(&metrics, status);
             if !same {
@@ -292,15 +299,17 @@ impl StatusTask {
             (_, ServerState::Learner) => Role::Learner,
         };
         let membership = &metrics.membership_config;
-        let quorum = match role {
-            Role::Leader => self.leads_a_quorum(metrics),
-            Role::Follower | Role::Learner => self.hears_the_leader(metrics),
-            Role::Candidate | Role::Stopped => false,
+        let (heard, quorum) = match role {
+            Role::Leader => (true, self.leads_a_quorum(metrics)),
+            Role::Follower | Role::Learner => match self.heard_leader(metrics) {
+                Some(leader) => (true, !self.pulse.lacks_quorum(leader)),
+                None => (false, false),
+            },
+            Role::Candidate | Role::Stopped => (false, false),
         };
-        let heard = quorum || role == Role::Leader;
         let leader = metrics.current_leader.filter(|_| heard).and_then(|id| {
             let info = membership.get_node(&id)?;
-            let told = self.addresses.of(id);
+            let told = self.links.addresses.of(id);
             Some(Leader {
                 id,
                 peer_addr: told.unwrap_or_else(|| info.peer_addr.clone()),
@@ -308,7 +317,8 @@ impl StatusTask {
         });
         let answers = metrics.heartbeat.iter().flatten();
         let answering = answers.filter(|(id, answered)| {
-            let recent = |at: &SerdeInstantOf<Types>| at.elapsed() < self.lease;
+            let recent =
+                |at: &SerdeInstantOf<Types>| at.elapsed() < self.links.timings.election_min;
             **id != metrics.id && answered.as_ref().is_some_and(recent)
         });
         let mut status = RaftStatus {
@@ -340,17 +350,20 @@ impl StatusTask {
         Some(log.unwrap_or_else(|| fault.to_string()))
     }
 
-    fn hears_the_leader(&self, metrics: &RaftMetrics<Types>) -> bool {
-        let term = metrics.current_term;
-        let leader = metrics.current_leader;
-        let silence = leader.and_then(|node_id| self.pulse.silence(LeaderId { term, node_id }));
-        silence.is_some_and(|silence| silence < self.lease)
+    /// The leader, if it has called within the election timeout.
+    fn heard_leader(&self, metrics: &RaftMetrics<Types>) -> Option<LeaderId> {
+        let leader = LeaderId {
+            term: metrics.current_term,
+            node_id: metrics.current_leader?,
+        };
+        let silence = self.pulse.silence(leader)?;
+        (silence < self.links.timings.election_min).then_some(leader)
     }
 
     fn leads_a_quorum(&self, metrics: &RaftMetrics<Types>) -> bool {
         let alone = metrics.membership_config.voter_ids().count() <= 1;
         let acked = metrics.last_quorum_acked.as_ref();
-        alone || acked.is_some_and(|acked| acked.elapsed() < self.lease)
+        alone || acked.is_some_and(|acked| acked.elapsed() < self.links.timings.election_max)
     }
 }
 

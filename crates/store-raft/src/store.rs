@@ -3,6 +3,7 @@
 //! Owns the start, the wiring of the parts and the stop. Never serves a port: the peer service is
 //! handed out.
 
+mod metrics;
 mod parts;
 
 use std::collections::BTreeMap;
@@ -15,21 +16,20 @@ use lifecycle::{ShutdownTrigger, TaskFault, Tasks};
 use model::{MeshId, NodeId, Version};
 use openraft::async_runtime::watch::WatchReceiver;
 use store_api::skeinpb::raft_server::RaftServer;
-use store_disk::{DataDir, SnapshotStore, Wal, WalError};
+use store_disk::{DataDir, SharedHistogram, SnapshotStore, Wal, WalError};
 use store_mvcc::{Image, Outcome, Proposal};
 use tls::Dialer;
 use tokio::sync::{Notify, mpsc, watch};
 
 use self::parts::Parts;
 use crate::Raft;
-use crate::addresses::Addresses;
 use crate::config::StoreConfig;
 use crate::counters::{Counters, Counting, SyncTimes};
 use crate::leadership::Leadership;
 use crate::log::LogStore;
 use crate::machine::{Published, State, StateMachine};
 use crate::mesh::MeshSeat;
-use crate::network::Network;
+use crate::network::{Links, Network};
 use crate::propose::{ProposeError, Proposer};
 use crate::pulse::Pulse;
 use crate::reads::{ReadError, Reads};
@@ -110,7 +110,8 @@ struct Inner {
     log: LogStore,
     raft: Raft,
     seat: Arc<MeshSeat>,
-    addresses: Arc<Addresses>,
+    links: Arc<Links>,
+    commit_times: SharedHistogram,
     pulse: Arc<Pulse>,
     snapshots: SnapshotStore,
     published: Published,
@@ -169,6 +170,7 @@ impl Store {
 
         let published = Published::new(&recovered.state);
         let (end_rows, rows_end) = mpsc::channel(1);
+        let commit_times = recovered.rows.commit_times();
         let rows = RowsTask::new(
             recovered.rows,
             published.states.subscribe(),
@@ -183,16 +185,15 @@ impl Store {
             snapshots.clone(),
             log.clone(),
         )?;
-        let addresses = Arc::new(Addresses::default());
+        let links = Links::new(seat.clone(), config.peer_tls.clone(), config.timings);
+        let links = Arc::new(links);
         let counted = log.clone();
         let in_doubt = recovered.in_doubt;
         let digests = Digests::new(published.states.subscribe());
         let keeper = Keeper::new(config.data.clone(), digests, in_doubt);
         let (leadership, outgoing) = (Arc::<Leadership>::default(), Arc::<Outgoing>::default());
         let network = Network {
-            seat: seat.clone(),
-            addresses: addresses.clone(),
-            tls: config.peer_tls.clone(),
+            links: links.clone(),
             leadership: leadership.clone(),
             outgoing: outgoing.clone(),
             soundness: keeper.watch(),
@@ -213,13 +214,13 @@ impl Store {
             end_rows,
             raft,
             seat,
-            addresses,
+            links,
+            commit_times,
             leadership,
             snapshots,
             published,
             keeper: Arc::new(keeper),
             compare_every: config.compare_every,
-            timings: config.timings,
         };
         Ok(parts.wire(recovered.recovery, tasks))
     }
@@ -363,7 +364,7 @@ impl Store {
     /// what was told before. It counts more than what the log records, which may be from before a
     /// move.
     pub fn tell_addresses(&self, told: BTreeMap<NodeId, String>) {
-        self.inner.addresses.tell(told);
+        self.inner.links.addresses.tell(told);
     }
 
     /// Ends this node's part in elections for this process: it was removed from the mesh and knows
@@ -377,17 +378,17 @@ impl Store {
     pub fn peer_service(&self) -> RaftServer<PeerService> {
         let Inner {
             raft,
-            seat,
+            links,
             pulse,
             snapshots,
             keeper,
             hang_up,
             ..
         } = &*self.inner;
-        let (raft, seat) = (raft.clone(), seat.clone());
+        let (raft, links) = (raft.clone(), links.clone());
         let (pulse, snapshots) = (pulse.clone(), snapshots.clone());
         let (keeper, hang_up) = (keeper.clone(), hang_up.handle());
-        PeerService::new(raft, seat, pulse, snapshots, keeper, hang_up).into_server()
+        PeerService::new(raft, links, pulse, snapshots, keeper, hang_up).into_server()
     }
 
     /// Ends the streams on which the leader appends, which last as long as it leads, so that a

@@ -6,29 +6,21 @@
 use std::sync::Arc;
 
 use store_api::skeinpb::raft_client::RaftClient;
-use tls::Dialer;
 use tonic::transport::Channel;
 
-use super::lane;
-use crate::addresses::Addresses;
-use crate::mesh::{Address, MeshSeat};
+use super::Links;
+use crate::mesh::Address;
 use crate::status::Member;
 
 /// Calls from one node. Clones share everything.
 #[derive(Clone)]
 pub(crate) struct Calls {
-    seat: Arc<MeshSeat>,
-    addresses: Arc<Addresses>,
-    tls: Option<Dialer>,
+    links: Arc<Links>,
 }
 
 impl Calls {
-    pub(crate) fn new(seat: Arc<MeshSeat>, addresses: Arc<Addresses>, tls: Option<Dialer>) -> Self {
-        Self {
-            seat,
-            addresses,
-            tls,
-        }
+    pub(crate) fn new(links: Arc<Links>) -> Self {
+        Self { links }
     }
 
     /// A client of a member's peer port, and what its requests are addressed with.
@@ -36,10 +28,10 @@ impl Calls {
     /// # Errors
     /// What is wrong with its address, or that this node is of no mesh.
     pub(crate) fn to(&self, member: &Member) -> Result<(RaftClient<Channel>, Address), String> {
-        let mesh = self.seat.mesh().ok_or("this node is of no mesh")?;
-        let told = self.addresses.of(member.id);
+        let mesh = self.links.seat.mesh().ok_or("this node is of no mesh")?;
+        let told = self.links.addresses.of(member.id);
         let peer_addr = told.unwrap_or_else(|| member.peer_addr.clone());
-        let client = lane::connect(&peer_addr, self.tls.as_ref())?;
+        let client = self.links.connect(&peer_addr)?;
         Ok((client, Address::new(mesh, member.id)))
     }
 }

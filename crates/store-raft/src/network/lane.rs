@@ -9,40 +9,43 @@ use store_api::skeinpb::raft_client::RaftClient;
 use tls::Dialer;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::timings::Timings;
+
 /// The largest message between members. Entries are cut far below it; one entry never reaches it.
 pub(crate) const RAFT_MESSAGE_MAX: usize = 32 * 1024 * 1024;
 
-/// A dead host answers no SYN: try no longer than this.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// A vanished host's connection is dropped after the sum of both.
+/// A silent connection is pinged after this time.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Flow-control windows, so that a full pipeline fits on its way.
+/// Large enough for a full pipeline to be in flight.
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
-const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
+/// The largest that HTTP/2 allows. h2 closes a connection once short DATA frames have cost half of this, and
+/// never refunds those that arrive for a cancelled call. Memory is bounded by the stream window.
+const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lane {
-    /// Entries, votes, transfers.
+    /// Entries.
     Log,
-    /// Heartbeats.
+    /// Heartbeats, on the control connection (see `links`).
     Heartbeat,
     /// Snapshots.
     Snapshot,
 }
 
-/// A client that connects when it is first used, and again when the connection broke.
+/// A client that connects when it is first used, and again when the connection broke. A host name is
+/// resolved for each connection, and with TLS the certificate is checked against it.
 pub(super) fn connect(
     peer_addr: &str,
     tls: Option<&Dialer>,
+    timings: &Timings,
 ) -> Result<RaftClient<Channel>, String> {
     let endpoint = Endpoint::from_shared(format!("http://{peer_addr}"))
         .map_err(|error| format!("`{peer_addr}` is not an address: {error}; use HOST:PORT"))?
-        .connect_timeout(CONNECT_TIMEOUT)
+        .connect_timeout(timings.call())
         .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .keep_alive_timeout(timings.call() * 3 / 2)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW);

@@ -3,8 +3,6 @@
 //! Owns the window and the deadline of each answer, and ends the stream of a member for which the log would have to
 //! be kept too long. Never reorders: the n-th answer is the n-th request's.
 
-use std::time::Duration;
-
 use futures_util::{Stream, StreamExt, stream};
 use openraft::OptionalSend;
 use openraft::base::BoxStream;
@@ -14,16 +12,16 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Streaming;
 
-use super::{CALL_DEADLINE, CallResult, Peer, garbled, unreachable};
+use super::{CallResult, Peer, garbled, unreachable};
 use crate::types::Types;
 use crate::wire;
 
 /// Requests without an answer. Few on purpose: what queues meanwhile makes the next one larger.
 const APPENDS_IN_FLIGHT: usize = 4;
 
-/// How long one answer may take. It waits for the follower's disk, so it is far above any round
+/// How long one response may take, in call timeouts. It waits for the follower's disk, so it is far above any round
 /// trip; a vanished host is found by keep-alive, a dead process by its reset.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUTS: u32 = 5;
 
 impl Peer {
     /// Opens the stream, once there is something to send. Its answers end with the first that is an error.
@@ -45,16 +43,22 @@ impl Peer {
         // window.
         let (sent, in_flight) = mpsc::channel(APPENDS_IN_FLIGHT);
         let requests = stream::iter([first]).chain(input);
+        let (links, target) = (peer.links.clone(), peer.target);
         let requests = requests.then(move |request| {
-            let sent = sent.clone();
+            let (sent, links) = (sent.clone(), links.clone());
             async move {
                 // Fails only when nobody reads answers any more, and then nobody sends either.
                 let _ = sent.send(Instant::now()).await;
-                wire::append_to_pb(request)
+                let request = wire::append_to_pb(request);
+                links.sent(target, &request);
+                request
             }
         });
         let call = client.stream_append(peer.address.request(requests));
-        let answers = peer.call(CALL_DEADLINE, call).await?;
+        let answers = peer
+            .links
+            .call(target, peer.links.timings.call(), call)
+            .await?;
         let state = Answers {
             peer,
             term,
@@ -87,11 +91,11 @@ struct Answers<'p> {
 impl Answers<'_> {
     async fn next(&mut self) -> Option<CallResult<StreamAppendResult<Types>>> {
         loop {
-            let answer = tokio::time::timeout(CALL_DEADLINE, self.answers.message()).await;
+            let timeout = self.peer.links.timings.call();
+            let answer = tokio::time::timeout(timeout, self.answers.message()).await;
             let Ok(answer) = answer else {
                 if self.is_overdue() {
-                    let reason = format!("{}: no answer to an append", self.peer.target);
-                    return Some(Err(unreachable(reason)));
+                    return Some(Err(self.peer.failed("no response to an append")));
                 }
                 continue;
             };
@@ -102,7 +106,7 @@ impl Answers<'_> {
             return match answer {
                 Ok(Some(reply)) => Some(self.heard(reply, asked)),
                 Ok(None) => None,
-                Err(status) => Some(Err(self.peer.failed(&status))),
+                Err(status) => Some(Err(self.peer.failed(status.message()))),
             };
         }
     }
@@ -113,8 +117,9 @@ impl Answers<'_> {
         reply: pb::AppendEntriesReply,
         asked: Option<Instant>,
     ) -> CallResult<StreamAppendResult<Types>> {
-        let answer = wire::stream_answer_from_pb(reply).map_err(garbled)?;
         let target = self.peer.target;
+        self.peer.links.received(target, &reply);
+        let answer = wire::stream_answer_from_pb(reply).map_err(garbled)?;
         let follows = !matches!(answer, Err(StreamAppendError::HigherVote(_)));
         if let Some(asked) = asked.filter(|_| follows) {
             self.peer.leadership.answered(target, self.term, asked);
@@ -133,37 +138,43 @@ impl Answers<'_> {
         if self.oldest.is_none() {
             self.oldest = self.in_flight.try_recv().ok();
         }
-        self.oldest
-            .is_some_and(|sent| sent.elapsed() > ANSWER_DEADLINE)
+        let timeout = self.peer.links.timings.call() * RESPONSE_TIMEOUTS;
+        self.oldest.is_some_and(|sent| sent.elapsed() > timeout)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+    use std::time::Duration;
 
     use model::{MeshId, NodeId};
     use tokio::sync::watch;
 
     use super::*;
-    use crate::addresses::Addresses;
-    use crate::mesh::Address;
-    use crate::network::lane::{Lane, connect};
+    use crate::mesh::{Address, MeshSeat};
+    use crate::network::Links;
+    use crate::network::heartbeat::Heartbeats;
+    use crate::network::lane::Lane;
     use crate::soundness::Soundness;
+    use crate::timings::Timings;
 
     #[tokio::test]
     async fn nobody_is_called_before_there_is_something_to_say() {
         // Nobody is there, so a call fails at once.
         let nobody = "127.0.0.1:1";
+        let dir = tempfile::tempdir().unwrap();
+        let seat = MeshSeat::new(store_disk::DataDir::open(dir.path()).unwrap());
+        let links = Arc::new(Links::new(Arc::new(seat), None, Timings::default()));
         let mut peer = Peer {
             outgoing: Arc::default(),
             soundness: watch::channel(Soundness::default()).1,
             target: NodeId(2),
             address: Address::new(MeshId(1), NodeId(2)),
             lane: Lane::Log,
-            addresses: Arc::<Addresses>::default(),
-            client: connect(nobody, None),
-            tls: None,
+            client: links.connect(nobody),
+            links,
+            heartbeats: Heartbeats::default(),
             leadership: Arc::default(),
             connected: nobody.to_owned(),
         };

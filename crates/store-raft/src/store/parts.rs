@@ -7,19 +7,19 @@ use std::time::Duration;
 
 use lifecycle::{ShutdownTrigger, Tasks};
 use model::Version;
-use store_disk::SnapshotStore;
+use store_disk::{SharedHistogram, SnapshotStore};
 use tls::Dialer;
 use tokio::sync::{Notify, mpsc, watch};
 
 use super::{Inner, Store};
 use crate::Raft;
-use crate::addresses::Addresses;
 use crate::counters::Counting;
+use crate::follower_lease;
 use crate::leadership::Leadership;
 use crate::log::LogStore;
 use crate::machine::Published;
 use crate::mesh::MeshSeat;
-use crate::network::Calls;
+use crate::network::{Calls, Links, probes};
 use crate::propose::Proposer;
 use crate::pulse::{Pulse, Watch};
 use crate::reads::{self, Reads};
@@ -29,7 +29,6 @@ use crate::soundness::comparison::Rounds;
 use crate::soundness::digest;
 use crate::soundness::healing::Healing;
 use crate::status::{RaftStatus, StatusTask};
-use crate::timings::Timings;
 
 /// What the tasks of a store share.
 pub(super) struct Parts {
@@ -39,13 +38,13 @@ pub(super) struct Parts {
     pub(super) end_rows: mpsc::Sender<()>,
     pub(super) raft: Raft,
     pub(super) seat: Arc<MeshSeat>,
-    pub(super) addresses: Arc<Addresses>,
+    pub(super) links: Arc<Links>,
+    pub(super) commit_times: SharedHistogram,
     pub(super) leadership: Arc<Leadership>,
     pub(super) snapshots: SnapshotStore,
     pub(super) published: Published,
     pub(super) keeper: Arc<Keeper>,
     pub(super) compare_every: Option<Duration>,
-    pub(super) timings: Timings,
 }
 
 impl Parts {
@@ -55,7 +54,8 @@ impl Parts {
         let counting = Arc::new(Counting::default());
         let status_watch = self.watch_status(recovery, &pulse, &counting, &tasks);
         let compare = self.watch_soundness(&status_watch, &pulse, &tasks);
-        self.watch_leader(&pulse, &tasks);
+        self.watch_leader(&status_watch, &pulse, &tasks);
+        let timings = self.links.timings;
         let Self {
             version,
             peer_tls,
@@ -63,13 +63,13 @@ impl Parts {
             end_rows,
             raft,
             seat,
-            addresses,
+            links,
+            commit_times,
             leadership,
             snapshots,
             published,
             keeper,
             compare_every: _,
-            timings,
         } = self;
         let (proposer, task) = Proposer::new(
             raft.clone(),
@@ -99,7 +99,8 @@ impl Parts {
             log,
             raft,
             seat,
-            addresses,
+            links,
+            commit_times,
             pulse,
             snapshots,
             published,
@@ -130,10 +131,10 @@ impl Parts {
         let status_task = StatusTask {
             seat: self.seat.clone(),
             log: self.log.clone(),
-            addresses: self.addresses.clone(),
+            links: self.links.clone(),
+            leadership: self.leadership.clone(),
             pulse: pulse.clone(),
             recovery,
-            lease: self.timings.election_max,
             metrics: self.raft.metrics(),
             server: self.raft.server_metrics(),
             status,
@@ -146,13 +147,25 @@ impl Parts {
     }
 
     /// Has this member take over from a leader that died.
-    fn watch_leader(&self, pulse: &Arc<Pulse>, tasks: &Tasks) {
+    fn watch_leader(
+        &self,
+        status: &watch::Receiver<RaftStatus>,
+        pulse: &Arc<Pulse>,
+        tasks: &Tasks,
+    ) {
+        let lease = follower_lease::replace(self.raft.clone(), self.seat.node());
+        tasks.spawn("follower lease", lease);
+        tasks.spawn(
+            "peer probes",
+            probes::run(self.links.clone(), status.clone()),
+        );
         let watch = Watch {
             me: self.seat.node(),
             raft: self.raft.clone(),
             pulse: pulse.clone(),
-            addresses: self.addresses.clone(),
-            timings: self.timings,
+            links: self.links.clone(),
+            log: self.log.clone(),
+            timings: self.links.timings,
         };
         tasks.spawn("leader watch", watch.run());
     }
@@ -165,8 +178,7 @@ impl Parts {
         pulse: &Arc<Pulse>,
         tasks: &Tasks,
     ) -> Arc<Notify> {
-        let (seat, addresses) = (self.seat.clone(), self.addresses.clone());
-        let calls = Calls::new(seat, addresses, self.peer_tls.clone());
+        let calls = Calls::new(self.links.clone());
         let digests = self.keeper.digests().clone();
         let digests = digest::follow(self.published.checkpoints.clone(), digests);
         tasks.spawn("state digests", digests);

@@ -17,7 +17,11 @@ mod harness;
 #[cfg(test)]
 mod interrupted;
 #[cfg(test)]
+mod latency;
+#[cfg(test)]
 mod leases;
+#[cfg(test)]
+mod peers;
 #[cfg(test)]
 mod recovery;
 #[cfg(test)]

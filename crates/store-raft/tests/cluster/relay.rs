@@ -6,9 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// At most so many bytes go on at a time.
 const PIECE_BYTES: usize = 4 * 1024;
@@ -71,9 +73,69 @@ impl Relay {
     }
 }
 
+/// A port that passes everything on after a fixed delay, like a long link.
+pub(crate) struct DelayingRelay {
+    pub(crate) addr: SocketAddr,
+    _connections: JoinSet<()>,
+}
+
+impl DelayingRelay {
+    /// Each connection first waits two round trips, as for the handshakes of TCP and TLS.
+    pub(crate) async fn to(target: SocketAddr, round_trip: Duration) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        let mut connections = JoinSet::new();
+        connections.spawn(async move {
+            let mut open = JoinSet::new();
+            while let Ok((caller, _)) = listener.accept().await {
+                open.spawn(async move {
+                    sleep(round_trip * 2).await;
+                    let Ok(callee) = TcpStream::connect(target).await else {
+                        return;
+                    };
+                    for stream in [&caller, &callee] {
+                        stream.set_nodelay(true).unwrap();
+                    }
+                    let (caller, callee) = (caller.into_split(), callee.into_split());
+                    tokio::join!(
+                        pass_delayed(caller.0, callee.1, round_trip / 2),
+                        pass_delayed(callee.0, caller.1, round_trip / 2),
+                    );
+                });
+            }
+        });
+        Self {
+            addr,
+            _connections: connections,
+        }
+    }
+}
+
+async fn pass_delayed(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration) {
+    let (queue, mut queued) = mpsc::channel(1024);
+    let read = async move {
+        let mut piece = vec![0; PIECE_BYTES];
+        while let Ok(length @ 1..) = from.read(&mut piece).await {
+            let delayed = (Instant::now() + delay, piece[..length].to_vec());
+            if queue.send(delayed).await.is_err() {
+                return;
+            }
+        }
+    };
+    let write = async move {
+        while let Some((due, piece)) = queued.recv().await {
+            sleep_until(due).await;
+            if to.write_all(&piece).await.is_err() {
+                return;
+            }
+        }
+    };
+    tokio::join!(read, write);
+}
+
 async fn pass(
-    mut from: tokio::net::tcp::OwnedReadHalf,
-    mut to: tokio::net::tcp::OwnedWriteHalf,
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
     mut flow: watch::Receiver<Flow>,
     held: Option<Arc<AtomicUsize>>,
 ) {
@@ -82,7 +144,7 @@ async fn pass(
         let now = *flow.borrow_and_update();
         match now {
             Flow::Free => {}
-            Flow::Slow(pause) => tokio::time::sleep(pause).await,
+            Flow::Slow(pause) => sleep(pause).await,
             Flow::Held => {
                 let count = |change: fn(&AtomicUsize)| held.as_deref().map_or((), change);
                 count(|held| _ = held.fetch_add(1, Ordering::SeqCst));

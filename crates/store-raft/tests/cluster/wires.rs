@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use store_raft::{Role, SnapshotLimits};
+use store_raft::{ReadError, Role, SnapshotLimits};
 
-use crate::harness::{Mesh, Options, until};
+use crate::harness::{Mesh, Options, PATIENCE, until};
 use crate::relay::{Flow, Relay};
 
 /// Puts a wire between the leader and each other node. Returns the leader's place, and theirs with the wires.
@@ -26,7 +26,7 @@ async fn wired(mesh: &Mesh) -> (usize, Vec<(usize, Relay)>) {
 /// get through: then they say nothing of who leads.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_was_succeeded_answers_no_read_after_old_answers_from_its_followers() {
-    let election = Some([Duration::from_millis(150), Duration::from_millis(300)]);
+    let election = Some([Duration::from_millis(600), Duration::from_millis(900)]);
     let options = Options {
         election,
         request: Some(Duration::from_secs(2)),
@@ -96,6 +96,52 @@ async fn a_leader_that_was_succeeded_answers_no_read_after_old_answers_from_its_
         read.is_err(),
         "{read:?} does not have what its successor wrote"
     );
+}
+
+/// Late responses to heartbeats keep a leader in office, but must not confirm a read that began after them.
+#[tokio::test(flavor = "multi_thread")]
+async fn responses_to_earlier_heartbeats_confirm_no_read() {
+    let options = Options {
+        election: Some([PATIENCE * 2, PATIENCE * 3]),
+        request: Some(Duration::from_secs(2)),
+        ..Options::default()
+    };
+    let mesh = Mesh::form(3, options).await;
+    let (leader, wires) = wired(&mesh).await;
+    let store = mesh.node(leader).store.clone();
+    mesh.put("k", "1").await;
+    mesh.settle().await;
+    until("a read through the relays", async || {
+        store.read_index().await.ok()
+    })
+    .await;
+
+    for (place, wire) in &wires {
+        wire.answers.send_replace(Flow::Held);
+        let sent = || mesh.node(*place).store.peer_stats()[&store.id()].sent_bytes;
+        let before = sent();
+        until("a response to be held", async || {
+            (sent() > before).then_some(())
+        })
+        .await;
+    }
+    for (_, wire) in &wires {
+        wire.requests.send_replace(Flow::Held);
+    }
+    let rounds = store.counters().read_rounds;
+    let read = tokio::spawn({
+        let store = store.clone();
+        async move { store.read_index().await }
+    });
+    until("the read to wait", async || {
+        (store.counters().read_rounds > rounds).then_some(())
+    })
+    .await;
+    for (_, wire) in &wires {
+        wire.answers.send_replace(Flow::Free);
+    }
+    let read = read.await.unwrap();
+    assert!(matches!(read, Err(ReadError::TimedOut(_))), "{read:?}");
 }
 
 /// What openraft keeps for a follower that takes it slowly would fill the leader's disk.

@@ -1,0 +1,50 @@
+//! How long a follower stays loyal to its leader.
+//!
+//! Owns that rule in openraft's place. openraft waits for its lease and then for an election timeout, and the
+//! lease cannot be shorter than the timeout: a vanished leader would be replaced after more than twice the
+//! configured time. So its lease is switched off on followers, and candidates are refused here instead, for one
+//! election timeout after the leader's last call (Raft dissertation, 4.2.3). Never grants a vote.
+
+use std::time::Duration;
+
+use model::NodeId;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
+
+use crate::Raft;
+use crate::pulse::Pulse;
+use crate::types::Types;
+
+/// Switches openraft's lease off for each leader that node `me` follows. Runs until its task is aborted.
+pub(crate) async fn replace(raft: Raft, me: NodeId) {
+    let mut server = raft.server_metrics();
+    loop {
+        let vote = server.borrow_and_update().vote;
+        let leader = vote.leader_id.node_id;
+        if vote.committed && leader != me {
+            // On a node that is not its target, a transfer does nothing but end the lease for this vote.
+            let request = TransferLeaderRequest::new(vote, leader, None);
+            if raft.handle_transfer_leader(request).await.is_err() {
+                break;
+            }
+        }
+        if server.changed().await.is_err() {
+            break;
+        }
+    }
+    // Raft has stopped. The status task reports that, with the cause.
+    std::future::pending::<()>().await;
+}
+
+/// The refusal of a vote or pre-vote request, if this node's leader has called within `lease`.
+pub(crate) fn refusal(
+    raft: &Raft,
+    pulse: &Pulse,
+    lease: Duration,
+    request: &VoteRequest<Types>,
+) -> Option<VoteResponse<Types>> {
+    let vote = raft.metrics().borrow_watched().vote;
+    let silence = pulse.silence(vote.leader_id)?;
+    let is_loyal = vote.committed && silence < lease && !request.leadership_transfer;
+    is_loyal.then(|| VoteResponse::new(vote, None, false))
+}

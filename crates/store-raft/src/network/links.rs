@@ -1,0 +1,230 @@
+//! What this node knows of its link to each other member.
+//!
+//! Owns the control connections and the traffic counters. A control connection carries heartbeats,
+//! votes, leadership transfers and probes. It is shared and kept open, so that a vote does not spend
+//! its timeout on TCP and TLS handshakes. Never retries a call.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::Future;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use model::NodeId;
+use prost::Message;
+use store_api::skeinpb::raft_client::RaftClient;
+use store_disk::Histogram;
+use tls::Dialer;
+use tonic::transport::Channel;
+use tonic::{Response, Status};
+
+use super::{CallResult, lane, unreachable};
+use crate::addresses::Addresses;
+use crate::mesh::MeshSeat;
+use crate::timings::Timings;
+
+/// The end of the first bucket of round-trip times, as in etcd.
+const ROUND_TRIP_BUCKET: Duration = Duration::from_micros(100);
+
+/// The Raft traffic between this node and one other member, since the start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PeerStats {
+    /// Bytes of requests and responses that were sent to it.
+    pub sent_bytes: u64,
+    /// Bytes of requests and responses that were received from it.
+    pub received_bytes: u64,
+    /// Calls to it that failed or timed out.
+    pub sent_failures: u64,
+    /// Its streams of entries and its snapshots that broke off.
+    pub received_failures: u64,
+    /// Whether it responded to the last probe; `None` if this node does not probe it.
+    pub active: Option<bool>,
+    /// How often it stopped responding to probes.
+    pub disconnects: u64,
+    /// The round-trip times of probes.
+    pub round_trips: Histogram,
+}
+
+impl Default for PeerStats {
+    fn default() -> Self {
+        Self {
+            sent_bytes: 0,
+            received_bytes: 0,
+            sent_failures: 0,
+            received_failures: 0,
+            active: None,
+            disconnects: 0,
+            round_trips: Histogram::new(ROUND_TRIP_BUCKET),
+        }
+    }
+}
+
+#[derive(Default)]
+struct Link {
+    control: Option<Control>,
+    stats: PeerStats,
+    last_round_trip: Duration,
+}
+
+struct Control {
+    peer_addr: String,
+    client: RaftClient<Channel>,
+}
+
+/// The links of one node.
+pub(crate) struct Links {
+    pub(crate) seat: Arc<MeshSeat>,
+    pub(crate) addresses: Arc<Addresses>,
+    pub(crate) timings: Timings,
+    tls: Option<Dialer>,
+    /// At most one entry for each member.
+    links: Mutex<BTreeMap<NodeId, Link>>,
+    /// Cloned by each vote request while it is in flight.
+    votes: Arc<()>,
+}
+
+impl Links {
+    pub(crate) fn new(seat: Arc<MeshSeat>, tls: Option<Dialer>, timings: Timings) -> Self {
+        Self {
+            seat,
+            addresses: Arc::default(),
+            timings,
+            tls,
+            links: Mutex::default(),
+            votes: Arc::default(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Link>> {
+        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps a link for each of these members, and closes all others.
+    pub(crate) fn set_members(&self, members: &BTreeSet<NodeId>) {
+        let mut links = self.lock();
+        links.retain(|id, _| members.contains(id));
+        for id in members.iter().filter(|id| **id != self.seat.node()) {
+            links.entry(*id).or_default();
+        }
+    }
+
+    /// A client with a connection of its own.
+    pub(super) fn connect(&self, peer_addr: &str) -> Result<RaftClient<Channel>, String> {
+        lane::connect(peer_addr, self.tls.as_ref(), &self.timings)
+    }
+
+    /// The client of the control connection to a member, at its current address or else at `recorded`.
+    pub(super) fn control(&self, id: NodeId, recorded: &str) -> CallResult<RaftClient<Channel>> {
+        let peer_addr = self.addresses.of(id);
+        let peer_addr = peer_addr.unwrap_or_else(|| recorded.to_owned());
+        let mut links = self.lock();
+        let link = links.entry(id).or_default();
+        if let Some(control) = link.control.as_ref().filter(|it| it.peer_addr == peer_addr) {
+            return Ok(control.client.clone());
+        }
+        let client = self.connect(&peer_addr).map_err(unreachable)?;
+        link.control = Some(Control {
+            peer_addr,
+            client: client.clone(),
+        });
+        Ok(client)
+    }
+
+    /// Waits for the response to a call, for at most `timeout`.
+    pub(super) async fn call<T>(
+        &self,
+        target: NodeId,
+        timeout: Duration,
+        call: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> CallResult<T> {
+        let reason = match tokio::time::timeout(timeout, call).await {
+            Ok(Ok(response)) => return Ok(response.into_inner()),
+            Ok(Err(status)) => format!("{target}: {}", status.message()),
+            Err(_) => format!("{target}: no response in {timeout:?}"),
+        };
+        self.send_failed(target);
+        Err(unreachable(reason))
+    }
+
+    fn count(&self, id: NodeId, change: impl FnOnce(&mut PeerStats)) {
+        if let Some(link) = self.lock().get_mut(&id) {
+            change(&mut link.stats);
+        }
+    }
+
+    pub(crate) fn sent(&self, to: NodeId, message: &impl Message) {
+        let bytes = message.encoded_len() as u64;
+        self.count(to, |stats| stats.sent_bytes += bytes);
+    }
+
+    pub(crate) fn received(&self, from: NodeId, message: &impl Message) {
+        let bytes = message.encoded_len() as u64;
+        self.count(from, |stats| stats.received_bytes += bytes);
+    }
+
+    pub(super) fn send_failed(&self, to: NodeId) {
+        self.count(to, |stats| stats.sent_failures += 1);
+    }
+
+    pub(crate) fn receive_failed(&self, from: NodeId) {
+        self.count(from, |stats| stats.received_failures += 1);
+    }
+
+    /// Records the result of a probe: its duration, or `None` if it failed.
+    pub(super) fn probed(&self, id: NodeId, duration: Option<Duration>) {
+        let mut links = self.lock();
+        let Some(link) = links.get_mut(&id) else {
+            return;
+        };
+        let was_active = link.stats.active.replace(duration.is_some()) == Some(true);
+        match duration {
+            // The first probe also pays for the handshakes.
+            Some(_) if !was_active => {}
+            Some(duration) => {
+                link.stats.round_trips.observe(duration);
+                link.last_round_trip = duration;
+            }
+            None => {
+                link.stats.disconnects += u64::from(was_active);
+                link.last_round_trip = Duration::ZERO;
+                // After a partition a new connection works sooner than TCP retransmits on the old one.
+                link.control = None;
+            }
+        }
+    }
+
+    /// Forgets the state of the links to all members but these, which are the ones that are probed.
+    pub(super) fn keep_probed(&self, probed: &BTreeSet<NodeId>) {
+        for (id, link) in self.lock().iter_mut() {
+            if !probed.contains(id) && link.stats.active.take().is_some() {
+                link.last_round_trip = Duration::ZERO;
+                link.control = None;
+            }
+        }
+    }
+
+    /// The longest of the latest round trips to the members that respond.
+    pub(crate) fn slowest_round_trip(&self) -> Duration {
+        let links = self.lock();
+        let round_trips = links.values().map(|link| link.last_round_trip);
+        round_trips.max().unwrap_or_default()
+    }
+
+    /// Marks a vote request as in flight until the result is dropped.
+    pub(super) fn vote_in_flight(&self) -> Arc<()> {
+        self.votes.clone()
+    }
+
+    /// Whether this node is waiting for the response to a vote request.
+    pub(crate) fn awaits_votes(&self) -> bool {
+        Arc::strong_count(&self.votes) > 1
+    }
+
+    /// The counters of the members with which there has been any traffic.
+    pub(crate) fn stats(&self) -> BTreeMap<NodeId, PeerStats> {
+        let links = self.lock();
+        let stats = links.iter().map(|(id, link)| (*id, link.stats));
+        stats
+            .filter(|(_, stats)| *stats != PeerStats::default())
+            .collect()
+    }
+}
