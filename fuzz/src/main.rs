@@ -12,6 +12,7 @@ const CRATES: &[&[(&str, Target)]] = &[
     mesh_gossip::fuzz::TARGETS,
     node::fuzz::TARGETS,
     proxy_config::fuzz::TARGETS,
+    proxy_dns::fuzz::TARGETS,
     proxy_server::fuzz::TARGETS,
     rpc::fuzz::TARGETS,
     store_disk::fuzz::TARGETS,
