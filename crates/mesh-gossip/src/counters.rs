@@ -59,6 +59,8 @@ pub struct Counters {
     pub(crate) rejects: Counter,
     pub(crate) restarts: Counter,
     pub(crate) freezes: Counter,
+    pub(crate) reports_written: Counter,
+    pub(crate) reports_decoded: Counter,
     dropped: Family<Dropped, Counter>,
     peers: Family<PeersLabel, Gauge>,
 }
@@ -94,6 +96,16 @@ impl Counters {
                 "freezes",
                 "Times that the live set was kept because this node was late",
                 &self.freezes,
+            ),
+            (
+                "reports_written",
+                "Health reports that this node published, sent again or withdrew",
+                &self.reports_written,
+            ),
+            (
+                "reports_decoded",
+                "Health reports of peers that this node decoded",
+                &self.reports_decoded,
             ),
         ];
         for (name, help, counter) in counters {

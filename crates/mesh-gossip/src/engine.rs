@@ -17,6 +17,7 @@ use model::NodeId;
 use tokio::sync::{Notify, watch};
 
 use crate::link::{Link, SealedTransport};
+use crate::reports::{LEASE_KEY, Writes};
 use crate::roster::Sighting;
 
 /// What all nodes of all meshes say: meshes are told apart by key and by mesh id.
@@ -84,6 +85,8 @@ impl Engine {
         let values = values
             .iter()
             .map(|(key, value)| (key.clone(), value.clone()))
+            // From the first message on, so that no peer takes this node for one without a lease.
+            .chain([(LEASE_KEY.to_owned(), "0".to_owned())])
             .collect();
         let transport = SealedTransport(Arc::clone(link));
         let handle = spawn_chitchat(config(life), values, &transport)
@@ -123,23 +126,22 @@ impl Engine {
         }
     }
 
-    /// Makes `values` all that this node says.
+    /// Sets `values` in this node's state; those that are unchanged keep their version.
     pub(crate) async fn say(&self, values: &BTreeMap<String, String>) {
         self.handle
             .with_chitchat(|chitchat| {
                 let own = chitchat.self_node_state();
-                let gone: Vec<String> = own
-                    .key_values()
-                    .filter(|(key, _)| !values.contains_key(*key))
-                    .map(|(key, _)| key.to_owned())
-                    .collect();
-                for key in gone {
-                    own.delete(&key);
-                }
                 for (key, value) in values {
                     own.set(key, value);
                 }
             })
+            .await;
+    }
+
+    /// Writes changed health reports to this node's state.
+    pub(crate) async fn write(&self, writes: &Writes) {
+        self.handle
+            .with_chitchat(|chitchat| apply(writes, chitchat.self_node_state()))
             .await;
     }
 
@@ -163,6 +165,18 @@ impl Engine {
     /// Ends it.
     pub(crate) async fn stop(self) {
         let _ = tokio::time::timeout(SHUTDOWN_PATIENCE, self.handle.shutdown()).await;
+    }
+}
+
+pub(crate) fn apply(writes: &Writes, own: &mut NodeState) {
+    if let Some(lease) = &writes.lease {
+        own.set(LEASE_KEY, lease);
+    }
+    for (key, value) in &writes.reports {
+        match value {
+            Some(value) => own.set(key, value),
+            None => own.delete(key),
+        }
     }
 }
 
@@ -198,7 +212,9 @@ fn config(life: Life) -> ChitchatConfig {
         },
         marked_for_deletion_grace_period: TOMBSTONE_MEMORY,
         catchup_callback: None,
-        extra_liveness_predicate: None,
+        // This only filters what `living` carries, which is used as a signal alone. Without it,
+        // chitchat copies every key of every live node whenever one key changes.
+        extra_liveness_predicate: Some(Box::new(|_| false)),
     }
 }
 

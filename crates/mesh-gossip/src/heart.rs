@@ -18,6 +18,7 @@ use crate::engine::{Engine, Event, Life};
 use crate::link::Link;
 use crate::mesh::{Said, WrongKey};
 use crate::peers::{Liveness, Peer, Peers};
+use crate::reports::{Outbox, Published};
 use crate::roster::{LEFT_KEY, Moment, Roster};
 use crate::seeds::Seeds;
 
@@ -52,6 +53,7 @@ const LEAVE_ROUNDS: u32 = 3;
 /// The heart's ends of the channels to [`Mesh`](crate::Mesh).
 pub(crate) struct Channels {
     pub(crate) said: watch::Receiver<Said>,
+    pub(crate) reports: watch::Receiver<Published>,
     pub(crate) leave: watch::Receiver<bool>,
     pub(crate) rejected: mpsc::Receiver<SocketAddr>,
     pub(crate) seeds: watch::Receiver<Arc<Seeds>>,
@@ -66,6 +68,7 @@ pub(crate) struct Heart {
     counters: Counters,
     channels: Channels,
     roster: Roster,
+    outbox: Outbox,
     acquaintances: Acquaintances,
     /// The seed that was called last.
     last_called: Option<SocketAddr>,
@@ -84,6 +87,7 @@ impl Heart {
             counters,
             channels,
             roster: Roster::new(life.node, life.interval),
+            outbox: Outbox::default(),
             acquaintances: Acquaintances::default(),
             last_called: None,
             last_awake: Instant::now(),
@@ -109,6 +113,7 @@ impl Heart {
                     engine.say(&values).await;
                     self.nudge_due = true;
                 }
+                Ok(()) = self.channels.reports.changed() => self.write_reports(&engine).await,
                 Some(from) = self.channels.rejected.recv() => self.note_reject(from),
                 Ok(()) = self.channels.leave.changed() => break,
                 event = engine.event() => match event {
@@ -125,7 +130,23 @@ impl Heart {
 
     async fn start_engine(&mut self) -> Engine {
         let values = Arc::clone(&self.channels.said.borrow_and_update().values);
+        // A new engine has none of the reports.
+        self.outbox = Outbox::default();
+        self.channels.reports.mark_changed();
         Engine::start(&self.link, self.life, &values).await
+    }
+
+    async fn write_reports(&mut self, engine: &Engine) {
+        let published = self.channels.reports.borrow_and_update().clone();
+        let peers = Arc::clone(&self.channels.peers.borrow());
+        let has_old_peer = peers.alive().any(|peer| peer.reports.renewed.is_none());
+        let writes = self.outbox.update(published, has_old_peer);
+        engine.write(&writes).await;
+        self.counters
+            .reports_written
+            .inc_by(writes.reports.len() as u64);
+        // A renewal of the lease can wait for the next round.
+        self.nudge_due |= !writes.reports.is_empty();
     }
 
     async fn restart(&mut self, fault: &str) -> Engine {
@@ -237,6 +258,9 @@ impl Heart {
         let peers = engine
             .look(|sightings| roster.update(sightings, moment))
             .await;
+        self.counters
+            .reports_decoded
+            .inc_by(self.roster.take_decoded());
         if peers.is_same(&self.channels.peers.borrow()) {
             return;
         }

@@ -19,6 +19,7 @@ mod mesh;
 mod peers;
 mod pieces;
 mod replay;
+mod reports;
 mod roster;
 mod seal;
 mod seeds;
@@ -33,4 +34,4 @@ pub use facts::{
 pub use heart::{HEARD_WITHIN_INTERVALS, SEED_CALLS_MAX};
 pub use keys::{KEYS_MAX, KeyError, KeyFault, KeyRing};
 pub use mesh::{GOSSIP_INTERVAL, GossipConfig, Mesh, StartError, WrongKey};
-pub use peers::{Liveness, Peer, Peers, ReceivedReport};
+pub use peers::{Liveness, Peer, Peers};

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lifecycle::{TaskFault, Tasks};
-use mesh_health::Report;
+use mesh_health::Reports;
 use model::MeshId;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
@@ -23,7 +23,7 @@ use crate::heart::{Channels, Heart};
 use crate::keys::KeyRing;
 use crate::link::Link;
 use crate::peers::Peers;
-use crate::roster::HEALTH_PREFIX;
+use crate::reports::Published;
 use crate::seeds::{self, Seeds};
 
 /// The time between two rounds of gossip. After a death its last heartbeats still make the round,
@@ -115,6 +115,8 @@ pub(crate) struct Said {
 pub struct Mesh {
     address: SocketAddr,
     said: watch::Sender<Said>,
+    reports: watch::Sender<Published>,
+    started: Instant,
     leave: watch::Sender<bool>,
     peers: watch::Receiver<Arc<Peers>>,
     wrong_key: watch::Receiver<Option<WrongKey>>,
@@ -146,6 +148,7 @@ impl Mesh {
             values: Arc::new(values),
             mesh_id,
         });
+        let reports = watch::Sender::new(Published::default());
         let (leave, heard_leave) = watch::channel(false);
         let (peers, seen_peers) = watch::channel(Arc::default());
         let (wrong_key, seen_wrong_key) = watch::channel(None);
@@ -163,6 +166,7 @@ impl Mesh {
         };
         let channels = Channels {
             said: heard_said,
+            reports: reports.subscribe(),
             leave: heard_leave,
             rejected,
             seeds: seeds.clone(),
@@ -179,6 +183,8 @@ impl Mesh {
         Ok(Self {
             address,
             said,
+            reports,
+            started: Instant::now(),
             leave,
             peers: seen_peers,
             wrong_key: seen_wrong_key,
@@ -216,15 +222,15 @@ impl Mesh {
         outcome
     }
 
-    /// Replaces this node's health reports, by cluster (`namespace/name`).
-    pub fn publish_reports(&self, reports: &BTreeMap<Arc<str>, Report>) {
-        self.say(|values, _| {
-            values.retain(|key, _| !key.starts_with(HEALTH_PREFIX));
-            values.extend(
-                reports.iter().map(|(cluster, report)| {
-                    (format!("{HEALTH_PREFIX}{cluster}"), report.encode())
-                }),
-            );
+    /// Replaces this node's health reports, at the cost of those that changed, and renews their lease.
+    /// Call it about once a second even if nothing changed: peers stop counting the reports
+    /// [`mesh_health::REPORT_LEASE`] after the last renewal.
+    pub fn publish_reports(&self, reports: &Reports) {
+        let published = Published::new(reports.clone(), self.started.elapsed());
+        self.reports.send_if_modified(|before| {
+            let changed = *before != published;
+            *before = published;
+            changed
         });
     }
 

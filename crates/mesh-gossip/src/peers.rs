@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Instant, SystemTime};
+use std::time::SystemTime;
 
-use mesh_health::{Received, Report};
+use mesh_health::PeerReports;
 use model::NodeId;
 use prometheus_client::encoding::EncodeLabelValue;
 
@@ -37,17 +37,8 @@ pub struct Peer {
     pub since: SystemTime,
     /// Whether it belongs to another mesh than this node. It is shown, and counts for nothing.
     pub foreign: bool,
-    /// Its health reports by cluster (`namespace/name`).
-    pub reports: BTreeMap<Arc<str>, ReceivedReport>,
-}
-
-/// A health report with the time of its arrival.
-#[derive(Debug, Clone, PartialEq)]
-pub struct ReceivedReport {
-    /// What it says.
-    pub report: Report,
-    /// When it arrived here.
-    pub received: Instant,
+    /// Its health reports.
+    pub reports: PeerReports,
 }
 
 /// All peers but this node itself, immutable, cheap to share.
@@ -83,19 +74,10 @@ impl Peers {
             .collect()
     }
 
-    /// The health reports of [`Peers::alive`], with their ages at `now`.
-    pub fn reports(&self, now: Instant) -> Vec<Received<'_>> {
+    /// The health reports of [`Peers::alive`].
+    pub fn reports(&self) -> BTreeMap<NodeId, PeerReports> {
         self.alive()
-            .flat_map(|peer| {
-                peer.reports
-                    .iter()
-                    .map(move |(cluster, received)| Received {
-                        node: peer.facts.identity.node_id,
-                        cluster,
-                        report: &received.report,
-                        age: now.saturating_duration_since(received.received),
-                    })
-            })
+            .map(|peer| (peer.facts.identity.node_id, peer.reports.clone()))
             .collect()
     }
 

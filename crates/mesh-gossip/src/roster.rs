@@ -7,17 +7,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use chitchat::{ChitchatId, NodeState};
-use mesh_health::Report;
 use model::{MeshId, NodeId};
 
 use crate::facts::{Facts, IDENTITY_KEY, STATE_KEY};
-use crate::peers::{Liveness, Peer, Peers, ReceivedReport};
+use crate::peers::{Liveness, Peer, Peers};
+use crate::reports::Inbox;
 
 /// The gossip key by which a node says that it leaves.
 pub(crate) const LEFT_KEY: &str = "left";
-
-/// Before a cluster's `namespace/name`: the gossip key of a health report.
-pub(crate) const HEALTH_PREFIX: &str = "health/";
 
 /// A second process with our id must be alive for so many intervals to be believed: news of our own
 /// last life still travel when we start.
@@ -53,6 +50,8 @@ pub(crate) struct Roster {
     own: NodeId,
     interval: Duration,
     lives: BTreeMap<ChitchatId, Life>,
+    /// Reports decoded since [`Roster::take_decoded`].
+    decoded: u64,
 }
 
 /// One life of one node: an id with a generation.
@@ -66,10 +65,10 @@ struct Life {
     /// When it was last seen to stop being alive.
     ended: Option<Instant>,
     /// The version of its values that was read last. `None`: none yet.
-    version: Option<u64>,
+    version: Option<(u64, u64)>,
     left: bool,
     facts: Option<Facts>,
-    reports: BTreeMap<Arc<str>, (u64, ReceivedReport)>,
+    reports: Inbox,
     /// The peer made of it last; made anew only when something changed.
     shown: Option<Arc<Peer>>,
 }
@@ -81,7 +80,13 @@ impl Roster {
             own,
             interval,
             lives: BTreeMap::new(),
+            decoded: 0,
         }
+    }
+
+    /// How many reports were decoded since the last call.
+    pub(crate) fn take_decoded(&mut self) -> u64 {
+        std::mem::take(&mut self.decoded)
     }
 
     /// Takes all that chitchat knows now; the peers that it amounts to.
@@ -105,7 +110,7 @@ impl Roster {
             let Some(life) = self.lives.get_mut(sighting.id) else {
                 continue;
             };
-            life.read(node, sighting.state, moment.now);
+            self.decoded += life.read(node, sighting.state, moment.now);
             let Some(liveness) = life.judge(sighting.live, self.interval, moment) else {
                 continue;
             };
@@ -167,17 +172,19 @@ impl Life {
             version: None,
             left: false,
             facts: None,
-            reports: BTreeMap::new(),
+            reports: Inbox::default(),
             shown: None,
         }
     }
 
-    /// Reads the values if they changed. What cannot be read is left as it was.
-    fn read(&mut self, node: NodeId, state: &NodeState, now: Instant) {
-        if self.version == Some(state.max_version()) {
-            return;
+    /// Reads the values if they changed; facts that cannot be read are left as they were. Returns how
+    /// many reports it decoded.
+    fn read(&mut self, node: NodeId, state: &NodeState, now: Instant) -> u64 {
+        let version = Some(state.monotonic_property());
+        if self.version == version {
+            return 0;
         }
-        self.version = Some(state.max_version());
+        self.version = version;
         self.left = state.contains_key(LEFT_KEY);
         if let Some(identity) = state.get(IDENTITY_KEY) {
             match Facts::decode(identity, state.get(STATE_KEY)) {
@@ -189,31 +196,9 @@ impl Life {
                 Err(error) => tracing::warn!(%node, %error, "a peer's facts cannot be read"),
             }
         }
-        let mut before = std::mem::take(&mut self.reports);
-        for (key, value) in state.iter_prefix(HEALTH_PREFIX) {
-            let cluster = &key[HEALTH_PREFIX.len()..];
-            let known = before.remove_entry(cluster);
-            if let Some((cluster, known)) =
-                known.filter(|(_, (version, _))| *version == value.version)
-            {
-                self.reports.insert(cluster, known);
-                continue;
-            }
-            match Report::decode(&value.value) {
-                Ok(report) => {
-                    let received = ReceivedReport {
-                        report,
-                        received: now,
-                    };
-                    self.reports
-                        .insert(cluster.into(), (value.version, received));
-                }
-                Err(error) => {
-                    tracing::warn!(%node, cluster, %error, "a peer's report cannot be read")
-                }
-            }
-        }
+        let decoded = self.reports.read(node, state, now);
         self.shown = self.shown.take().map(|peer| Arc::new(self.peer(&peer)));
+        decoded
     }
 
     /// `None`: not known well enough to be shown.
@@ -267,7 +252,7 @@ impl Life {
                 liveness,
                 since,
                 foreign,
-                reports: self.received(),
+                reports: self.reports.reports(),
             };
             self.shown = Some(Arc::new(peer));
         }
@@ -279,16 +264,9 @@ impl Life {
         let facts = self.facts.clone().unwrap_or_else(|| peer.facts.clone());
         Peer {
             facts,
-            reports: self.received(),
+            reports: self.reports.reports(),
             ..peer.clone()
         }
-    }
-
-    fn received(&self) -> BTreeMap<Arc<str>, ReceivedReport> {
-        let reports = self.reports.iter();
-        reports
-            .map(|(cluster, (_, received))| (Arc::clone(cluster), received.clone()))
-            .collect()
     }
 }
 

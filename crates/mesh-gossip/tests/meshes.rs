@@ -17,7 +17,7 @@ use mesh_gossip::{
     DropReason, Facts, GOSSIP_INTERVAL, GossipConfig, HEARD_WITHIN_INTERVALS, Identity, KeyRing,
     Liveness, Mesh, NodeState, Peer, Peers, SeedError, StartError,
 };
-use mesh_health::{Report, Verdict};
+use mesh_health::{Report, Reports, Verdict};
 use model::{ConfigRevision, MeshId, NodeId};
 use tokio::net::UdpSocket;
 
@@ -416,7 +416,7 @@ async fn strangers_are_answered_briefly_and_not_endlessly() {
 async fn reports_travel_and_more_than_a_message_of_them_too() {
     let meshes = converged(2).await;
     // 60 clusters of 2 KiB each: twice what one message holds.
-    let reports: BTreeMap<Arc<str>, Report> = (0..60)
+    let reports: Reports = (0..60)
         .map(|cluster| {
             let verdicts = (0..100)
                 .map(|n| {
@@ -427,30 +427,31 @@ async fn reports_travel_and_more_than_a_message_of_them_too() {
                 })
                 .collect();
             let report = Report {
-                stamp: 1,
-                fresh_for: Duration::from_secs(15),
                 verdicts,
+                ..Report::default()
             };
             (format!("default/cluster-{cluster}").into(), report)
         })
         .collect();
-    let bytes: usize = reports.values().map(|report| report.encode().len()).sum();
+    let bytes: usize = reports
+        .iter()
+        .map(|(_, report)| report.encode().len())
+        .sum();
     assert!(bytes > 100_000, "{bytes}");
     meshes[0].publish_reports(&reports);
-    let all = |peers: &Peers| peers.reports(Instant::now()).len() == reports.len();
+    let count = |peers: &Peers| Some(peers.peer(NodeId(1))?.reports.clusters.len());
+    let all = |peers: &Peers| count(peers) == Some(reports.len());
     let peers = until(&meshes[1], "all reports", all).await;
-    for received in peers.reports(Instant::now()) {
-        assert_eq!(received.node, NodeId(1));
-        assert_eq!(Some(received.report), reports.get(received.cluster));
+    let received = &peers.reports()[&NodeId(1)];
+    assert!(received.renewed.is_some());
+    for (cluster, report) in reports.iter() {
+        assert_eq!(received.clusters[cluster].report, *report);
     }
     // A latecomer gets everything too, and what is withdrawn goes away.
     let late = start(3, &[&meshes[1]]);
     until(&late, "all reports for the latecomer", all).await;
-    meshes[0].publish_reports(&BTreeMap::new());
-    until(&late, "withdrawal", |peers| {
-        peers.reports(Instant::now()).is_empty()
-    })
-    .await;
+    meshes[0].publish_reports(&Reports::default());
+    until(&late, "withdrawal", |peers| count(peers) == Some(0)).await;
 }
 
 #[tokio::test]

@@ -3,13 +3,17 @@
 //! Pure: time and membership are arguments. Never opens a socket, never gossips.
 
 mod assignment;
+mod cluster_map;
 mod merge;
+mod received;
 mod report;
 mod threshold;
 mod view;
 
 pub use assignment::{Assignment, PROBERS};
-pub use merge::{Evidence, Received, merge};
-pub use report::{REPORT_BYTES_MAX, REPORT_FRESH_MAX, Report, ReportError};
+pub use cluster_map::{Change, ClusterMap};
+pub use merge::{Merger, Probed};
+pub use received::{PeerReports, REPORT_LEASE, ReceivedReport};
+pub use report::{REPORT_BYTES_MAX, REPORT_FRESH, REPORT_FRESH_MAX, Report, ReportError, Reports};
 pub use threshold::{Observation, Threshold, Verdict};
 pub use view::{EndpointKey, Health, HealthView};

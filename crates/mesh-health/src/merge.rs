@@ -1,78 +1,186 @@
 //! Many nodes' reports, one view: the majority of fresh probers, own evidence first.
 //!
-//! Owns the rule. Pure and total: the order of reports does not matter, the same input gives the
-//! same view, and missing or stale reports make an endpoint unknown, never unhealthy.
+//! Owns the rule, and applies it only to the clusters whose inputs changed. The order of reports does
+//! not matter, and missing or stale reports make an endpoint unknown, never unhealthy.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::Instant;
 
 use model::NodeId;
 
-use crate::{Assignment, Health, HealthView, Report, Verdict};
+use crate::{Assignment, EndpointKey, Health, HealthView, PeerReports, Reports, Verdict};
 
-/// Another node's report on one cluster, as it was received.
-#[derive(Debug, Clone, Copy)]
-pub struct Received<'a> {
-    /// Who reported.
-    pub node: NodeId,
-    /// The cluster as `namespace/name`.
-    pub cluster: &'a str,
-    /// What it said.
-    pub report: &'a Report,
-    /// The time since it arrived.
-    pub age: Duration,
+/// Keeps this node's health view up to date.
+///
+/// Only assigned endpoints are judged, and only by their probers. What this node saw itself decides.
+/// Otherwise an endpoint is unhealthy when more than half of its probers with a fresh opinion say so
+/// (2 of 3, 2 of 2, 1 of 1), and unknown when none has one.
+#[derive(Debug)]
+pub struct Merger {
+    own: NodeId,
+    assignment: Assignment,
+    own_reports: Reports,
+    peers: BTreeMap<NodeId, PeerReports>,
+    /// The peers whose lease had run out at the last merge.
+    lapsed: BTreeSet<NodeId>,
+    /// When each report of a peer without a lease expires.
+    expiries: BTreeSet<(Instant, NodeId, Arc<str>)>,
+    /// The clusters whose inputs changed since the last merge.
+    dirty: BTreeSet<Arc<str>>,
+    view: HealthView,
 }
 
-/// Everything a node knows about endpoints, from itself and from others.
+/// An endpoint that has a probe.
 #[derive(Debug, Clone, Copy)]
-pub struct Evidence<'a> {
-    /// This node.
-    pub own: NodeId,
-    /// What this node found itself, by cluster (`namespace/name`). Always fresh.
-    pub own_reports: &'a BTreeMap<Arc<str>, Report>,
-    /// What others say.
-    pub received: &'a [Received<'a>],
+pub struct Probed {
+    /// Its address.
+    pub address: SocketAddr,
+    /// Whether the nodes share the probing; otherwise each probes it for itself.
+    pub is_shared: bool,
 }
 
-/// Merges all evidence into the view for this node's own routing.
-///
-/// Only the endpoints of `assignment` are judged, and only by their probers: the assignment names
-/// live nodes only, so reports of the dead count for nothing, as do those older than they call
-/// themselves fresh. What this node saw itself decides; else an endpoint is unhealthy when more
-/// than half of its probers with an opinion say so (2 of 3, 2 of 2, 1 of 1), unknown when none has
-/// one.
-///
-/// `previous` gives the version: it grows by one if anything changed.
-pub fn merge(
-    evidence: &Evidence<'_>,
-    assignment: &Assignment,
-    previous: &HealthView,
-) -> HealthView {
-    let reports = newest_fresh(evidence);
-    let mut clusters = BTreeMap::new();
-    for (cluster, endpoints) in assignment.clusters() {
-        let own = evidence.own_reports.get(cluster);
-        let judged: BTreeMap<SocketAddr, Health> = endpoints
-            .iter()
-            .filter_map(|(address, probers)| {
-                let direct = own.and_then(|report| report.verdicts.get(address)).copied();
-                let opinions = probers
-                    .iter()
-                    .filter_map(|node| reports.get(&(*node, &**cluster)))
-                    .filter_map(|received| received.report.verdicts.get(address).copied());
-                let verdict = direct.or_else(|| majority(opinions))?;
-                Some((*address, Health::from(verdict)))
-            })
-            .collect();
-        if !judged.is_empty() {
-            clusters.insert(Arc::clone(cluster), judged);
+impl Merger {
+    /// A merger for node `own`, without any endpoint.
+    pub fn new(own: NodeId) -> Self {
+        Self {
+            own,
+            assignment: Assignment::default(),
+            own_reports: Reports::default(),
+            peers: BTreeMap::new(),
+            lapsed: BTreeSet::new(),
+            expiries: BTreeSet::new(),
+            dirty: BTreeSet::new(),
+            view: HealthView::default(),
         }
     }
-    let version = previous.version + u64::from(clusters != previous.clusters);
-    HealthView { version, clusters }
+
+    /// Who probes what.
+    pub fn assignment(&self) -> &Assignment {
+        &self.assignment
+    }
+
+    /// The result of the last [`Merger::merge`].
+    pub fn view(&self) -> &HealthView {
+        &self.view
+    }
+
+    /// Replaces the probed endpoints of `cluster` and chooses their probers among `live`.
+    pub fn assign(&mut self, cluster: &Arc<str>, endpoints: &[Probed], live: &BTreeSet<NodeId>) {
+        let shared = endpoints.iter().filter(|endpoint| endpoint.is_shared);
+        let shared = shared.map(|endpoint| endpoint.address);
+        self.assignment.replace(live, cluster, shared);
+        for endpoint in endpoints.iter().filter(|endpoint| !endpoint.is_shared) {
+            let key = EndpointKey {
+                cluster: Arc::clone(cluster),
+                address: endpoint.address,
+            };
+            self.assignment.keep_own(self.own, key);
+        }
+        self.dirty.insert(Arc::clone(cluster));
+    }
+
+    /// Replaces this node's own reports, which are always fresh.
+    pub fn set_own(&mut self, reports: &Reports) {
+        let changes = reports.changed_since(&self.own_reports);
+        self.dirty
+            .extend(changes.map(|change| Arc::clone(change.cluster)));
+        self.own_reports = reports.clone();
+    }
+
+    /// Replaces the reports of all live peers.
+    pub fn set_peers(&mut self, peers: BTreeMap<NodeId, PeerReports>) {
+        let mut previous = std::mem::take(&mut self.peers);
+        let none = PeerReports::default();
+        for (&node, now) in &peers {
+            let before = previous.remove(&node).unwrap_or_default();
+            if before.renewed.is_some() == now.renewed.is_some() {
+                self.follow(node, &before, now);
+            } else {
+                // Even its unchanged reports now expire by another rule.
+                self.follow(node, &before, &none);
+                self.follow(node, &none, now);
+            }
+        }
+        for (node, before) in previous {
+            self.follow(node, &before, &none);
+        }
+        self.peers = peers;
+    }
+
+    /// Brings the view up to `now`, which must not go back. Its version grows by one if anything in
+    /// it changed. Returns the number of clusters that had to be merged.
+    pub fn merge(&mut self, now: Instant) -> usize {
+        self.expire(now);
+        let dirty = std::mem::take(&mut self.dirty);
+        let merged = dirty.len();
+        let mut changed = false;
+        for cluster in dirty {
+            let judged = Some(self.judge(&cluster, now)).filter(|judged| !judged.is_empty());
+            if judged.as_ref() == self.view.clusters.get(&cluster) {
+                continue;
+            }
+            changed = true;
+            match judged {
+                Some(judged) => self.view.clusters.insert(cluster, judged),
+                None => self.view.clusters.remove(&cluster),
+            }
+        }
+        self.view.version += u64::from(changed);
+        merged
+    }
+
+    fn follow(&mut self, node: NodeId, before: &PeerReports, now: &PeerReports) {
+        for change in now.clusters.changed_since(&before.clusters) {
+            let cluster = || Arc::clone(change.cluster);
+            if let Some(report) = change.before.filter(|_| before.renewed.is_none()) {
+                self.expiries.remove(&(report.expiry(), node, cluster()));
+            }
+            if let Some(report) = change.now.filter(|_| now.renewed.is_none()) {
+                self.expiries.insert((report.expiry(), node, cluster()));
+            }
+            self.dirty.insert(cluster());
+        }
+    }
+
+    /// Marks the clusters whose reports stopped counting, or count again.
+    fn expire(&mut self, now: Instant) {
+        while self.expiries.first().is_some_and(|first| first.0 < now) {
+            self.dirty
+                .extend(self.expiries.pop_first().map(|first| first.2));
+        }
+        let before = std::mem::take(&mut self.lapsed);
+        for (&node, reports) in &self.peers {
+            let has_lapsed = reports.lease_expiry().is_some_and(|expiry| expiry < now);
+            if has_lapsed {
+                self.lapsed.insert(node);
+            }
+            if has_lapsed != before.contains(&node) {
+                self.dirty.extend(reports.clusters.keys().cloned());
+            }
+        }
+    }
+
+    fn judge(&self, cluster: &str, now: Instant) -> BTreeMap<SocketAddr, Health> {
+        let own = self.own_reports.get(cluster);
+        let endpoints = self
+            .assignment
+            .clusters()
+            .get(cluster)
+            .into_iter()
+            .flatten();
+        let judged = endpoints.filter_map(|(address, probers)| {
+            let direct = own.and_then(|report| report.verdicts.get(address)).copied();
+            let opinions = probers
+                .iter()
+                .filter_map(|node| self.peers.get(node)?.fresh(cluster, now))
+                .filter_map(|report| report.verdicts.get(address).copied());
+            let verdict = direct.or_else(|| majority(opinions))?;
+            Some((*address, Health::from(verdict)))
+        });
+        judged.collect()
+    }
 }
 
 impl From<Verdict> for Health {
@@ -82,29 +190,6 @@ impl From<Verdict> for Health {
             Verdict::Unhealthy => Self::Unhealthy,
         }
     }
-}
-
-/// The fresh reports of others, one per node and cluster: the one that arrived last. Those that
-/// arrived together are ordered by their contents, so that the order of the input never decides.
-fn newest_fresh<'a>(evidence: &Evidence<'a>) -> BTreeMap<(NodeId, &'a str), Received<'a>> {
-    let mut newest: BTreeMap<_, Received<'a>> = BTreeMap::new();
-    for received in evidence.received {
-        if received.age > received.report.fresh_for || received.node == evidence.own {
-            continue;
-        }
-        match newest.entry((received.node, received.cluster)) {
-            Entry::Vacant(entry) => {
-                entry.insert(*received);
-            }
-            Entry::Occupied(mut entry) => {
-                let other = entry.get();
-                if (other.age, received.report) > (received.age, other.report) {
-                    entry.insert(*received);
-                }
-            }
-        }
-    }
-    newest
 }
 
 fn majority(opinions: impl Iterator<Item = Verdict>) -> Option<Verdict> {
@@ -120,5 +205,9 @@ fn majority(opinions: impl Iterator<Item = Verdict>) -> Option<Verdict> {
     }
 }
 
+#[cfg(test)]
+mod full;
+#[cfg(test)]
+mod incremental_tests;
 #[cfg(test)]
 mod tests;

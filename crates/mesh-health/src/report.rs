@@ -8,7 +8,7 @@ use std::fmt::Write;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::Verdict;
+use crate::{ClusterMap, Verdict};
 
 /// The version that begins the text.
 const FORMAT: &str = "1";
@@ -20,13 +20,19 @@ pub const REPORT_BYTES_MAX: usize = 32 * 1024;
 /// The longest time for which a report may call itself fresh.
 pub const REPORT_FRESH_MAX: Duration = Duration::from_secs(3600);
 
+/// How long this node's reports count on a node that does not know of leases.
+pub const REPORT_FRESH: Duration = Duration::from_secs(60);
+
+/// What one node found: a report for each cluster of which it has any verdict.
+pub type Reports = ClusterMap<Report>;
+
 /// One node's verdicts on the endpoints of one cluster that it probes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Report {
-    /// Grows while the prober works, so that a quiet report is told from a dead prober's.
+    /// Changes when the same verdicts are sent again, which restarts `fresh_for`.
     pub stamp: u64,
-    /// A report that was received longer ago counts for nothing; whole seconds, from 1 s to
-    /// [`REPORT_FRESH_MAX`]. The reporter knows best how often it probes.
+    /// Without a lease, the report counts for this long after its arrival; whole seconds, from 1 s to
+    /// [`REPORT_FRESH_MAX`].
     pub fresh_for: Duration,
     /// The verdicts. An endpoint that is not here is unknown to this node.
     pub verdicts: BTreeMap<SocketAddr, Verdict>,
@@ -47,6 +53,16 @@ pub enum ReportError {
     /// Neither `+address` nor `-address`, or an address twice.
     #[error("report verdict is damaged: `{0}` is not `+address` or `-address`, told once; drop it")]
     Verdict(String),
+}
+
+impl Default for Report {
+    fn default() -> Self {
+        Self {
+            stamp: 0,
+            fresh_for: REPORT_FRESH,
+            verdicts: BTreeMap::new(),
+        }
+    }
 }
 
 impl Report {

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use crate::ClusterMap;
+
 /// One endpoint of one cluster, as health reports name it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EndpointKey {
@@ -34,7 +36,7 @@ pub struct HealthView {
     /// Grows with every change, so that readers see that something moved.
     pub version: u64,
     /// By cluster (`namespace/name`), then by address.
-    pub clusters: BTreeMap<Arc<str>, BTreeMap<SocketAddr, Health>>,
+    pub clusters: ClusterMap<BTreeMap<SocketAddr, Health>>,
 }
 
 impl HealthView {

@@ -3,84 +3,140 @@
 //! Owns the link between gossip, prober and proxy. Never judges: `mesh-health` merges.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mesh_health::{Assignment, EndpointKey, Evidence, Health, merge};
+use mesh_health::{EndpointKey, Health, Merger, Probed};
 use model::NodeId;
 use proxy_config::Verdict;
 use proxy_config::compiled::{Cluster, CompiledConfig, Endpoint, Probe};
 use proxy_server::probe::Prober;
 use tokio::sync::watch;
+use tokio::task::coop::consume_budget;
 
 use crate::parts::Parts;
 
-/// How often the view is merged anew when nothing changes: reports grow old.
+/// The longest time between two rounds: reports expire, and this node's lease needs renewing.
 const MERGE_EVERY: Duration = Duration::from_secs(1);
 
-/// Probes, reports and merges for as long as this node runs.
-pub(crate) async fn share(parts: Arc<Parts>, mut prober: Prober) {
+/// The shortest time between two rounds. Changes that come faster are handled together, so that a
+/// cluster of many endpoints is not encoded and merged once for each of them.
+const BATCH: Duration = Duration::from_millis(20);
+
+/// Probes, reports and merges for as long as this node runs. A round costs what changed since the one
+/// before; only a change of the live nodes concerns every probed cluster.
+pub(crate) async fn share(parts: Arc<Parts>, prober: Prober) {
     let mut in_force = parts.in_force.subscribe();
     let mut peers = parts.mesh.peers();
     let mut reports = parts.reports.clone();
     let mut moves = parts.proxy.moves();
-    let mut assigned: Option<(Arc<CompiledConfig>, BTreeSet<NodeId>)> = None;
-    let mut assignment = Assignment::default();
+    let mut shares = Shares::new(parts.node_id, prober);
     loop {
         let config = in_force.borrow_and_update().compiled.config.clone();
         let known = peers.borrow_and_update().clone();
-        let mut live = known.alive_ids();
-        live.insert(parts.node_id);
-        let before = assigned.take().filter(|(_, among)| *among == live);
-        if let Some((before, _)) = before {
-            let both = (&*before, &*config);
-            follow(&parts, (&mut prober, &mut assignment), both, &live);
-        } else {
-            // What moves from here on is looked at once more.
-            moves.take();
-            let probes = probes(&config, |key| parts.proxy.cluster(key));
-            assignment = assign(&probes, &live, parts.node_id);
-            let share = assignment.share(parts.node_id);
-            prober.assign(
-                share
-                    .filter_map(|key| Some((key.clone(), probes.get(&key)?.clone())))
-                    .collect(),
-            );
+        let moved = moves.take();
+        let stale = shares.advance(config, known.alive_ids(), moved.is_none());
+        for key in &stale {
+            shares.reassign(key, probes_of(&parts, key));
+            consume_budget().await;
         }
-        assigned = Some((config, live.clone()));
-        let own_reports = reports.borrow_and_update().clone();
-        parts.mesh.publish_reports(&own_reports);
-        let received = known.reports(Instant::now());
-        let evidence = Evidence {
-            own: parts.node_id,
-            own_reports: &own_reports,
-            received: &received,
-        };
-        let previous = parts.health.borrow().clone();
-        let view = merge(&evidence, &assignment, &previous);
-        if view.version != previous.version {
-            let view = Arc::new(view);
+        for key in BTreeSet::from_iter(moved.unwrap_or_default()).difference(&stale) {
+            shares.take_move(key, probes_of(&parts, key));
+            consume_budget().await;
+        }
+        let own = reports.borrow_and_update().clone();
+        parts.mesh.publish_reports(&own);
+        let merger = &mut shares.merger;
+        let version = merger.view().version;
+        merger.set_own(&own);
+        merger.set_peers(known.reports());
+        merger.merge(Instant::now());
+        if merger.view().version != version {
+            let view = Arc::new(merger.view().clone());
             parts.proxy.set_health(Arc::clone(&view));
             parts.health.send_replace(view);
         }
-        // Other endpoints of a cluster concern that cluster alone.
-        let mut news = pin!(news(&mut in_force, &mut peers, &mut reports));
-        loop {
-            tokio::select! {
-                () = &mut news => break,
-                true = moves.changed() => {}
-            }
-            let Some(moved) = moves.take() else {
-                assigned = None;
-                break;
-            };
-            for key in &moved {
-                let which = (key, probes_of(&parts, key));
-                let both = (&mut prober, &mut assignment);
-                take_move(both, which, (&live, parts.node_id));
-            }
+        tokio::time::sleep(BATCH).await;
+        tokio::select! {
+            () = news(&mut in_force, &mut peers, &mut reports) => {}
+            true = moves.changed() => {}
         }
+    }
+}
+
+/// Who probes what, kept in step between the prober and the merger.
+struct Shares {
+    own: NodeId,
+    config: Arc<CompiledConfig>,
+    /// The live nodes, this one included.
+    live: BTreeSet<NodeId>,
+    prober: Prober,
+    merger: Merger,
+}
+
+impl Shares {
+    fn new(own: NodeId, prober: Prober) -> Self {
+        Self {
+            own,
+            config: Arc::default(),
+            live: BTreeSet::from([own]),
+            prober,
+            merger: Merger::new(own),
+        }
+    }
+
+    /// Takes the current config and live peers. Returns the clusters that must be reassigned: all
+    /// that are probed if the peers changed or `all_moved`, and those that differ in the config.
+    fn advance(
+        &mut self,
+        config: Arc<CompiledConfig>,
+        mut live: BTreeSet<NodeId>,
+        all_moved: bool,
+    ) -> BTreeSet<Arc<str>> {
+        live.insert(self.own);
+        let changes = config.clusters.changed_since(&self.config.clusters);
+        let changed = changes.filter_map(|change| change.now.or(change.before));
+        let mut stale: BTreeSet<_> = changed.map(|cluster| cluster.key.clone()).collect();
+        if all_moved || live != self.live {
+            let probed = config.clusters.values().filter(|it| it.probe.is_some());
+            stale.extend(probed.map(|cluster| cluster.key.clone()));
+        }
+        (self.config, self.live) = (config, live);
+        stale
+    }
+
+    /// Takes over the endpoints of one cluster, which may be the same as before: probers are chosen
+    /// again only if the addresses differ.
+    fn take_move(&mut self, key: &Arc<str>, probes: BTreeMap<EndpointKey, Probe>) {
+        let addresses = probes.keys().map(|endpoint| endpoint.address);
+        if self.merger.assignment().addresses(key).eq(addresses) {
+            // Another host may be there, which is asked for by its own name.
+            self.probe_share(key, probes);
+        } else {
+            self.reassign(key, probes);
+        }
+    }
+
+    /// Chooses the probers of one cluster again.
+    fn reassign(&mut self, key: &Arc<str>, probes: BTreeMap<EndpointKey, Probe>) {
+        let endpoints = probes.iter().map(|(endpoint, probe)| Probed {
+            address: endpoint.address,
+            is_shared: probe.is_shared,
+        });
+        self.merger
+            .assign(key, &Vec::from_iter(endpoints), &self.live);
+        self.probe_share(key, probes);
+    }
+
+    /// Probes what is this node's share of one cluster.
+    fn probe_share(&mut self, key: &Arc<str>, mut probes: BTreeMap<EndpointKey, Probe>) {
+        let assignment = self.merger.assignment();
+        probes.retain(|endpoint, _| {
+            assignment
+                .probers(key, endpoint.address)
+                .contains(&self.own)
+        });
+        self.prober.assign_cluster(key, probes);
     }
 }
 
@@ -91,70 +147,6 @@ fn probes_of(parts: &Parts, key: &str) -> BTreeMap<EndpointKey, Probe> {
     endpoints
         .filter_map(|endpoint| probe(cluster.as_deref()?, endpoint))
         .collect()
-}
-
-/// Takes over another config: it concerns the clusters that differ.
-fn follow(
-    parts: &Parts,
-    (prober, assignment): (&mut Prober, &mut Assignment),
-    (before, now): (&CompiledConfig, &CompiledConfig),
-    live: &BTreeSet<NodeId>,
-) {
-    for change in now.clusters.changed_since(&before.clusters) {
-        if let Some(cluster) = change.now.or(change.before) {
-            let which = (&cluster.key, probes_of(parts, &cluster.key));
-            let both = (&mut *prober, &mut *assignment);
-            reassign(both, which, (live, parts.node_id));
-        }
-    }
-}
-
-/// Takes over the endpoints of one cluster, which may be the same as before: probes are shared out anew
-/// only where there are other addresses.
-fn take_move(
-    (prober, assignment): (&mut Prober, &mut Assignment),
-    (key, probes): (&Arc<str>, BTreeMap<EndpointKey, Probe>),
-    (live, own): (&BTreeSet<NodeId>, NodeId),
-) {
-    let addresses = probes.keys().map(|endpoint| endpoint.address);
-    if assignment.addresses(key).eq(addresses) {
-        // Another host may be there, which is asked for by its own name.
-        probe_share((prober, assignment), (key, probes), own);
-    } else {
-        reassign((prober, assignment), (key, probes), (live, own));
-    }
-}
-
-/// Shares out the probes of one cluster anew.
-fn reassign(
-    (prober, assignment): (&mut Prober, &mut Assignment),
-    (key, probes): (&Arc<str>, BTreeMap<EndpointKey, Probe>),
-    (live, own): (&BTreeSet<NodeId>, NodeId),
-) {
-    let (shared, unshared): (Vec<_>, Vec<_>) =
-        probes.iter().partition(|(_, probe)| probe.is_shared);
-    assignment.replace(
-        live,
-        key,
-        shared.iter().map(|(endpoint, _)| endpoint.address),
-    );
-    for (endpoint, _) in unshared {
-        assignment.keep_own(own, endpoint.clone());
-    }
-    probe_share((prober, assignment), (key, probes), own);
-}
-
-/// Probes what is this node's share of one cluster.
-fn probe_share(
-    (prober, assignment): (&mut Prober, &Assignment),
-    (key, probes): (&Arc<str>, BTreeMap<EndpointKey, Probe>),
-    own: NodeId,
-) {
-    let share = probes.into_iter().filter(|(endpoint, _)| {
-        let probers = assignment.probers(key, endpoint.address);
-        probers.contains(&own)
-    });
-    prober.assign_cluster(key, share.collect());
 }
 
 /// Waits for anything that changes the view, at most [`MERGE_EVERY`]. While the node drains, gossip
@@ -170,40 +162,6 @@ async fn news<A, B, C>(
         Ok(()) = reports.changed() => {}
         () = tokio::time::sleep(MERGE_EVERY) => {}
     }
-}
-
-/// Who probes what.
-fn assign(
-    probes: &BTreeMap<EndpointKey, Probe>,
-    live: &BTreeSet<NodeId>,
-    own: NodeId,
-) -> Assignment {
-    let (shared, unshared): (Vec<_>, Vec<_>) =
-        probes.iter().partition(|(_, probe)| probe.is_shared);
-    let mut assignment = Assignment::new(live, shared.into_iter().map(|(key, _)| key.clone()));
-    for (key, _) in unshared {
-        assignment.keep_own(own, key.clone());
-    }
-    assignment
-}
-
-/// Every probed endpoint of the config, and of those that were found for its clusters as they are
-/// `served`.
-fn probes(
-    config: &CompiledConfig,
-    served: impl Fn(&str) -> Option<Arc<Cluster>>,
-) -> BTreeMap<EndpointKey, Probe> {
-    let mut probes = BTreeMap::new();
-    for cluster in config.clusters.values() {
-        if cluster.probe.is_none() {
-            continue;
-        }
-        let served = served(&cluster.key);
-        let cluster = served.as_ref().unwrap_or(cluster);
-        let endpoints = cluster.endpoints.iter();
-        probes.extend(endpoints.filter_map(|endpoint| probe(cluster, endpoint)));
-    }
-    probes
 }
 
 /// The probe of one endpoint, if its cluster has any.
@@ -241,9 +199,7 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn sockets_are_probed_by_every_node_for_itself() {
-        let text = "{kind: Cluster, name: a, endpoints: ['unix:/run/a', '10.0.0.1:80'], probe: {tcp: true}}";
+    fn config(text: &str) -> Arc<CompiledConfig> {
         let set = proxy_config::parse_documents("in", text).unwrap();
         let target = proxy_config::compiled::Target {
             node: "n".parse().unwrap(),
@@ -251,13 +207,22 @@ mod tests {
             proxy_ip: [127, 0, 0, 1].into(),
         };
         let set = set.into_iter().collect();
-        let compiled = proxy_config::compile(&set, &target, None, model::ConfigRevision(1));
-        let probes = probes(&compiled.config, |_| None);
-        let live: BTreeSet<_> = (1..=9).map(NodeId).collect();
+        proxy_config::compile(&set, &target, None, model::ConfigRevision(1)).config
+    }
+
+    /// The test never yields, so no probe is sent.
+    #[tokio::test]
+    async fn sockets_are_probed_by_every_node_for_itself() {
+        let text = "{kind: Cluster, name: a, endpoints: ['unix:/run/a', '127.0.0.1:1'], probe: {tcp: true}}";
+        let config = config(text);
+        let cluster = config.clusters.values().next().unwrap();
+        let endpoints = cluster.endpoints.iter();
+        let probes: BTreeMap<_, _> = endpoints.filter_map(|it| probe(cluster, it)).collect();
         let share = |node| {
-            assign(&probes, &live, NodeId(node))
-                .share(NodeId(node))
-                .collect()
+            let mut shares = Shares::new(NodeId(node), Prober::new());
+            shares.advance(config.clone(), (1..=9).map(NodeId).collect(), false);
+            shares.reassign(&cluster.key, probes.clone());
+            shares.merger.assignment().share(NodeId(node)).collect()
         };
         let shares: Vec<Vec<EndpointKey>> = (1..=9).map(share).collect();
         let is_socket = |key: &&EndpointKey| probes[key].socket.is_some();
@@ -271,6 +236,24 @@ mod tests {
             .filter(|key| !is_socket(key))
             .count();
         assert_eq!(shared, 3);
+    }
+
+    #[test]
+    fn clusters_are_reassigned_only_when_the_config_or_the_live_nodes_change() {
+        let config = config(
+            "{kind: Cluster, name: a, endpoints: ['127.0.0.1:1'], probe: {tcp: true}}\n---\n\
+             {kind: Cluster, name: b, endpoints: ['127.0.0.1:1']}",
+        );
+        let mut shares = Shares::new(NodeId(1), Prober::new());
+        let mut stale = |config: &Arc<CompiledConfig>, peer, all_moved| {
+            let stale = shares.advance(config.clone(), [NodeId(peer)].into(), all_moved);
+            Vec::from_iter(stale).join(" ")
+        };
+        assert_eq!(stale(&config, 2, false), "default/a default/b");
+        assert_eq!(stale(&config, 2, false), "");
+        assert_eq!(stale(&config, 3, false), "default/a");
+        assert_eq!(stale(&config, 3, true), "default/a");
+        assert_eq!(stale(&Arc::default(), 3, false), "default/a default/b");
     }
 
     #[tokio::test]
@@ -298,12 +281,10 @@ mod tests {
             unhealthy_after: 1,
             healthy_after: 1,
         };
-        let (mut prober, mut assignment) = (Prober::new(), Assignment::default());
-        let live = BTreeSet::from([NodeId(1)]);
+        let mut shares = Shares::new(NodeId(1), Prober::new());
         for name in ["old.example", "new.example"] {
             let probes = BTreeMap::from([(endpoint.clone(), probe(name))]);
-            let both = (&mut prober, &mut assignment);
-            take_move(both, (&key, probes), (&live, NodeId(1)));
+            shares.take_move(&key, probes);
             let asked = async {
                 let host = format!("\r\nhost: {name}\r\n");
                 let mut head = String::new();

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use mesh_health::{EndpointKey, Observation, REPORT_FRESH_MAX, Report, Threshold, Verdict};
+use mesh_health::{EndpointKey, Observation, Threshold, Verdict};
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -28,6 +28,7 @@ use crate::private_keys::{PrivateKeys, Unsealed};
 mod callers;
 mod observe;
 
+pub use mesh_health::Reports;
 pub use observe::ProbeFault;
 #[cfg(any(test, fuzzing))]
 pub(crate) use observe::reads_status;
@@ -45,16 +46,6 @@ const FIRST_WITHIN: Duration = Duration::from_secs(1);
 /// A period is shortened at random by up to one so-manyth, so that probers drift apart. Never
 /// lengthened: an endpoint's death is found within the promised time.
 const JITTER: u32 = 10;
-
-/// While its probes run, a cluster's report gets a new stamp so often, and with it a new age.
-const STAMP_EVERY: Duration = Duration::from_secs(5);
-
-/// A report is fresh for three rounds of probes, but at least for three stamps.
-const FRESH_ROUNDS: u32 = 3;
-
-/// What this node found, by cluster (`namespace/name`): one report for each cluster of which it has
-/// any verdict.
-pub type Reports = BTreeMap<Arc<str>, Report>;
 
 /// Runs this node's share of the probes. Dropping it ends them.
 #[derive(Debug)]
@@ -89,7 +80,6 @@ struct Desk {
     reports: watch::Sender<Arc<Reports>>,
     permits: Semaphore,
     callers: Callers,
-    started: Instant,
     probes: Family<Outcome, Counter>,
     transitions: Counter,
 }
@@ -112,7 +102,6 @@ impl Prober {
             reports: watch::channel(Arc::default()).0,
             permits: Semaphore::new(PROBES_IN_FLIGHT_MAX),
             callers: Callers::new(private_keys),
-            started: Instant::now(),
             probes: Family::default(),
             transitions: Counter::default(),
         };
@@ -127,15 +116,17 @@ impl Prober {
     /// changed begins anew from the old verdict; verdicts on other endpoints leave the reports at
     /// once. Must be called within the runtime that shall probe.
     pub fn assign(&mut self, share: BTreeMap<EndpointKey, Probe>) {
-        self.running.retain(|endpoint, running| {
-            let stays = share.get(endpoint) == Some(&running.probe);
-            if !stays {
-                running.end();
-            }
-            stays
-        });
-        self.desk.keep(&share);
-        self.begin(share);
+        let probed = self.running.keys();
+        let mut clusters: BTreeMap<Arc<str>, BTreeMap<EndpointKey, Probe>> = probed
+            .map(|endpoint| (Arc::clone(&endpoint.cluster), BTreeMap::new()))
+            .collect();
+        for (endpoint, probe) in share {
+            let cluster = clusters.entry(Arc::clone(&endpoint.cluster)).or_default();
+            cluster.insert(endpoint, probe);
+        }
+        for (cluster, share) in clusters {
+            self.assign_cluster(&cluster, share);
+        }
     }
 
     /// Makes `share` all that this node probes of one cluster, at the cost of that cluster. Else as
@@ -172,8 +163,7 @@ impl Prober {
         }
     }
 
-    /// What this node found; changes with every verdict, and now and then with a new stamp while
-    /// nothing else changes.
+    /// What this node found; changes only when a verdict does.
     pub fn reports(&self) -> watch::Receiver<Arc<Reports>> {
         self.desk.reports.subscribe()
     }
@@ -213,6 +203,27 @@ fn of_cluster<'a>(
         .take_while(move |(endpoint, _)| endpoint.cluster == *cluster)
 }
 
+/// Drops the verdicts of `cluster` that `keeps` rejects. Returns whether there were any.
+fn retain(
+    reports: &mut Arc<Reports>,
+    cluster: &Arc<str>,
+    keeps: impl Fn(&SocketAddr) -> bool,
+) -> bool {
+    if reports
+        .get(cluster)
+        .is_none_or(|report| report.verdicts.keys().all(&keeps))
+    {
+        return false;
+    }
+    let reports = Arc::make_mut(reports);
+    let verdicts = &mut reports.edit(cluster).verdicts;
+    verdicts.retain(|address, _| keeps(address));
+    if verdicts.is_empty() {
+        reports.remove(cluster);
+    }
+    true
+}
+
 impl Desk {
     /// Drops the verdicts on all endpoints of a cluster but those of `share`.
     fn keep_cluster(&self, cluster: &Arc<str>, share: &BTreeMap<EndpointKey, Probe>) {
@@ -222,49 +233,8 @@ impl Desk {
                 address: *address,
             })
         };
-        self.reports.send_if_modified(|reports| {
-            let Some(report) = reports.get(cluster) else {
-                return false;
-            };
-            if report.verdicts.keys().all(keeps) {
-                return false;
-            }
-            let reports = Arc::make_mut(reports);
-            if let Some(report) = reports.get_mut(cluster) {
-                report.verdicts.retain(|address, _| keeps(address));
-                if report.verdicts.is_empty() {
-                    reports.remove(cluster);
-                }
-            }
-            true
-        });
-    }
-
-    /// Drops the verdicts on all endpoints but those of `share`.
-    fn keep(&self, share: &BTreeMap<EndpointKey, Probe>) {
-        self.reports.send_if_modified(|reports| {
-            let keeps = |cluster: &Arc<str>, address| {
-                share.contains_key(&EndpointKey {
-                    cluster: Arc::clone(cluster),
-                    address,
-                })
-            };
-            let stale = reports.iter().any(|(cluster, report)| {
-                report
-                    .verdicts
-                    .keys()
-                    .any(|address| !keeps(cluster, *address))
-            });
-            if stale {
-                Arc::make_mut(reports).retain(|cluster, report| {
-                    report
-                        .verdicts
-                        .retain(|address, _| keeps(cluster, *address));
-                    !report.verdicts.is_empty()
-                });
-            }
-            stale
-        });
+        self.reports
+            .send_if_modified(|reports| retain(reports, cluster, keeps));
     }
 
     fn verdict(&self, endpoint: &EndpointKey) -> Option<Verdict> {
@@ -276,41 +246,30 @@ impl Desk {
             .copied()
     }
 
-    /// Writes `verdict` into the report of its cluster, with a stamp of now.
-    fn file(&self, watched: &Watched, verdict: Verdict) {
+    /// Drops the verdict on one endpoint.
+    fn withdraw(&self, watched: &Watched) {
         let EndpointKey { cluster, address } = &watched.endpoint;
-        let stamp = self.started.elapsed().as_secs() / STAMP_EVERY.as_secs();
         self.reports.send_if_modified(|reports| {
-            // Both this and `keep` hold the channel's lock: nothing is filed after it was dropped.
             if watched.ended.load(Ordering::Relaxed) {
                 return false;
             }
-            let same = |report: &Report| {
-                report.stamp == stamp && report.verdicts.get(address) == Some(&verdict)
-            };
-            if reports.get(cluster).is_some_and(same) {
+            retain(reports, cluster, |other| other != address)
+        });
+    }
+
+    /// Writes a changed verdict into the report of its cluster.
+    fn file(&self, watched: &Watched, verdict: Verdict) {
+        let EndpointKey { cluster, address } = &watched.endpoint;
+        self.reports.send_if_modified(|reports| {
+            // This and `keep_cluster` hold the channel's lock: nothing is filed after it was dropped.
+            if watched.ended.load(Ordering::Relaxed) {
                 return false;
             }
-            let report = Arc::make_mut(reports)
-                .entry(Arc::clone(cluster))
-                .or_insert_with(|| Report {
-                    stamp,
-                    fresh_for: Duration::ZERO,
-                    verdicts: BTreeMap::new(),
-                });
-            report.stamp = stamp;
-            report.fresh_for = fresh_for(&watched.probe);
+            let report = Arc::make_mut(reports).edit(cluster);
             report.verdicts.insert(*address, verdict);
             true
         });
     }
-}
-
-/// Whole seconds, as reports have them.
-fn fresh_for(probe: &Probe) -> Duration {
-    let rounds = (probe.every.saturating_add(probe.timeout)).saturating_mul(FRESH_ROUNDS);
-    let rounded_up = Duration::from_secs(rounds.as_secs().saturating_add(1));
-    rounded_up.clamp(STAMP_EVERY * 3, REPORT_FRESH_MAX)
 }
 
 /// One endpoint's task.
@@ -345,35 +304,47 @@ impl Watched {
         let inherited = self.desk.verdict(&self.endpoint);
         let mut threshold = Threshold::new(unhealthy_after, healthy_after, inherited);
         tokio::time::sleep(every.min(FIRST_WITHIN).mul_f32(rand::random())).await;
+        let mut is_spread = false;
         loop {
             let begun = Instant::now();
-            self.probe_once(&mut threshold).await;
-            let jitter = (every / JITTER).mul_f32(rand::random());
+            let observation = self.probe_once(&mut threshold).await;
+            // First probes come close together. One period of random length spreads the later ones
+            // evenly; it follows a success, so that failures in a row keep their distance.
+            let spreads = !is_spread && observation == Observation::Success;
+            is_spread |= spreads;
+            let most = if spreads { every } else { every / JITTER };
+            let jitter = most.mul_f32(rand::random());
             tokio::time::sleep_until(begun + every.saturating_sub(jitter)).await;
         }
     }
 
-    async fn probe_once(&self, threshold: &mut Threshold) {
+    async fn probe_once(&self, threshold: &mut Threshold) -> Observation {
         // The semaphore is never closed; without a permit there would be no probe, only no limit.
         let permit = self.desk.permits.acquire().await;
-        let result = observe::observe(self.endpoint.address, &self.probe, &self.desk.callers).await;
+        // Boxed, so that an idle task does not hold the memory of a handshake.
+        let (address, callers) = (self.endpoint.address, &self.desk.callers);
+        let attempt = Box::pin(observe::observe(address, &self.probe, callers));
+        let result = attempt.await;
         drop(permit);
         let (observation, outcome) = match result {
             Ok(()) => (Observation::Success, OutcomeLabel::Success),
             Err(_) => (Observation::Failure, OutcomeLabel::Failure),
         };
         self.desk.probes.get_or_create(&Outcome { outcome }).inc();
-        if let Some(verdict) = threshold.observe(observation) {
+        if matches!(result, Err(ProbeFault::Files(_))) {
+            // This node cannot load the cluster's CA or key, which says nothing about the endpoint.
+            *threshold = Threshold::new(self.probe.unhealthy_after, self.probe.healthy_after, None);
+            self.desk.withdraw(self);
+        } else if let Some(verdict) = threshold.observe(observation) {
             self.desk.transitions.inc();
             let EndpointKey { cluster, address } = &self.endpoint;
             match result {
                 Ok(()) => tracing::info!(%cluster, %address, ?verdict, "probe"),
                 Err(fault) => tracing::warn!(%cluster, %address, ?verdict, %fault, "probe"),
             }
-        }
-        if let Some(verdict) = threshold.verdict() {
             self.desk.file(self, verdict);
         }
+        observation
     }
 }
 

@@ -8,6 +8,7 @@
 mod agenda;
 mod found;
 mod news;
+mod sweeps;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +31,7 @@ use agenda::{Agenda, Urgency};
 use found::Found;
 pub use news::Moves;
 pub(crate) use news::News;
+use sweeps::Sweeps;
 use watch::Watch;
 
 /// What the node shares of the clusters of a config, by their keys. Cloning shares all of it.
@@ -122,8 +124,8 @@ struct Keeper {
     /// Whose clusters are known.
     config: Arc<CompiledConfig>,
     known: BTreeMap<Arc<str>, Known>,
-    /// The keys of those where outliers are looked for.
-    watched: BTreeSet<Arc<str>>,
+    /// The clusters where outliers are looked for.
+    sweeps: Sweeps,
     found: Found,
     agenda: Agenda,
     /// Rung by workers that saw an endpoint fail too often in a row.
@@ -154,7 +156,7 @@ impl Keeper {
             health: Arc::default(),
             config: Arc::default(),
             known: BTreeMap::new(),
-            watched: BTreeSet::new(),
+            sweeps: Sweeps::default(),
             found: Found::default(),
             agenda: Agenda::default(),
             bell: Bell::here(),
@@ -196,10 +198,13 @@ impl Keeper {
         self.waiting.extend(orders.waiting);
         if let Some(view) = orders.health {
             let before = std::mem::replace(&mut self.health, view);
-            for (key, known) in &mut self.known {
+            for change in self.health.clusters.changed_since(&before.clusters) {
+                let Some(known) = self.known.get_mut(change.cluster) else {
+                    continue;
+                };
                 known.release_recovered(&before, &self.health);
                 if known.cluster.probe.is_some() && !known.holds(&self.health) {
-                    self.agenda.add(key.clone(), known.urgency());
+                    self.agenda.add(change.cluster.clone(), known.urgency());
                 }
             }
         }
@@ -225,7 +230,7 @@ impl Keeper {
             let left = change.before.and_then(|left| self.known.remove(&left.key));
             if let Some(left) = &left {
                 self.found.leave(&left.origin);
-                self.watched.remove(&left.cluster.key);
+                self.sweeps.set(&left.cluster.key, None);
             }
             if let Some(cluster) = change.now
                 && let Some(shared) = clusters.get(&cluster.key)
@@ -256,11 +261,8 @@ impl Keeper {
             return;
         };
         known.watch_on(&self.bell);
-        if known.watch.is_some() {
-            self.watched.insert(key.clone());
-        } else {
-            self.watched.remove(key);
-        }
+        self.sweeps
+            .set(key, known.watch.as_ref().map(Watch::next_sweep));
     }
 
     /// Takes in what was found for a cluster of the config that is known.
@@ -280,17 +282,20 @@ impl Keeper {
     /// Looks for outliers where workers rang, or it is time.
     fn look(&mut self) {
         let (now, rang) = (Instant::now(), self.bell.rang());
-        for key in &self.watched {
+        let keys = if rang {
+            self.sweeps.all()
+        } else {
+            self.sweeps.due(now)
+        };
+        for key in &keys {
             let Some(known) = self.known.get_mut(key) else {
                 continue;
             };
             let Some(watch) = &mut known.watch else {
                 continue;
             };
-            if !rang && now < watch.next_sweep() {
-                continue;
-            }
             let changed = watch.look(now, &mut self.rng);
+            self.sweeps.set(key, Some(watch.next_sweep()));
             watch.tell(&known.cluster, &known.shared);
             if changed {
                 self.agenda.add(key.clone(), known.urgency());
@@ -300,9 +305,7 @@ impl Keeper {
 
     /// Waits for an order, a bell or the next sweep.
     fn rest(&self) {
-        let watched = self.watched.iter().filter_map(|key| self.known.get(key));
-        let watches = watched.filter_map(|known| known.watch.as_ref());
-        match watches.map(Watch::next_sweep).min() {
+        match self.sweeps.next() {
             Some(next) => thread::park_timeout(next.saturating_duration_since(Instant::now())),
             None => thread::park(),
         }
@@ -414,4 +417,4 @@ impl Known {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -239,10 +239,10 @@ fn reports_carry_the_time_of_their_own_arrival() {
     b.state.set("health/default/web", "not a report");
     let first = world.look(0, &[&b]);
     let ages = |peers: &Peers, at: Instant| -> Vec<(String, Duration)> {
-        peers
-            .reports(at)
+        let reports = &peers.reports()[&NodeId(2)].clusters;
+        reports
             .iter()
-            .map(|one| (one.cluster.to_owned(), one.age))
+            .map(|(cluster, one)| (cluster.to_string(), at - one.received))
             .collect()
     };
     assert_eq!(
@@ -253,7 +253,7 @@ fn reports_carry_the_time_of_their_own_arrival() {
     b.state.set("health/default/web", "1 1 15");
     let second = world.look(4, &[&b]);
     assert_eq!(ages(&second, world.moment.now)[0].1, INTERVAL * 4);
-    assert_eq!(second.reports(world.moment.now).len(), 2);
+    assert_eq!(ages(&second, world.moment.now).len(), 2);
     b.state.set("health/default/api", "1 2 15 +10.0.0.1:80");
     b.state.delete("health/default/web");
     let third = world.look(6, &[&b]);
@@ -263,7 +263,7 @@ fn reports_carry_the_time_of_their_own_arrival() {
     );
     b.live = false;
     assert!(
-        world.look(9, &[&b]).reports(world.moment.now).is_empty(),
+        world.look(9, &[&b]).reports().is_empty(),
         "the dead have no say"
     );
 }

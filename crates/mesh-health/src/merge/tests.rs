@@ -1,11 +1,12 @@
 //! The rule of the merge, by example and by property.
 
-use std::collections::BTreeSet;
+use std::time::Duration;
 
 use proptest::prelude::*;
 
+use super::full::{Evidence, Received, merge};
 use super::*;
-use crate::EndpointKey;
+use crate::Report;
 use crate::Verdict::{Healthy, Unhealthy};
 
 const CLUSTER: &str = "default/api";

@@ -4,12 +4,12 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use control_api::v1;
 use control_api::v1::mesh_server::Mesh;
 use mesh_gossip::{Liveness, Peer, Peers};
-use mesh_health::{HealthView, Report, Verdict};
+use mesh_health::{HealthView, PeerReports, Report, Verdict};
 use proxy_config::compiled::{Cluster, Endpoint, Labels, Origin};
 use proxy_config::{
     Ask, EndpointHealth, ExplainedEjection, Hashable, HashedTo, Live, Time, explain_live,
@@ -43,7 +43,7 @@ impl Mesh for MeshService {
             liveness: Liveness::Alive,
             since: self.0.started,
             foreign: false,
-            reports: std::collections::BTreeMap::new(),
+            reports: PeerReports::default(),
         };
         let mut all: Vec<v1::Peer> = std::iter::once(&own)
             .chain(peers.iter())
@@ -191,8 +191,8 @@ impl MeshService {
             .alive()
             .filter(|peer| {
                 peer.reports
-                    .get(cluster)
-                    .is_some_and(|one| says(&one.report))
+                    .fresh(cluster, Instant::now())
+                    .is_some_and(says)
             })
             .map(|peer| peer.facts.identity.name.to_string());
         let own = own.then(|| self.0.options.name.to_string());

@@ -3,7 +3,8 @@
 //! Owns what is loaded for the clusters that are probed, and loads it again when files change.
 //! Never holds up the runtime: files are read aside.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use proxy_config::compiled::ClusterTls;
 use tls::{Calling, Fault, LOOK_EVERY};
@@ -17,8 +18,19 @@ use crate::private_keys::{PrivateKeys, Unsealed};
 /// The ways to call the clusters with TLS that are probed.
 #[derive(Debug)]
 pub(super) struct Callers {
-    known: Mutex<Vec<(Arc<ClusterTls>, Arc<Caller>)>>,
+    known: Mutex<Known>,
     keys: Arc<dyn PrivateKeys>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    /// By the address of a cluster's settings, so that a probe finds its caller without a search. The
+    /// weak pointer keeps that address from being reused.
+    by_address: HashMap<usize, (Weak<ClusterTls>, Arc<Caller>)>,
+    /// Clusters with equal settings share one caller.
+    distinct: Vec<(ClusterTls, Arc<Caller>)>,
+    /// Unused entries are dropped when `by_address` has grown to this size.
+    prune_at: usize,
 }
 
 #[derive(Debug)]
@@ -74,17 +86,39 @@ impl Callers {
 
     fn caller(&self, tls: &Arc<ClusterTls>) -> Arc<Caller> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, caller)) = known.iter().find(|(known, _)| known == tls) {
+        let address = Arc::as_ptr(tls).addr();
+        if let Some((_, caller)) = known.by_address.get(&address) {
             return caller.clone();
         }
-        // Only what some cluster still has is kept.
-        known.retain(|(known, _)| Arc::strong_count(known) > 1);
+        let caller = known.shared_caller(tls);
+        known
+            .by_address
+            .insert(address, (Arc::downgrade(tls), caller.clone()));
+        known.prune();
+        caller
+    }
+}
+
+impl Known {
+    fn shared_caller(&mut self, tls: &ClusterTls) -> Arc<Caller> {
+        if let Some((_, caller)) = self.distinct.iter().find(|(known, _)| known == tls) {
+            return caller.clone();
+        }
         let caller = Arc::new(Caller {
             calling: OnceLock::new(),
             read: Arc::new(Turn::new(Instant::now())),
         });
-        known.push((tls.clone(), caller.clone()));
+        self.distinct.push((tls.clone(), caller.clone()));
         caller
+    }
+
+    fn prune(&mut self) {
+        if self.by_address.len() >= self.prune_at {
+            self.by_address.retain(|_, (tls, _)| tls.strong_count() > 0);
+            self.distinct
+                .retain(|(_, caller)| Arc::strong_count(caller) > 1);
+            self.prune_at = self.by_address.len() * 2;
+        }
     }
 }
 
@@ -107,7 +141,7 @@ impl Caller {
 mod tests {
     use std::time::Duration;
 
-    use proxy_config::compiled::{CaSource, TlsVersion};
+    use proxy_config::compiled::CaSource;
     use rustix::fs::{CWD, FileType, Mode, mknodat};
     use tokio::time::timeout;
 
@@ -127,12 +161,7 @@ mod tests {
         mknodat(CWD, &file, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
         let tls = Arc::new(ClusterTls {
             trusted_ca: Some(CaSource::File(file.to_str().unwrap().into())),
-            sni: None,
-            auto_sni: false,
-            subject_alt_names: Box::default(),
-            certificate: None,
-            minimum_version: TlsVersion::V12,
-            alpn: Box::default(),
+            ..ClusterTls::default()
         });
         let callers = Callers::default();
         runtime.block_on(async {

@@ -9,12 +9,12 @@ use std::borrow::Cow;
 use std::io;
 use std::net::SocketAddr;
 
-use proxy_config::compiled::{ClusterTls, Probe, ProbeKind, UpstreamHttp};
+use proxy_config::compiled::{ClusterTls, Probe, ProbeKind, ProxyProtocolVersion, UpstreamHttp};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::callers::Callers;
-use crate::proxy_protocol::introduction;
+use crate::proxy_protocol::{Ends, introduction};
 use crate::upstream::server_name;
 use crate::wire::{Alpn, HandshakeFault, Stream, connect_unix};
 
@@ -77,7 +77,17 @@ pub(super) async fn observe(
             None => other_end(TcpStream::connect(address).await?)?,
         };
         if let Some(version) = probe.proxy_protocol {
-            stream.write_all(&introduction(version, None)).await?;
+            // Version 1 has no LOCAL command, and some servers reject UNKNOWN, so it names this connection.
+            let ends = match (version, &probe.socket) {
+                (ProxyProtocolVersion::V1, None) => Some(Ends {
+                    client: stream.local_addr()?,
+                    local: address,
+                }),
+                _ => None,
+            };
+            stream
+                .write_all(&introduction(version, ends.as_ref()))
+                .await?;
         }
         let stream = match probe.tls.as_ref().filter(|tls| !is_nameless(probe, tls)) {
             None => Stream::from(stream),

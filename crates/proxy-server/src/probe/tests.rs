@@ -62,12 +62,7 @@ async fn an_endpoint_that_dies_and_returns_is_seen_to() {
     let mut reports = prober.reports();
     prober.assign(BTreeMap::from([(key("default/a", address), tcp(3))]));
     let is = |wanted| move |reports: &Reports| verdict(reports, "default/a", address) == wanted;
-    let first = until(&mut reports, "healthy", is(Some(Verdict::Healthy))).await;
-    assert_eq!(
-        first["default/a"].fresh_for,
-        Duration::from_secs(16),
-        "three rounds"
-    );
+    until(&mut reports, "healthy", is(Some(Verdict::Healthy))).await;
     drop(listener);
     until(&mut reports, "unhealthy", is(Some(Verdict::Unhealthy))).await;
     assert_eq!(prober.desk.transitions.get(), 2);
@@ -162,42 +157,21 @@ async fn a_changed_probe_begins_from_the_old_verdict() {
 }
 
 #[tokio::test]
-async fn a_quiet_report_gets_a_new_stamp() {
+async fn probes_that_confirm_a_verdict_change_no_report() {
     let (_listener, address) = listen("127.0.0.1:0").await;
     let mut prober = Prober::new();
-    // As if it ran for a while: the next stamp is due soon.
-    let desk = Arc::get_mut(&mut prober.desk).unwrap();
-    desk.started = desk
-        .started
-        .checked_sub(STAMP_EVERY * 2 - Duration::from_millis(200))
-        .unwrap();
     let mut reports = prober.reports();
     prober.assign(BTreeMap::from([(key("default/a", address), tcp(1))]));
-    let stamp = |reports: &Reports| reports.get("default/a").map(|report| report.stamp);
-    let last = until(&mut reports, "the stamp", |reports| {
-        stamp(reports) == Some(2)
-    })
-    .await;
-    assert_eq!(verdict(&last, "default/a", address), Some(Verdict::Healthy));
-}
-
-#[test]
-fn seldom_probes_make_reports_that_last() {
-    let seldom = Probe {
-        every: Duration::from_secs(60),
-        ..tcp(1)
+    until(&mut reports, "the verdict", |reports| reports.len() == 1).await;
+    let success = Outcome {
+        outcome: OutcomeLabel::Success,
     };
-    assert_eq!(fresh_for(&seldom), Duration::from_secs(196));
-    let quick = Probe {
-        timeout: Duration::from_secs(1),
-        ..tcp(1)
-    };
-    assert_eq!(fresh_for(&quick), STAMP_EVERY * 3);
-    let never = Probe {
-        every: Duration::MAX,
-        ..tcp(1)
-    };
-    assert_eq!(fresh_for(&never), REPORT_FRESH_MAX);
+    let deadline = Instant::now() + PATIENCE;
+    while prober.desk.probes.get_or_create(&success).get() < 10 {
+        assert!(Instant::now() < deadline, "the probes stopped");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    assert!(!reports.has_changed().unwrap());
 }
 
 #[tokio::test]
@@ -225,4 +199,28 @@ async fn one_cluster_is_assigned_anew_and_the_others_go_on() {
     // The same again changes nothing.
     prober.assign_cluster(&a.into(), [(key(a, first), tcp(1))].into());
     assert_eq!([task(&prober, a), task(&prober, c)], before);
+}
+
+#[tokio::test]
+async fn a_node_that_cannot_load_its_tls_files_has_no_verdict() {
+    let (_listener, address) = listen("127.0.0.1:0").await;
+    let mut prober = Prober::new();
+    let mut reports = prober.reports();
+    prober.assign(BTreeMap::from([(key("default/a", address), tcp(1))]));
+    until(&mut reports, "the verdict", |reports| reports.len() == 1).await;
+    let folder = tempfile::tempdir().unwrap();
+    let missing = folder.path().join("typo.pem");
+    let text = format!(
+        "{{kind: Cluster, name: a, endpoints: ['{address}'], tls: {{trusted_ca: '{}'}}, \
+         probe: {{tcp: true, every: 50ms, unhealthy_after: 1}}}}",
+        missing.display()
+    );
+    let config = crate::upkeep::tests::config(&text);
+    let probe = config.clusters.values().find_map(|it| it.probe.clone());
+    prober.assign(BTreeMap::from([(
+        key("default/a", address),
+        probe.unwrap(),
+    )]));
+    until(&mut reports, "the withdrawal", Reports::is_empty).await;
+    assert_eq!(prober.desk.transitions.get(), 1);
 }

@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-/// So many changes are remembered.
-const RECENT_MAX: usize = 64;
+/// So many changes are remembered. A reader that missed more visits every cluster, so this is of the
+/// order of the clusters in a large config: that visit then costs no more than the changes did.
+const RECENT_MAX: usize = 16 * 1024;
 
 /// The changes so far.
 #[derive(Debug, Default)]

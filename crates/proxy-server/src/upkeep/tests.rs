@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const HASHED: &str = "{kind: Cluster, name: web, balance: maglev, panic_threshold: 0,
   probe: {tcp: true}, endpoints: ['10.0.0.1:1', '10.0.0.2:1']}";
 
-fn config(text: &str) -> Arc<CompiledConfig> {
+pub(crate) fn config(text: &str) -> Arc<CompiledConfig> {
     let documents = parse_documents("test", text).unwrap();
     let set: ConfigSet = documents.into_iter().collect();
     let target = Target {
@@ -177,10 +177,14 @@ fn the_thread_ends_with_the_last_worker() {
 
 /// A verdict on the first endpoint.
 fn verdict(config: &CompiledConfig, health: Health) -> Arc<HealthView> {
-    let mut view = HealthView::clone(&unhealthy(config, 0));
-    let verdicts = view.clusters.values_mut().flat_map(BTreeMap::values_mut);
-    verdicts.for_each(|verdict| *verdict = health);
-    Arc::new(view)
+    let clusters = config.clusters.values().map(|cluster| {
+        let verdict = (cluster.endpoints[0].address, health);
+        (cluster.key.clone(), [verdict].into())
+    });
+    Arc::new(HealthView {
+        version: 1,
+        clusters: clusters.collect(),
+    })
 }
 
 #[tokio::test]

@@ -401,7 +401,7 @@ async fn an_unhealthy_endpoint_leaves_rotation_and_returns() {
         let endpoints = BTreeMap::from([(one.address, health)]);
         Arc::new(HealthView {
             version,
-            clusters: BTreeMap::from([("default/web".into(), endpoints)]),
+            clusters: [("default/web".into(), endpoints)].into(),
         })
     };
     rig.proxy.set_health(view(1, Health::Unhealthy));
@@ -432,7 +432,7 @@ async fn where_too_few_are_healthy_that_is_told() {
     let endpoints = BTreeMap::from([(backend.address, Health::Unhealthy)]);
     rig.proxy.set_health(Arc::new(HealthView {
         version: 1,
-        clusters: BTreeMap::from([("default/web".into(), endpoints)]),
+        clusters: [("default/web".into(), endpoints)].into(),
     }));
     eventually("panic", || rig.proxy.panics("default/web", None)).await;
     assert_eq!(rig.get("/").await.text(), "x");

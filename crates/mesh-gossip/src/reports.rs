@@ -1,0 +1,157 @@
+//! Health reports as gossip keys: which to write, and which to read again.
+//!
+//! Each cluster's report is one key, written only when it changes. One more key is the lease that
+//! keeps all of them fresh. Version 0.1 ignores that key and lets each report expire, so while a peer
+//! without a lease is alive, all reports are sent again before they expire there. Pure.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use chitchat::NodeState;
+use mesh_health::{PeerReports, REPORT_FRESH, REPORT_LEASE, ReceivedReport, Report, Reports};
+use model::NodeId;
+
+/// Before a cluster's `namespace/name`: the gossip key of a health report.
+const HEALTH_PREFIX: &str = "health/";
+
+/// The key whose every new version renews the lease. Its value has no meaning to the reader.
+pub(crate) const LEASE_KEY: &str = "report-lease";
+
+/// The time between two renewals of the lease.
+const RENEW_EVERY: Duration = Duration::from_secs(REPORT_LEASE.as_secs() / 3);
+
+/// For peers without a lease, all reports are sent again after this many renewals.
+const RESEND_RENEWALS: u64 = REPORT_FRESH.as_secs() / 3 / RENEW_EVERY.as_secs();
+
+/// This node's reports as they were last published.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Published {
+    reports: Reports,
+    /// The number of the renewal period in which that was.
+    renewal: u64,
+}
+
+impl Published {
+    pub(crate) fn new(reports: Reports, uptime: Duration) -> Self {
+        let renewal = uptime.as_secs() / RENEW_EVERY.as_secs();
+        Self { reports, renewal }
+    }
+}
+
+/// What has to be written to this node's gossip state.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Writes {
+    /// The new value of [`LEASE_KEY`].
+    pub(crate) lease: Option<String>,
+    /// Report keys with their new values; `None` deletes the key.
+    pub(crate) reports: Vec<(String, Option<String>)>,
+}
+
+/// What this node's gossip state holds of its reports.
+#[derive(Debug, Default)]
+pub(crate) struct Outbox {
+    written: Reports,
+    renewal: u64,
+    /// The renewal at which all reports were last sent again.
+    stamp: u64,
+}
+
+impl Outbox {
+    /// The writes that bring the gossip state up to `published`.
+    pub(crate) fn update(&mut self, published: Published, has_old_peer: bool) -> Writes {
+        let Published { reports, renewal } = published;
+        let mut writes = Writes::default();
+        if renewal != self.renewal && !reports.is_empty() {
+            self.renewal = renewal;
+            writes.lease = Some(renewal.to_string());
+        }
+        let resend = has_old_peer && renewal >= self.stamp + RESEND_RENEWALS;
+        if resend {
+            self.stamp = renewal;
+        }
+        let stamp = self.stamp;
+        let mut write = |cluster: &str, report: Option<&Report>| {
+            let text = report.map(|report| {
+                Report {
+                    stamp,
+                    ..report.clone()
+                }
+                .encode()
+            });
+            writes
+                .reports
+                .push((format!("{HEALTH_PREFIX}{cluster}"), text));
+        };
+        for change in reports.changed_since(&self.written) {
+            if !resend || change.now.is_none() {
+                write(change.cluster, change.now);
+            }
+        }
+        if resend {
+            for (cluster, report) in reports.iter() {
+                write(cluster, Some(report));
+            }
+        }
+        self.written = reports;
+        writes
+    }
+}
+
+/// What was read of the reports of one incarnation of a peer.
+#[derive(Debug, Default)]
+pub(crate) struct Inbox {
+    reports: PeerReports,
+    /// The highest version of the peer's state that was read.
+    version: u64,
+    gc_version: u64,
+}
+
+impl Inbox {
+    pub(crate) fn reports(&self) -> PeerReports {
+        self.reports.clone()
+    }
+
+    /// Reads the keys that changed since the last call. Returns how many reports it decoded.
+    pub(crate) fn read(&mut self, node: NodeId, state: &NodeState, now: Instant) -> u64 {
+        let gc_version = state.last_gc_version();
+        if gc_version != self.gc_version && gc_version > self.version {
+            // Deletions were forgotten before they got here, so the state is being sent from scratch.
+            *self = Self::default();
+        }
+        self.gc_version = gc_version;
+        let read = std::mem::replace(&mut self.version, state.max_version());
+        let mut decoded = 0;
+        // Chitchat has no index by version, and its listeners are not called for deletions.
+        let keys = state.key_values_including_deleted();
+        for (key, _) in keys.filter(|(_, value)| value.version > read) {
+            if key == LEASE_KEY {
+                self.reports.renewed = Some(now);
+            } else if let Some(cluster) = key.strip_prefix(HEALTH_PREFIX) {
+                let text = state.get(key);
+                decoded += u64::from(text.is_some());
+                match text.and_then(|text| decode(node, cluster, text)) {
+                    Some(report) => {
+                        let received = ReceivedReport {
+                            report,
+                            received: now,
+                        };
+                        self.reports.clusters.insert(Arc::from(cluster), received);
+                    }
+                    None => self.reports.clusters.remove(cluster),
+                }
+            }
+        }
+        decoded
+    }
+}
+
+fn decode(node: NodeId, cluster: &str, text: &str) -> Option<Report> {
+    Report::decode(text)
+        .inspect_err(
+            |error| tracing::warn!(%node, cluster, %error, "a peer's report cannot be read"),
+        )
+        .ok()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,148 @@
+//! How many reports are written and decoded, and what version 0.1 makes of them.
+
+use std::collections::BTreeMap;
+
+use mesh_health::Verdict;
+
+use super::*;
+
+const CLUSTERS: usize = 1000;
+
+fn report(verdict: Verdict) -> Report {
+    Report {
+        verdicts: [(([10, 0, 0, 1], 80).into(), verdict)].into(),
+        ..Report::default()
+    }
+}
+
+/// One node's reports on their way to a peer.
+struct Path {
+    reports: Reports,
+    outbox: Outbox,
+    state: NodeState,
+    inbox: Inbox,
+    start: Instant,
+}
+
+impl Path {
+    fn new() -> Self {
+        let mut state = NodeState::for_test();
+        state.set(LEASE_KEY, "0");
+        let keys = (0..CLUSTERS).map(|number| format!("default/c{number}").into());
+        Self {
+            reports: keys.map(|key| (key, report(Verdict::Healthy))).collect(),
+            outbox: Outbox::default(),
+            state,
+            inbox: Inbox::default(),
+            start: Instant::now(),
+        }
+    }
+
+    /// Publishes at this second. Returns how many reports were written, and how many decoded.
+    fn publish(&mut self, second: u64, has_old_peer: bool) -> (usize, usize) {
+        let published = Published::new(self.reports.clone(), Duration::from_secs(second));
+        let writes = self.outbox.update(published, has_old_peer);
+        crate::engine::apply(&writes, &mut self.state);
+        (writes.reports.len(), self.read(second))
+    }
+
+    fn read(&mut self, second: u64) -> usize {
+        let now = self.at(second);
+        let decoded = self.inbox.read(NodeId(2), &self.state, now);
+        decoded.try_into().unwrap()
+    }
+
+    fn at(&self, second: u64) -> Instant {
+        self.start + Duration::from_secs(second)
+    }
+
+    fn is_fresh(&self, cluster: &str, second: u64) -> bool {
+        self.inbox.reports.fresh(cluster, self.at(second)).is_some()
+    }
+}
+
+#[test]
+fn only_changes_are_written_and_decoded_and_the_lease_keeps_the_rest_fresh() {
+    let mut path = Path::new();
+    assert_eq!(path.publish(0, false), (CLUSTERS, CLUSTERS));
+    for second in 1..=200 {
+        assert_eq!(path.publish(second, false), (0, 0));
+        assert!(path.is_fresh("default/c1", second));
+    }
+    path.reports
+        .insert("default/c1".into(), report(Verdict::Unhealthy));
+    path.reports.remove("default/c2");
+    assert_eq!(path.publish(200, false), (2, 1));
+    let received = path.inbox.reports();
+    assert_eq!(
+        received.clusters["default/c1"].report,
+        report(Verdict::Unhealthy)
+    );
+    assert_eq!(received.clusters.len(), CLUSTERS - 1);
+    assert!(
+        !path.is_fresh("default/c1", 216),
+        "the lease is not renewed"
+    );
+}
+
+#[test]
+fn a_node_without_reports_writes_nothing() {
+    let idle = Published::new(Reports::default(), Duration::from_secs(100));
+    assert_eq!(Outbox::default().update(idle, true), Writes::default());
+}
+
+#[test]
+fn reports_never_expire_on_a_peer_of_version_0_1() {
+    let mut path = Path::new();
+    // That version decodes every key with the prefix, and dates it by its last new version.
+    let mut arrivals: BTreeMap<String, (u64, u64)> = BTreeMap::new();
+    let mut written = 0;
+    for second in (0..200).step_by(5) {
+        if second == 100 {
+            path.reports.remove("default/c2");
+        }
+        written += path.publish(second, true).0;
+        for (key, value) in path.state.iter_prefix("health/") {
+            let first = (value.version, second);
+            let (version, arrived) = arrivals.entry(key.to_owned()).or_insert(first);
+            let fresh_for = Report::decode(&value.value).unwrap().fresh_for;
+            assert!(second - *arrived <= fresh_for.as_secs() / 2);
+            if *version != value.version {
+                (*version, *arrived) = first;
+            }
+        }
+    }
+    assert_eq!(path.state.iter_prefix("health/").count(), CLUSTERS - 1);
+    assert!(written <= CLUSTERS * 10, "{written}");
+}
+
+#[test]
+fn reports_of_a_peer_of_version_0_1_expire_one_by_one() {
+    let mut path = Path::new();
+    path.state = NodeState::for_test();
+    path.state.set("health/default/api", "1 1 15 +10.0.0.1:80");
+    path.state.set("health/default/web", "1 1 15 +10.0.0.1:80");
+    assert_eq!(path.read(0), 2);
+    path.state.set("health/default/web", "1 2 15 +10.0.0.1:80");
+    assert_eq!(path.read(10), 1);
+    assert!(path.is_fresh("default/api", 15) && !path.is_fresh("default/api", 16));
+    assert!(path.is_fresh("default/web", 25));
+    path.state.set("health/default/web", "damaged");
+    path.read(11);
+    assert!(!path.is_fresh("default/web", 11));
+}
+
+#[test]
+fn a_state_that_is_sent_from_scratch_drops_what_it_no_longer_has() {
+    let mut path = Path::new();
+    path.publish(0, false);
+    let mut reset = NodeState::for_test();
+    reset.set("health/default/c1", "1 0 60 +10.0.0.1:80");
+    let mut fields = serde_json::to_value(&reset).unwrap();
+    fields["last_gc_version"] = 5000.into();
+    path.state = serde_json::from_value(fields).unwrap();
+    assert_eq!(path.read(1), 1);
+    path.state.set("health/default/c3", "1 0 60 +10.0.0.1:80");
+    assert_eq!(path.read(2), 1);
+    assert_eq!(path.inbox.reports.clusters.len(), 2);
+}

@@ -1,0 +1,210 @@
+//! The incremental merge gives the view of the full one, and its work follows what changed.
+
+use std::time::Duration;
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::full::{Evidence, Received, merge};
+use super::*;
+use crate::{REPORT_LEASE, ReceivedReport, Report};
+
+const OWN: NodeId = NodeId(0);
+
+fn key(cluster: u16) -> Arc<str> {
+    format!("default/c{cluster}").into()
+}
+
+fn address(port: u16) -> SocketAddr {
+    ([10, 0, 0, 1], port).into()
+}
+
+fn report(verdicts: &BTreeMap<u16, bool>, fresh_seconds: u64) -> Report {
+    let verdicts = verdicts.iter().map(|(port, healthy)| match healthy {
+        true => (address(*port), Verdict::Healthy),
+        false => (address(*port), Verdict::Unhealthy),
+    });
+    Report {
+        stamp: 0,
+        fresh_for: Duration::from_secs(fresh_seconds),
+        verdicts: verdicts.collect(),
+    }
+}
+
+#[derive(Debug, Clone)]
+enum Step {
+    /// A cluster, its ports with whether each is shared, and the live nodes.
+    Assign(u16, BTreeMap<u16, bool>, BTreeSet<u64>),
+    /// A node, a cluster, the verdicts and the seconds for which they are fresh.
+    Report(u64, u16, BTreeMap<u16, bool>, u64),
+    Withdraw(u64, u16),
+    /// A peer renews its lease, or gives up having one.
+    Lease(u64, bool),
+    /// A peer dies or comes back.
+    Toggle(u64),
+    Wait(u64),
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let ports = || prop::collection::btree_map(0..3u16, prop::bool::weighted(0.7), 0..=3);
+    let live = prop::collection::btree_set(0..5u64, 0..=5);
+    prop_oneof![
+        2 => (0..3u16, ports(), live).prop_map(|(c, ports, live)| Step::Assign(c, ports, live)),
+        6 => (0..5u64, 0..3u16, ports(), 1..30u64).prop_map(|(n, c, v, s)| Step::Report(n, c, v, s)),
+        1 => (0..5u64, 0..3u16).prop_map(|(node, cluster)| Step::Withdraw(node, cluster)),
+        2 => (1..5u64, prop::bool::weighted(0.7)).prop_map(|(node, has)| Step::Lease(node, has)),
+        1 => (1..5u64).prop_map(Step::Toggle),
+        3 => (0..12u64).prop_map(Step::Wait),
+    ]
+}
+
+struct World {
+    merger: Merger,
+    own: Reports,
+    peers: BTreeMap<NodeId, PeerReports>,
+    dead: BTreeSet<NodeId>,
+    now: Instant,
+}
+
+impl World {
+    fn new() -> Self {
+        Self {
+            merger: Merger::new(OWN),
+            own: Reports::default(),
+            peers: BTreeMap::new(),
+            dead: BTreeSet::new(),
+            now: Instant::now(),
+        }
+    }
+
+    fn peer(&mut self, node: u64) -> &mut PeerReports {
+        self.peers.entry(NodeId(node)).or_default()
+    }
+
+    fn alive(&self) -> BTreeMap<NodeId, PeerReports> {
+        let mut peers = self.peers.clone();
+        peers.retain(|node, _| !self.dead.contains(node));
+        peers
+    }
+
+    fn apply(&mut self, step: Step) {
+        let now = self.now;
+        match step {
+            Step::Assign(cluster, ports, live) => {
+                let endpoints = ports.into_iter().map(|(port, is_shared)| Probed {
+                    address: address(port),
+                    is_shared,
+                });
+                let live = live.into_iter().map(NodeId).collect();
+                self.merger
+                    .assign(&key(cluster), &Vec::from_iter(endpoints), &live);
+            }
+            Step::Report(0, cluster, verdicts, seconds) => {
+                self.own.insert(key(cluster), report(&verdicts, seconds));
+            }
+            Step::Report(node, cluster, verdicts, seconds) => {
+                let received = ReceivedReport {
+                    report: report(&verdicts, seconds),
+                    received: now,
+                };
+                self.peer(node).clusters.insert(key(cluster), received);
+            }
+            Step::Withdraw(0, cluster) => self.own.remove(&key(cluster)),
+            Step::Withdraw(node, cluster) => self.peer(node).clusters.remove(&key(cluster)),
+            Step::Lease(node, has) => self.peer(node).renewed = has.then_some(now),
+            Step::Toggle(node) => {
+                if !self.dead.remove(&NodeId(node)) {
+                    self.dead.insert(NodeId(node));
+                }
+            }
+            Step::Wait(seconds) => self.now += Duration::from_secs(seconds),
+        }
+        self.merger.set_own(&self.own);
+        self.merger.set_peers(self.alive());
+    }
+
+    fn merge(&mut self) -> usize {
+        self.merger.merge(self.now)
+    }
+
+    fn full_merge(&self, previous: &HealthView) -> HealthView {
+        let peers = self.alive();
+        let mut received = Vec::new();
+        for (&node, reports) in &peers {
+            for (cluster, one) in reports.clusters.iter() {
+                let age = match reports.renewed {
+                    Some(renewed) if self.now - renewed <= REPORT_LEASE => Duration::ZERO,
+                    Some(_) => Duration::MAX,
+                    None => self.now - one.received,
+                };
+                let report = &one.report;
+                received.push(Received {
+                    node,
+                    cluster,
+                    report,
+                    age,
+                });
+            }
+        }
+        let own = self.own.iter();
+        let evidence = Evidence {
+            own: OWN,
+            own_reports: &own.map(|(key, one)| (key.clone(), one.clone())).collect(),
+            received: &received,
+        };
+        merge(&evidence, self.merger.assignment(), previous)
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn the_incremental_merge_equals_the_full_one(
+        steps in prop::collection::vec((step(), any::<bool>()), 0..100),
+    ) {
+        let mut world = World::new();
+        for (step, merges) in steps {
+            world.apply(step);
+            if merges {
+                let expected = world.full_merge(world.merger.view());
+                world.merge();
+                prop_assert_eq!(world.merger.view(), &expected);
+                prop_assert_eq!(world.merge(), 0);
+            }
+        }
+    }
+}
+
+#[test]
+fn work_follows_what_changed() {
+    const CLUSTERS: u16 = 2000;
+    let verdict = |node, cluster, healthy| Step::Report(node, cluster, [(1, healthy)].into(), 60);
+    let mut world = World::new();
+    world.apply(Step::Lease(1, true));
+    for cluster in 0..CLUSTERS {
+        world.apply(Step::Assign(cluster, [(1, true)].into(), [1].into()));
+    }
+    assert_eq!(world.merge(), CLUSTERS.into());
+    for cluster in 0..CLUSTERS {
+        world.apply(verdict(1, cluster, true));
+        assert_eq!(world.merge(), 1, "a first result concerns its cluster");
+    }
+    for _ in 0..100 {
+        world.apply(Step::Wait(5));
+        world.apply(Step::Lease(1, true));
+        assert_eq!(world.merge(), 0, "a renewal concerns no cluster");
+    }
+    let before = world.merger.view().clone();
+    assert_eq!(before.clusters.len(), CLUSTERS.into());
+    world.apply(verdict(1, 7, false));
+    assert_eq!(world.merge(), 1);
+    let changes = world.merger.view().clusters.changed_since(&before.clusters);
+    assert!(changes.map(|change| change.cluster).eq([&key(7)]));
+
+    world.apply(Step::Wait(REPORT_LEASE.as_secs() + 1));
+    assert_eq!(world.merge(), CLUSTERS.into());
+    assert!(world.merger.view().clusters.is_empty(), "the lease ran out");
+    assert_eq!(world.merge(), 0);
+    assert!(world.merger.expiries.is_empty());
+}

@@ -1,0 +1,49 @@
+//! The reports of one peer, and how long they count.
+//!
+//! A peer renews one lease for all its reports, so unchanged reports are never sent again. A 0.1
+//! peer has no lease: it resends each report, and each expires on its own.
+
+use std::time::{Duration, Instant};
+
+use crate::{ClusterMap, Report};
+
+/// A peer's reports count for this long after the last renewal of its lease arrived.
+pub const REPORT_LEASE: Duration = Duration::from_secs(15);
+
+/// A health report with the time of its arrival.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReceivedReport {
+    /// The report.
+    pub report: Report,
+    /// When it arrived here.
+    pub received: Instant,
+}
+
+impl ReceivedReport {
+    /// The last moment at which it counts without a lease.
+    pub(crate) fn expiry(&self) -> Instant {
+        self.received + self.report.fresh_for
+    }
+}
+
+/// Everything that one peer reports. Cheap to clone.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PeerReports {
+    /// The reports, fresh or not.
+    pub clusters: ClusterMap<ReceivedReport>,
+    /// When the last renewal of the lease arrived; `None`: the peer has no lease.
+    pub renewed: Option<Instant>,
+}
+
+impl PeerReports {
+    /// The report on `cluster`, if it still counts at `now`.
+    pub fn fresh(&self, cluster: &str, now: Instant) -> Option<&Report> {
+        let received = self.clusters.get(cluster)?;
+        let expiry = self.lease_expiry().unwrap_or_else(|| received.expiry());
+        (now <= expiry).then_some(&received.report)
+    }
+
+    pub(crate) fn lease_expiry(&self) -> Option<Instant> {
+        self.renewed.map(|renewed| renewed + REPORT_LEASE)
+    }
+}
