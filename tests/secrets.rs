@@ -229,8 +229,8 @@ fn bad(good: &str, one: &Pair, two: &Pair) -> Vec<(String, &'static str)> {
             "private_key: it is not the key of the certificate",
         ),
         (
-            key(pem.replace('\n', " ")),
-            "private_key: its lines were joined",
+            key(pem.replace('\n', "\\n")),
+            "private_key: its line breaks are written as",
         ),
         (key(pem.replace("-----END", "END")), "private_key: "),
         (key(pem.replace("BEGIN PRIVATE", "BEGIN")), "private_key: "),

@@ -3,20 +3,30 @@
 //! Owns what may be in which, so that no private key is kept where one can read it. Never knows whether
 //! a certificate is any good: the node checks that. No fault quotes a text, for it may be a key.
 
+mod blocks;
+
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
 use super::{WordFault, text_form};
+use blocks::{Block, blocks};
 
 /// How a private key begins that the mesh has sealed.
 const SEALED: &str = "sealed:";
 /// What the id of a data key is made of: so many hexadecimal digits.
 const KEY_ID_DIGITS: usize = 16;
 
-const BEGIN: &str = "-----BEGIN ";
-const END: &str = "-----END ";
-const CLOSE: &str = "-----";
+const CERTIFICATE: &str = "CERTIFICATE";
+/// A certificate that may be followed by OpenSSL's trust settings (`openssl x509 -trustout`).
+const TRUSTED: &str = "TRUSTED CERTIFICATE";
+/// Every label of a certificate. All are stored as the first, which is the only one that 0.1 reads.
+const CERTIFICATES: [&str; 4] = [
+    CERTIFICATE,
+    "X509 CERTIFICATE",
+    "X.509 CERTIFICATE",
+    TRUSTED,
+];
 
 /// Certificates in PEM, without whatever stood between them.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -39,14 +49,17 @@ impl FromStr for CertificatePem {
     type Err = WordFault;
 
     fn from_str(text: &str) -> Result<Self, WordFault> {
-        let sections = sections(text)?;
-        if sections.iter().any(Section::is_private_key) {
+        let blocks = blocks(text)?;
+        if blocks.iter().any(is_private_key) {
             let text = "a private key is in it, and everybody may read this field; move the key to \
                         `private_key`";
             return Err(WordFault(text.into()));
         }
-        let certificates = sections.iter().filter(|one| one.label == "CERTIFICATE");
-        let kept: String = certificates.map(ToString::to_string).collect();
+        blocks.iter().try_for_each(check_label)?;
+        let certificates = blocks.into_iter().filter(is_certificate);
+        let kept: String = certificates
+            .map(plain_certificate)
+            .collect::<Result<_, _>>()?;
         if kept.is_empty() {
             let text = "there is no PEM certificate in it; give one that begins with \
                         -----BEGIN CERTIFICATE-----";
@@ -137,10 +150,11 @@ impl FromStr for PrivateKey {
                 }
             };
         }
-        let sections = sections(text)?;
-        let mut keys = sections.iter().filter(|one| one.is_private_key());
+        let blocks = blocks(text)?;
+        blocks.iter().try_for_each(check_label)?;
+        let mut keys = blocks.iter().filter(|block| is_private_key(block));
         match (keys.next(), keys.next()) {
-            (Some(key), _) if key.is_encrypted() => fault(
+            (Some(key), _) if key.is_encrypted => fault(
                 "the key is encrypted with a password, which nobody can give at a start; give it \
                  without one (`openssl pkey -in FILE` removes it)",
             ),
@@ -183,71 +197,47 @@ impl schemars::JsonSchema for PrivateKey {
     }
 }
 
-/// What stands between a BEGIN and its END.
-struct Section<'a> {
-    label: &'a str,
-    lines: Vec<&'a str>,
+fn is_private_key(block: &Block) -> bool {
+    block.label.ends_with("PRIVATE KEY")
 }
 
-impl Section<'_> {
-    fn is_private_key(&self) -> bool {
-        self.label.ends_with("PRIVATE KEY")
-    }
-
-    fn is_encrypted(&self) -> bool {
-        self.label.contains("ENCRYPTED") || self.lines.iter().any(|line| line.contains("ENCRYPTED"))
-    }
+fn is_certificate(block: &Block) -> bool {
+    CERTIFICATES.contains(&block.label.as_str())
 }
 
-impl fmt::Display for Section<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { label, lines } = self;
-        let lines = lines.join("\n");
-        write!(f, "{BEGIN}{label}{CLOSE}\n{lines}\n{END}{label}{CLOSE}\n")
+/// Refuses a block that would have no effect. The parameters that OpenSSL writes beside a key add
+/// nothing to it, so they pass.
+fn check_label(block: &Block) -> Result<(), WordFault> {
+    let label = block.label.as_str();
+    if is_certificate(block) || is_private_key(block) || label.ends_with(" PARAMETERS") {
+        return Ok(());
     }
-}
-
-fn sections(text: &str) -> Result<Vec<Section<'_>>, WordFault> {
-    let fault = |text: &str| WordFault(text.into());
-    let joined = || {
-        fault(
-            "its lines were joined to one; keep the line breaks, in YAML with `|` after the field's \
-             name",
-        )
+    let remedy = match label {
+        "PKCS7" => "convert it with `openssl pkcs7 -print_certs -in FILE`",
+        "X509 CRL" => "remove it: revocation lists are not checked",
+        _ => "remove it: only certificates and private keys are used",
     };
-    let cut = || fault("a line with -----END is missing, or another one; give the text whole");
-    let (mut all, mut open) = (Vec::new(), None::<Section<'_>>);
-    for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        if let Some(label) = line.strip_prefix(BEGIN) {
-            let is_label = |label: &&str| !label.contains('-');
-            let label = label.strip_suffix(CLOSE).filter(is_label);
-            let lines = Vec::new();
-            let section = Section {
-                label: label.ok_or_else(joined)?,
-                lines,
-            };
-            if open.replace(section).is_some() {
-                return Err(cut());
-            }
-        } else if let Some(label) = line.strip_prefix(END) {
-            let ended = open
-                .take()
-                .filter(|one| label.strip_suffix(CLOSE) == Some(one.label));
-            all.push(ended.ok_or_else(cut)?);
-        } else if let Some(section) = &mut open {
-            // Encrypted keys of the old form have fields before the base64.
-            if !is_base64(line) && !line.contains(':') {
-                return Err(fault(
-                    "between BEGIN and END is something else than base64; give the text as it was made",
-                ));
-            }
-            section.lines.push(line);
-        }
+    Err(WordFault(format!(
+        "it has a {label} block, which cannot be used; {remedy}"
+    )))
+}
+
+/// A certificate under the usual label. Trust settings are refused: dropping them could make a CA
+/// trusted for more than its owner allowed.
+fn plain_certificate(mut block: Block) -> Result<String, WordFault> {
+    // The length of the outermost DER element (X.690, 8.1.3).
+    let certificate_bytes = match block.der[..] {
+        [0x30, 0x81, length, ..] => 3 + usize::from(length),
+        [0x30, 0x82, high, low, ..] => 4 + usize::from(u16::from_be_bytes([high, low])),
+        _ => 0,
+    };
+    if block.label == TRUSTED && block.der.len() != certificate_bytes {
+        let text = "a TRUSTED CERTIFICATE block has trust settings, which a Secret cannot hold; \
+                    remove them with `openssl x509 -in FILE`";
+        return Err(WordFault(text.into()));
     }
-    match open {
-        Some(_) => Err(cut()),
-        None => Ok(all),
-    }
+    block.label = CERTIFICATE.to_owned();
+    Ok(block.to_string())
 }
 
 fn is_base64(text: &str) -> bool {
@@ -279,7 +269,6 @@ mod tests {
     fn no_fault_and_no_debug_text_quotes_a_key() {
         let encrypted = KEY.replace("\nc2", "\nProc-Type: 4,ENCRYPTED\nc2");
         for bad in [
-            KEY.replace('\n', " "),
             KEY.replace('\n', "\\n"),
             KEY.replace("-----END", "END"),
             KEY.replace("c2VjcmV0", "c2VjcmV0!"),
@@ -308,6 +297,111 @@ mod tests {
                 .unwrap()
                 .contains("c2V")
         );
+    }
+
+    #[test]
+    fn unambiguous_forms_are_stored_in_the_canonical_one() {
+        let parameters = "-----BEGIN EC PARAMETERS-----\nBggq\n-----END EC PARAMETERS-----\n";
+        let forms: [&dyn Fn(&str) -> String; 8] = [
+            &|text| format!("\u{feff}{text}"),
+            &|text| text.replace('\n', "\r\n"),
+            &|text| text.replace('\n', "\n\n"),
+            &|text| text.replace('\n', " "),
+            &|text| text.trim_end().to_owned(),
+            &|text| format!("{parameters}{text}"),
+            &|text| format!("subject=CN = a\n# -----BEGIN CERTIFICATE-----\n{text}---\n"),
+            &|text| text.replace(" CERTIFICATE", " X509 CERTIFICATE"),
+        ];
+        for form in forms {
+            let chain: CertificatePem = form(CERTIFICATE).repeat(2).parse().unwrap();
+            assert_eq!(&**chain.text(), CERTIFICATE.repeat(2));
+            let key: PrivateKey = form(KEY).parse().unwrap();
+            assert_eq!(key.pem().map(|text| &**text), Some(KEY));
+        }
+    }
+
+    #[test]
+    fn stored_text_reads_back_unchanged() {
+        // Any line length, no padding, and spare bits that are not zero: 0.1 stored all of these.
+        for body in [
+            "MI\nIBMIIB\nMIIB",
+            "MIIBMQ",
+            "MIIBMTI",
+            "MIIB+/==",
+            "MIIBMQ=\n=",
+        ] {
+            let stored = CERTIFICATE.replace("MIIB", body);
+            assert_eq!(&**stored.parse::<CertificatePem>().unwrap().text(), stored);
+        }
+    }
+
+    #[test]
+    fn a_trusted_certificate_is_read_unless_it_has_trust_settings() {
+        let encode = |label: &str, der: &[u8]| pem::encode(&pem::Pem::new(label, der));
+        let der = [&[0x30, 0x82, 1, 0][..], &[7; 256]].concat();
+        let plain = encode("CERTIFICATE", &der)
+            .parse::<CertificatePem>()
+            .unwrap();
+        assert_eq!(encode(TRUSTED, &der).parse(), Ok(plain));
+        let restricted = encode(TRUSTED, &[&der[..], &[0x30, 2, 0xa0, 0]].concat());
+        let error = format!("{CERTIFICATE}{restricted}").parse::<CertificatePem>();
+        assert!(
+            error
+                .unwrap_err()
+                .to_string()
+                .contains("`openssl x509 -in FILE`")
+        );
+    }
+
+    #[test]
+    fn no_block_is_dropped_silently() {
+        let labelled = |label| CERTIFICATE.replace("CERTIFICATE", label);
+        for (bad, cause) in [
+            (labelled("X509 CRL"), "revocation lists are not checked"),
+            (labelled("PKCS7"), "`openssl pkcs7 -print_certs"),
+            (
+                labelled("CERTIFICATE REQUEST"),
+                "a CERTIFICATE REQUEST block",
+            ),
+            (
+                CERTIFICATE.replace("-----END", "END"),
+                "END line is missing",
+            ),
+            (
+                CERTIFICATE.replace("-----BEGIN", "BEGIN"),
+                "BEGIN line is missing",
+            ),
+            (
+                CERTIFICATE.replace("-----", "\u{2014}"),
+                "BEGIN line is missing",
+            ),
+            (format!("> {CERTIFICATE}"), "BEGIN line is missing"),
+            (CERTIFICATE.replace("MIIB", "MI?B"), "not base64"),
+        ] {
+            for text in [format!("{CERTIFICATE}{bad}"), format!("{bad}{CERTIFICATE}")] {
+                let error = text.parse::<CertificatePem>().unwrap_err().to_string();
+                assert!(error.contains(cause), "{text}: {error}");
+            }
+        }
+    }
+
+    #[test]
+    fn other_formats_and_encrypted_keys_are_named() {
+        let headers = "\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00FF\n\nc2";
+        for (bad, cause) in [
+            (KEY.replace("\nc2", headers), "`openssl pkey -in FILE`"),
+            (
+                KEY.replace("PRIVATE", "ENCRYPTED PRIVATE"),
+                "`openssl pkey -in FILE`",
+            ),
+            ("LS0tLS1CRUdJTiBQ".into(), "Kubernetes"),
+            ("MIIJqQIBAzCC".into(), "DER or PKCS#12 in base64"),
+            ("0\u{fffd}\u{2}\u{1}".into(), "it is binary"),
+            ("/etc/skein/a.key".into(), "it is a path"),
+        ] {
+            let error = bad.parse::<PrivateKey>().unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
+        }
     }
 
     #[test]
