@@ -16,8 +16,16 @@ const V1_PREFIX: &[u8] = b"PROXY ";
 const V2_SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
 /// The signature, the version, the family, and the length of the rest.
 const V2_FIXED_BYTES: usize = 16;
-/// The longest rest of version 2 that is read: addresses, and what else is said about a connection.
-const V2_REST_BYTES_MAX: usize = 4 * 1024;
+/// Version 2 with its two commands: the sender's own connection, or one that it relays.
+const V2_LOCAL: u8 = 0x20;
+const V2_PROXY: u8 = 0x21;
+/// Address families.
+const V2_IPV4: u8 = 1;
+const V2_IPV6: u8 = 2;
+const V2_UNIX: u8 = 3;
+/// The first and the last transport protocol; between them is the stream.
+const V2_UNSPECIFIED: u8 = 0;
+const V2_DATAGRAM: u8 = 2;
 
 /// What a connection begins with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,20 +107,26 @@ fn v2(bytes: &[u8]) -> Option<Beginning> {
     let (fixed, rest) = bytes.split_first_chunk::<V2_FIXED_BYTES>()?;
     let [.., version, family, high, low] = *fixed;
     let length = usize::from(u16::from_be_bytes([high, low]));
-    if version >> 4 != 2 || length > V2_REST_BYTES_MAX {
+    let is_local = match version {
+        V2_LOCAL => true,
+        V2_PROXY => false,
+        _ => return None,
+    };
+    let (family, transport) = (family >> 4, family & 0xf);
+    // Unassigned values must be rejected, but LOCAL ignores this byte.
+    if !is_local && (family > V2_UNIX || transport > V2_DATAGRAM) {
         return None;
     }
+    // The length has 16 bits, which limits what is buffered. TLVs are skipped.
     let Some(rest) = rest.get(..length) else {
         return Some(Beginning::Partial);
     };
-    let source = match (version & 0xf, family) {
-        // The sender's own connection: whatever addresses there are, they mean nothing.
-        (0, _) => None,
-        // TCP over IPv4, over IPv6; then Unix sockets, and what has no family.
-        (1, 0x11) => Some(v2_source::<4, 12>(rest)?),
-        (1, 0x21) => Some(v2_source::<16, 36>(rest)?),
-        (1, 0x31 | 0x00) => None,
-        _ => return None,
+    let source = match family {
+        _ if is_local || transport == V2_UNSPECIFIED => None,
+        V2_IPV4 => Some(v2_source::<4, 12>(rest)?),
+        V2_IPV6 => Some(v2_source::<16, 36>(rest)?),
+        // A Unix path is no client address, so the connection's own is used.
+        _ => None,
     };
     let bytes = V2_FIXED_BYTES + length;
     Some(Beginning::Header { source, bytes })
@@ -200,7 +214,7 @@ mod tests {
             let mut bytes = [prefix, &bytes].concat();
             beginning(&bytes);
             // However it begins, so much is enough to tell.
-            bytes.resize(V2_FIXED_BYTES + V2_REST_BYTES_MAX, b'x');
+            bytes.resize(V2_FIXED_BYTES + usize::from(u16::MAX), b'x');
             prop_assert_ne!(beginning(&bytes), Beginning::Partial);
         }
     }
@@ -229,15 +243,38 @@ mod tests {
             "6.7.8.9:1".parse().unwrap(),
             &[],
         );
-        // Version 3, command 2, a datagram, addresses that are not all there.
-        for (at, value) in [(12, 0x31), (12, 0x22), (13, 0x12), (15, 11)] {
+        // Version 3, command 2, an unassigned family and transport, addresses that are not all there.
+        for (at, value) in [(12, 0x31), (12, 0x22), (13, 0x41), (13, 0x13), (15, 11)] {
             let mut header = header.clone();
             header[at] = value;
             assert_eq!(beginning(&header), Beginning::Malformed, "{at} {value}");
         }
-        let mut long = header;
-        long[14] = 0xff;
-        assert_eq!(beginning(&long), Beginning::Malformed);
+    }
+
+    #[test]
+    fn every_assigned_family_is_accepted_at_every_length() {
+        let v4: SocketAddr = "192.0.2.1:4711".parse().unwrap();
+        let v6: SocketAddr = "[2001:db8::1]:4711".parse().unwrap();
+        for (family, written, source) in [
+            (0x11, v4, Some(v4)),
+            (0x12, v4, Some(v4)),
+            (0x21, v6, Some(v6)),
+            (0x22, v6, Some(v6)),
+            (0x31, v6, None),
+            (0x32, v6, None),
+            (0x00, v6, None),
+            (0x01, v6, None),
+            (0x10, v4, None),
+        ] {
+            for length in [216, 5_000, usize::from(u16::MAX)] {
+                let addresses = if written.is_ipv4() { 12 } else { 36 };
+                let mut header = v2_header(written, written, &vec![0; length - addresses]);
+                header[13] = family;
+                let bytes = header.len();
+                assert_eq!(beginning(&header), Beginning::Header { source, bytes });
+                assert_eq!(beginning(&header[..bytes - 1]), Beginning::Partial);
+            }
+        }
     }
 
     #[test]

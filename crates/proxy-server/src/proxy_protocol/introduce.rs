@@ -4,11 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use proxy_config::compiled::ProxyProtocolVersion;
 
-use super::V2_SIGNATURE;
+use super::{V2_LOCAL, V2_PROXY, V2_SIGNATURE};
 
-/// A proxy speaks for somebody, or for itself (version 2, command LOCAL or PROXY).
-const V2_LOCAL: u8 = 0x20;
-const V2_PROXY: u8 = 0x21;
 const V2_TCP4: u8 = 0x11;
 const V2_TCP6: u8 = 0x21;
 

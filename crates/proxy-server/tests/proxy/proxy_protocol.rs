@@ -111,3 +111,33 @@ async fn only_trusted_sources_speak_for_others() {
         assert_eq!(seen.header("x-forwarded-for"), ["192.0.2.7"]);
     }
 }
+
+#[tokio::test]
+async fn version_2_may_name_any_family_and_fill_its_length() {
+    let backend = Backend::saying("hi").await;
+    let config = listener("required", &backend).replace("50ms", "10s");
+    let rig = Rig::start(&config).await;
+    for (family, length, client) in [
+        (0x11, 5_012, "192.0.2.9"),
+        (0x11, u16::MAX, "192.0.2.9"),
+        (0x12, 12, "192.0.2.9"),
+        (0x32, 216, "127.0.0.1"),
+    ] {
+        let mut bytes = b"\r\n\r\n\0\r\nQUIT\n\x21".to_vec();
+        bytes.push(family);
+        bytes.extend(length.to_be_bytes());
+        bytes.extend([192, 0, 2, 9, 192, 0, 2, 8, 0x12, 0x67, 0, 80]);
+        if family == 0x11 {
+            // One TLV of the type NOOP.
+            bytes.push(4);
+            bytes.extend((length - 15).to_be_bytes());
+        }
+        bytes.resize(16 + usize::from(length), 0);
+        bytes.extend(GET.as_bytes());
+        let mut connection = rig.connect().await;
+        connection.stream.write_all(&bytes).await.unwrap();
+        assert_eq!(connection.response().await.text(), "hi");
+        let seen = backend.seen().pop().unwrap();
+        assert_eq!(seen.header("x-forwarded-for"), [client]);
+    }
+}
