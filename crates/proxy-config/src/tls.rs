@@ -3,13 +3,14 @@
 //! Owns the settings. Reads no file: what is in one is known to the node that has it.
 
 use std::fmt;
+use std::str::FromStr;
 use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::compiled::ResourceName;
-use crate::words::{CertificatePem, PrivateKey};
+use crate::words::{CertificatePem, PrivateKey, WordFault, text_form};
 
 /// How a listener speaks TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,6 +42,9 @@ pub struct ClusterTls {
     pub auto_sni: bool,
     /// One of these must be in their certificates; empty: the name that they are called by.
     pub subject_alt_names: Box<[Box<str>]>,
+    /// SHA-256 fingerprints in lower-case hexadecimal. If there are any, exactly these certificates are
+    /// trusted, without a check of issuer, names or dates.
+    pub pinned_sha256: Box<[Box<str>]>,
     /// What this end shows, if anything.
     pub certificate: Option<CertificateSource>,
     /// The oldest version that is spoken.
@@ -48,6 +52,38 @@ pub struct ClusterTls {
     /// What is spoken above TLS, the best first; empty: nobody says.
     pub alpn: Box<[Box<str>]>,
 }
+
+/// The SHA-256 fingerprint of a certificate, in lower-case hexadecimal.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Fingerprint(Box<str>);
+
+impl fmt::Display for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl FromStr for Fingerprint {
+    type Err = WordFault;
+
+    fn from_str(text: &str) -> Result<Self, WordFault> {
+        let text = text.trim().to_ascii_lowercase();
+        let digits = text.strip_prefix("sha256 fingerprint=").unwrap_or(&text);
+        let digits = digits.replace(':', "");
+        if digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Ok(Self(digits.into()));
+        }
+        let error = "not a SHA-256 fingerprint, which has 64 hexadecimal digits; print it with \
+                     `openssl x509 -noout -fingerprint -sha256 -in FILE`";
+        Err(WordFault(error.into()))
+    }
+}
+
+text_form!(
+    Fingerprint,
+    "The SHA-256 fingerprint of a certificate: 64 hexadecimal digits, with or without colons.",
+    "^((sha|SHA)256 Fingerprint=)?([0-9A-Fa-f]{2}:?){32}$"
+);
 
 /// Where a certificate and its key come from.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -126,6 +126,10 @@ async fn introduce(
             Beginning::Partial => {}
             Beginning::Header { source, bytes } => {
                 ahead.advance(bytes);
+                if bytes > FIRST_BYTES {
+                    // Otherwise the connection would keep the large buffer.
+                    *ahead = BytesMut::from(&ahead[..]);
+                }
                 return Ok(source);
             }
             Beginning::Absent if mode == ProxyProtocol::Optional => return Ok(None),
@@ -175,7 +179,11 @@ async fn secure(
         // Who only looks whether somebody is here, as load balancers do, is no failure.
         Ok(Err(HandshakeFault::Unbegun)) => return None,
         Ok(Err(HandshakeFault::Breach(breach))) => {
-            tracing::debug!(%peer, %breach, "a TLS handshake failed");
+            if listening.should_warn(&breach) {
+                tracing::warn!(%peer, %breach, "a TLS handshake failed");
+            } else {
+                tracing::debug!(%peer, %breach, "a TLS handshake failed");
+            }
             HandshakeFailure::Breach(breach.class())
         }
         Ok(Err(HandshakeFault::Closed(error))) => {

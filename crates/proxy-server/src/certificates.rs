@@ -17,6 +17,7 @@ use proxy_config::compiled::{
 use tls::{
     Calling, CallingTerms, ClientTerms, Expiry, Fault, ListenerTerms, Listening, Named, Version,
 };
+use tokio::sync::watch;
 
 use crate::private_keys::PrivateKeys;
 use crate::upstream::ClusterShared;
@@ -24,6 +25,16 @@ use crate::worker::Snapshot;
 
 /// The TLS of listeners, by name: loaded, or why not.
 pub(crate) type ListenersTls = BTreeMap<ResourceName, Result<Arc<Listening>, Fault>>;
+
+/// A cluster whose TLS files or Secrets cannot be used on this node. Its previous TLS settings stay
+/// active, if it had any; otherwise its requests fail.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClusterError {
+    /// The cluster.
+    pub name: ResourceName,
+    /// Which file or Secret it is, what is wrong with it, and the remedy.
+    pub error: Fault,
+}
 
 /// All of them.
 #[derive(Debug)]
@@ -40,6 +51,25 @@ pub(crate) struct Loaded {
     made: BTreeMap<ResourceName, (Arc<Listener>, Arc<Listening>)>,
     /// By the clusters' keys.
     clusters: BTreeMap<Arc<str>, Caller>,
+    /// The clusters that have an error.
+    errors: watch::Sender<Vec<ClusterError>>,
+}
+
+impl Loaded {
+    /// Brings `errors` up to date. Subscribers are woken only by a change.
+    fn publish_errors(&self) {
+        let errors = self.clusters.values().filter_map(|caller| {
+            let error = caller.fault.clone()?;
+            let name = caller.name.clone();
+            Some(ClusterError { name, error })
+        });
+        let errors: Vec<_> = errors.collect();
+        self.errors.send_if_modified(|known| {
+            let is_changed = *known != errors;
+            *known = errors;
+            is_changed
+        });
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -103,7 +133,8 @@ impl Certificates {
         loaded.listeners = listeners;
     }
 
-    /// Puts the TLS of the clusters in force that are not as in the config `before`.
+    /// Puts the TLS of the clusters in force that are not as in the config `before`, and retries those
+    /// that have an error.
     pub(crate) fn call(&self, before: &CompiledConfig, now: &Snapshot) {
         for change in now.config.clusters.changed_since(&before.clusters) {
             if let Some(before) = change.before {
@@ -121,13 +152,17 @@ impl Certificates {
                 fault: None,
             };
             caller.settle(caller.load(&*self.keys));
-            if let Some(fault) = &caller.fault {
-                tracing::error!(cluster = %cluster.name, %fault, "the TLS of a cluster cannot be used");
-            }
             lock(&self.loaded)
                 .clusters
                 .insert(cluster.key.clone(), caller);
         }
+        retry_clusters(&self.loaded, &*self.keys);
+        lock(&self.loaded).publish_errors();
+    }
+
+    /// The clusters whose TLS cannot be loaded, now and after each change.
+    pub(crate) fn cluster_errors(&self) -> watch::Receiver<Vec<ClusterError>> {
+        lock(&self.loaded).errors.subscribe()
     }
 
     /// The state of each listener's certificates.
@@ -187,12 +222,13 @@ impl Caller {
         if known.is_some_and(|known| *known.terms() == terms) {
             return Ok(None);
         }
-        Calling::load(terms).map(Some)
+        let calling = Calling::load(terms)?;
+        Ok(Some(calling.with_failure_log(self.name.to_string())))
     }
 
     /// Puts in force what was loaded.
     fn settle(&mut self, loaded: Result<Option<Calling>, Fault>) {
-        self.fault = match loaded {
+        let fault = match loaded {
             Ok(None) => None,
             Ok(Some(calling)) => {
                 self.shared.set_calling(Arc::new(calling));
@@ -200,6 +236,14 @@ impl Caller {
             }
             Err(fault) => Some(fault),
         };
+        match &fault {
+            _ if fault == self.fault => {}
+            Some(fault) => {
+                tracing::error!(cluster = %self.name, %fault, "the TLS of a cluster cannot be used")
+            }
+            None => tracing::info!(cluster = %self.name, "the TLS of a cluster is usable now"),
+        }
+        self.fault = fault;
     }
 }
 
@@ -219,22 +263,37 @@ fn follow(watched: &Weak<Mutex<Loaded>>, look_every: Duration, keys: &dyn Privat
         for listening in listeners {
             listening.look();
         }
-        let clusters = lock(&loaded).clusters.clone();
-        for (key, caller) in clusters {
-            if let Some(calling) = caller.shared.calling() {
-                calling.look();
-            }
-            if caller.fault.is_none() {
-                continue;
-            }
-            let found = caller.load(keys);
-            // Another config may have come meanwhile.
-            if let Some(now) = lock(&loaded).clusters.get_mut(&key)
-                && Arc::ptr_eq(&now.wanted, &caller.wanted)
-            {
-                now.settle(found);
-            }
+        let clusters: Vec<_> = lock(&loaded)
+            .clusters
+            .values()
+            .map(|caller| caller.shared.calling())
+            .collect();
+        for calling in clusters.into_iter().flatten() {
+            calling.look();
         }
+        retry_clusters(&loaded, keys);
+    }
+}
+
+/// Loads the TLS of every cluster that has an error again: a file or a data key may have arrived.
+fn retry_clusters(loaded: &Mutex<Loaded>, keys: &dyn PrivateKeys) {
+    let failed: Vec<_> = {
+        let loaded = lock(loaded);
+        let failed = loaded.clusters.iter().filter(|(_, it)| it.fault.is_some());
+        failed.map(|(key, it)| (key.clone(), it.clone())).collect()
+    };
+    for (key, caller) in &failed {
+        let found = caller.load(keys);
+        // Another config, or another retry, may have come first.
+        if let Some(now) = lock(loaded).clusters.get_mut(key)
+            && Arc::ptr_eq(&now.wanted, &caller.wanted)
+            && now.fault.is_some()
+        {
+            now.settle(found);
+        }
+    }
+    if !failed.is_empty() {
+        lock(loaded).publish_errors();
     }
 }
 
@@ -262,7 +321,7 @@ pub(crate) fn calling_terms(
     Ok(CallingTerms {
         ca: tls.trusted_ca.as_ref().map(trusted_ca),
         names: tls.subject_alt_names.to_vec(),
-        pinned_sha256: Vec::new(),
+        pinned_sha256: tls.pinned_sha256.to_vec(),
         own: own.transpose()?,
         minimum: version(tls.minimum_version),
         alpn: tls.alpn.to_vec(),
@@ -345,17 +404,12 @@ mod tests {
             name: "shop".into(),
         };
         let wanted = ClusterTls {
-            trusted_ca: None,
-            sni: None,
-            auto_sni: false,
-            subject_alt_names: Box::default(),
             certificate: Some(CertificateSource::Secret {
                 name,
                 certificate_chain: chain.parse().unwrap(),
                 private_key: key.serialize_pem().parse().unwrap(),
             }),
-            minimum_version: TlsVersion::V12,
-            alpn: Box::default(),
+            ..ClusterTls::default()
         };
         let mut caller = Caller {
             name: ResourceName {

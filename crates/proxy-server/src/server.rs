@@ -22,7 +22,7 @@ use tokio::task::spawn_blocking;
 
 use crate::access_log::LogQueue;
 use crate::bind::{BindError, Bound, Place};
-use crate::certificates::{Certificates, ListenersTls};
+use crate::certificates::{Certificates, ClusterError, ListenersTls};
 use crate::http::foreseen_key;
 use crate::listener::Serving;
 use crate::metrics::ProxyMetrics;
@@ -256,6 +256,12 @@ impl ProxyServer {
         self.outcomes.borrow().clone()
     }
 
+    /// The clusters whose TLS files or Secrets cannot be used; their probes use the same ones. It is up to
+    /// date when [`ProxyServer::apply`] returns. They are retried by every `apply` and in the background.
+    pub fn cluster_errors(&self) -> watch::Receiver<Vec<ClusterError>> {
+        self.certificates.cluster_errors()
+    }
+
     /// Closes all listeners, lets what is under way end within `limit`, and stops the workers.
     pub async fn drain(&self, limit: Duration) {
         let mut waits = Vec::new();
@@ -284,7 +290,7 @@ impl ProxyServer {
     async fn load_clusters(&self, before: Arc<CompiledConfig>, snapshot: &Arc<Snapshot>) {
         let concerned = (snapshot.config.clusters.changed_since(&before.clusters))
             .any(|change| change.either(|cluster| cluster.tls.is_some()));
-        if !concerned {
+        if !concerned && self.cluster_errors().borrow().is_empty() {
             return;
         }
         let (certificates, snapshot) = (self.certificates.clone(), snapshot.clone());

@@ -18,6 +18,8 @@ use crate::words::{AlpnName, Name, SubjectName, TrustedCa};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// What an http listener speaks, the best first.
 const HTTP_ALPN: &[&str] = &["h2", "http/1.1"];
+/// Names that old clients and load balancers offer instead of `http/1.1`. nginx accepts the same.
+const OLD_HTTP_ALPN: &[&str] = &["http/1.0", "http/0.9"];
 
 /// The Secrets that a resource can name: those of its namespace.
 #[derive(Clone, Copy)]
@@ -50,6 +52,10 @@ pub(crate) fn listener(
         ListenerProtocol::Tcp | ListenerProtocol::Udp | ListenerProtocol::TlsPassthrough => &[],
     };
     let spoken = spoken.iter().map(|name| Box::from(*name)).collect();
+    let mut offered = spec.alpn.as_deref().map_or(spoken, alpn).into_vec();
+    if protocol == ListenerProtocol::Http && offered.iter().any(|name| &**name == "http/1.1") {
+        offered.extend(OLD_HTTP_ALPN.iter().map(|name| Box::from(*name)));
+    }
     let certificates = spec.certificates.iter();
     let client = spec.client_certificate.as_ref();
     Some(ListenerTls {
@@ -63,7 +69,7 @@ pub(crate) fn listener(
             None => None,
         },
         minimum_version: spec.minimum_version.unwrap_or_default(),
-        alpn: spec.alpn.as_deref().map_or(spoken, alpn),
+        alpn: offered.into(),
         handshake_timeout: time(spec.handshake_timeout, HANDSHAKE_TIMEOUT),
     })
 }
@@ -91,6 +97,11 @@ pub(super) fn cluster(
             .map(|name| name.to_ascii_lowercase().into()),
         auto_sni: spec.auto_sni,
         subject_alt_names: names(&spec.subject_alt_names),
+        pinned_sha256: spec
+            .pinned_sha256
+            .iter()
+            .map(|pin| pin.to_string().into())
+            .collect(),
         certificate: match &spec.certificate {
             Some(spec) => Some(certificate(spec, secrets)?),
             None => None,

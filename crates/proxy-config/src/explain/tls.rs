@@ -19,6 +19,9 @@ pub struct ExplainedTls {
     pub trusted_ca: Option<String>,
     /// One of these must be in their certificates; empty: the name that they are called by.
     pub subject_alt_names: Vec<String>,
+    /// The fingerprints of the only certificates that are trusted, if any are pinned.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pinned_sha256: Vec<String>,
     /// Where the certificate comes from that they are shown; `None`: none is.
     pub certificate: Option<String>,
     /// The oldest version that is spoken.
@@ -35,6 +38,7 @@ impl ExplainedTls {
             auto_sni: tls.auto_sni,
             trusted_ca: tls.trusted_ca.as_ref().map(ToString::to_string),
             subject_alt_names: texts(&tls.subject_alt_names),
+            pinned_sha256: texts(&tls.pinned_sha256),
             certificate: tls.certificate.as_ref().map(ToString::to_string),
             minimum_version: tls.minimum_version,
             alpn: texts(&tls.alpn),
@@ -50,10 +54,11 @@ impl fmt::Display for ExplainedTls {
             (None, false) => "their addresses",
         };
         let ca = self.trusted_ca.as_deref().unwrap_or("the system");
-        write!(
-            f,
-            "TLS: called by {called}, with a certificate by a CA of {ca}"
-        )?;
+        write!(f, "TLS: called by {called}, with ")?;
+        match self.pinned_sha256.as_slice() {
+            [] => write!(f, "a certificate by a CA of {ca}")?,
+            pins => write!(f, "the pinned certificate {}", pins.join(" or "))?,
+        }
         if !self.subject_alt_names.is_empty() {
             write!(f, " for {}", self.subject_alt_names.join(" or "))?;
         }

@@ -8,7 +8,7 @@ use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{SecretUse, is_default};
-use crate::tls::{ForwardedClientCert, TlsVersion};
+use crate::tls::{Fingerprint, ForwardedClientCert, TlsVersion};
 use crate::units::Time;
 use crate::words::{AlpnName, FilePath, Name, SubjectName, TrustedCa};
 
@@ -35,7 +35,7 @@ pub struct ListenerTlsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub minimum_version: Option<TlsVersion>,
     /// What is spoken above TLS, the best first. Left out: what an http listener speaks, and
-    /// nothing for tcp.
+    /// nothing for tcp. An http listener that offers `http/1.1` also accepts `http/1.0` and `http/0.9`, as nginx does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alpn: Option<Vec<AlpnName>>,
     /// The time for a handshake, and for the first byte where TLS is `optional`; left out: 10s.
@@ -72,6 +72,12 @@ pub struct ClusterTlsSpec {
     /// One of these must be in their certificates; left out: the name that they are called by.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub subject_alt_names: Vec<SubjectName>,
+    /// Trust exactly these certificates instead of a CA, for example self-signed ones without a usable name.
+    /// Their issuer, names, dates and X.509 version are not checked. Print a fingerprint with
+    /// `openssl x509 -noout -fingerprint -sha256 -in FILE`; list the old and the new one while a certificate is
+    /// replaced. Cannot be combined with `trusted_ca` or `subject_alt_names`. Left out: no certificate is pinned.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pinned_sha256: Vec<Fingerprint>,
     /// What they are shown, a Secret or files; left out: nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<CertificateSpec>,

@@ -42,7 +42,7 @@ fn what_cannot_be_meant_is_refused_where_it_stands() {
             "tls.alpn[0]: an http listener does not speak `spdy`",
         ),
         (
-            listener("http", &pairs("minimum_version: '1.2'")),
+            listener("http", &pairs("minimum_version: '1.1'")),
             "tls.minimum_version: ",
         ),
         (
@@ -295,4 +295,38 @@ fn explain_tells_how_endpoints_are_called_and_nothing_of_a_key() {
     let (_, text) = explained("{}");
     let line = "  TLS: called by their addresses, with a certificate by a CA of the system, shown none; TLSv1_2 or newer\n";
     assert!(text.contains(line), "{text}");
+}
+
+#[test]
+fn fingerprints_are_read_as_openssl_prints_them() {
+    let digits = "ab".repeat(32);
+    let printed = format!("sha256 Fingerprint={}", ["AB"; 32].join(":"));
+    let pinning = |pins: &str, rest: &str| {
+        parse_documents(
+            "test",
+            &cluster(&format!("{{ pinned_sha256: [{pins}]{rest} }}")),
+        )
+    };
+    let resources = pinning(&format!("'{printed}'"), "").unwrap();
+    assert_eq!(resources, pinning(&digits, "").unwrap());
+    let compiled = compiled(&resources.into_iter().collect());
+    let cluster = compiled.config.clusters.values().next().unwrap();
+    assert_eq!(cluster.tls.as_ref().unwrap().pinned_sha256.concat(), digits);
+    for (pins, rest, expected) in [
+        ("ab".repeat(20), "", "not a SHA-256 fingerprint"),
+        (format!("{digits}, '{printed}'"), "", "is given twice"),
+        (
+            digits.clone(),
+            ", trusted_ca: /ca",
+            "`trusted_ca` has no effect",
+        ),
+        (
+            digits,
+            ", subject_alt_names: [a]",
+            "`subject_alt_names` has no effect",
+        ),
+    ] {
+        let errors = texts(&pinning(&pins, rest).unwrap_err());
+        assert!(errors[0].contains(expected), "{errors:?}");
+    }
 }

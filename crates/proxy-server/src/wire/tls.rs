@@ -1,7 +1,8 @@
 //! TLS over a socket of ours.
 //!
 //! Owns the way of records between the socket and the session, both directions, which share it.
-//! An end without `close_notify` is an error here: what came before may have been cut short.
+//! An end without `close_notify` is an error if a client causes it, or if it cuts a record. From an
+//! upstream it is otherwise an ordinary end, as for nginx: the protocol above detects truncation.
 
 use std::cell::RefCell;
 use std::io::{self, IoSlice};
@@ -61,7 +62,7 @@ impl Tls {
     pub(super) fn alpn(&self) -> Option<Alpn> {
         match self.session.alpn()? {
             b"h2" => Some(Alpn::Http2),
-            b"http/1.1" => Some(Alpn::Http1),
+            b"http/1.1" | b"http/1.0" | b"http/0.9" => Some(Alpn::Http1),
             _ => None,
         }
     }
@@ -115,7 +116,15 @@ impl Tls {
             if self.session.was_ended() {
                 return Poll::Ready(Ok(0));
             }
-            ready!(self.poll_records(cx, plain, records_max))?;
+            match ready!(self.poll_records(cx, plain, records_max)) {
+                Err(error)
+                    if error.kind() == io::ErrorKind::UnexpectedEof
+                        && self.session.accepts_eof() =>
+                {
+                    return Poll::Ready(Ok(0));
+                }
+                read => read?,
+            }
         }
         Poll::Ready(Ok(plain.len() - before))
     }

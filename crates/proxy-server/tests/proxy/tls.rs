@@ -727,3 +727,34 @@ async fn nobody_speaks_of_certificates_at_a_plain_listener() {
     assert!(seen.header(TOLD).is_empty());
     assert_eq!(seen.header("x-client"), ["by"]);
 }
+
+#[tokio::test]
+async fn old_alpn_names_are_accepted_as_by_nginx() {
+    let ca = Authority::new();
+    let own = ca.issue("own", &["a.example"]);
+    let backend = Backend::saying("hi").await;
+    let mut rig = Rig::start(&listener(&[&own], "", &backend)).await;
+    for (settings, offered, expected) in [
+        ("", "http/1.0", Some("http/1.0")),
+        ("", "http/0.9", Some("http/0.9")),
+        ("", "spdy/3.1 http/1.0 http/1.1", Some("http/1.1")),
+        ("", "spdy/3.1", None),
+        ("  alpn: [http/1.1]", "h2 http/1.0", Some("http/1.0")),
+        ("  alpn: [h2]", "http/1.0", None),
+    ] {
+        rig.apply(&listener(&[&own], settings, &backend)).await;
+        let mut config = ca.client(None);
+        config.alpn_protocols = offered.split(' ').map(Vec::from).collect();
+        let stream = try_connect(config, rig.address("edge"), "a.example").await;
+        assert_eq!(stream.is_ok(), expected.is_some(), "{offered}");
+        if let Ok(stream) = stream {
+            assert_eq!(
+                stream.get_ref().1.alpn_protocol(),
+                expected.map(str::as_bytes)
+            );
+            let mut client = Client::on(stream);
+            client.send("GET / HTTP/1.0\r\nhost: a\r\n\r\n").await;
+            assert_eq!(client.response().await.text(), "hi");
+        }
+    }
+}

@@ -130,3 +130,52 @@ async fn nobody_comes_in_after_loading_the_certificates_panicked() {
     assert_eq!(rig.apply(&yaml).await[0].result, Ok(edge));
     is_served(&ca, edge, &backend).await;
 }
+
+/// Opens private keys only after the data key has arrived.
+#[derive(Debug, Default)]
+struct Sealed {
+    has_data_key: AtomicBool,
+}
+
+impl PrivateKeys for Sealed {
+    fn open(&self, secret: &ResourceName, key: &PrivateKey) -> Result<Arc<str>, ::tls::Fault> {
+        if self.has_data_key.load(Ordering::Relaxed) {
+            return Unsealed.open(secret, key);
+        }
+        let named = ::tls::Named::held("private_key", "Secret/own", "");
+        Err(named.fault("the data key is missing", "wait for it"))
+    }
+}
+
+#[tokio::test]
+async fn a_cluster_is_retried_when_the_data_key_arrives() {
+    let ca = Authority::new();
+    let own = ca.issue("own", &["127.0.0.1"]);
+    let acceptor = ca.server(&own, true);
+    let open = move |stream| {
+        let accept = acceptor.accept(stream);
+        async move { accept.await.ok() }
+    };
+    let backend = Backend::http_over(open, |_| crate::rig::ok("hi")).await;
+    let keys = Arc::new(Sealed::default());
+    let options = ProxyOptions {
+        private_keys: keys.clone(),
+        ..ProxyOptions::default()
+    };
+    let tls = format!(
+        "tls: {{ trusted_ca: {}, certificate: own }}",
+        ca.ca().display()
+    );
+    let yaml = config("", &tls, &[backend.address]) + &secret(&own);
+    let mut rig = Rig::start_with(options, &yaml).await;
+    let mut errors = rig.proxy.cluster_errors();
+    assert_eq!(errors.borrow_and_update().len(), 1);
+    assert_eq!(rig.get("/").await.status, 503);
+    rig.apply(&yaml).await;
+    assert!(!errors.has_changed().unwrap());
+
+    keys.has_data_key.store(true, Ordering::Relaxed);
+    rig.apply(&yaml).await;
+    assert!(errors.has_changed().unwrap() && errors.borrow().is_empty());
+    assert_eq!(rig.get("/").await.text(), "hi");
+}

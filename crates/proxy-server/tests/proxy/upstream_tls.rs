@@ -183,7 +183,15 @@ async fn files_that_come_late_are_used_when_they_are_there() {
     let response = rig.get("/").await;
     assert_eq!(response.status, 503, "{}", response.head);
     rig.counts("cluster_ssl_refused", "", 1.0).await;
+    let errors = rig.proxy.cluster_errors();
+    let error = errors.borrow()[0].clone();
+    assert_eq!(&*error.name.name, "web");
+    assert!(
+        error.error.to_string().contains("late.pem: No such file"),
+        "{error:?}"
+    );
     std::fs::copy(ca.ca(), &late).unwrap();
+    eventually("the error to clear", || errors.borrow().is_empty()).await;
     let deadline = tokio::time::Instant::now() + PATIENCE;
     while rig.get("/").await.status != 200 {
         assert!(
@@ -220,34 +228,123 @@ async fn sessions_with_an_upstream_are_resumed() {
     assert_eq!(resumed.load(Ordering::Relaxed), 3);
 }
 
-#[tokio::test]
-async fn an_answer_that_is_cut_is_not_passed_on_as_whole() {
-    let ca = Authority::new();
-    let own = ca.issue("own", &["api.example"]);
-    let acceptor = ca.server(&own, false);
-    let backend = Backend::raw(move |stream, _| {
-        let accept = acceptor.accept(stream);
+/// A server that sends `response` over TLS, then `raw` past it, and closes without `close_notify`.
+async fn closing_abruptly(ca: &Authority, response: String, raw: &'static [u8]) -> Backend {
+    let acceptor = ca.server(&ca.issue("own", &["127.0.0.1"]), false);
+    Backend::raw(move |stream, _| {
+        let (accept, response) = (acceptor.accept(stream), response.clone());
         async move {
             let mut stream = accept.await.unwrap();
             let _ = stream.read(&mut [0; 1024]).await;
-            // Until the end of the connection; which ends, while TLS does not.
-            stream
-                .write_all(b"HTTP/1.1 200 OK\r\n\r\nhalf")
-                .await
-                .unwrap();
+            stream.write_all(response.as_bytes()).await.unwrap();
             stream.flush().await.unwrap();
             let (mut socket, _) = stream.into_inner();
+            socket.write_all(raw).await.unwrap();
             socket.shutdown().await.unwrap();
         }
     })
+    .await
+}
+
+#[tokio::test]
+async fn a_response_without_a_length_may_end_without_close_notify() {
+    let (ca, body) = (Authority::new(), "0123456789".repeat(100_000));
+    let backend = closing_abruptly(&ca, format!("HTTP/1.0 200 OK\r\n\r\n{body}"), b"").await;
+    let rig = Rig::start(&calling(&trusting(&ca), &backend)).await;
+    assert!(rig.get("/").await.text() == body);
+    let client = crate::streams::Client::connect(rig.address("edge")).await;
+    assert!(client.get("/").await.text() == body);
+}
+
+#[tokio::test]
+async fn a_truncated_response_is_not_passed_on_as_whole() {
+    for (rest, raw) in [
+        ("content-length: 8\r\n\r\nhalf", &b""[..]),
+        ("transfer-encoding: chunked\r\n\r\n4\r\nhalf\r\n", b""),
+        // No framing, but the connection ends within a TLS record.
+        ("\r\nhalf", b"\x17\x03\x03\x00\x40abc"),
+    ] {
+        let ca = Authority::new();
+        let backend = closing_abruptly(&ca, format!("HTTP/1.1 200 OK\r\n{rest}"), raw).await;
+        let rig = Rig::start(&calling(&trusting(&ca), &backend)).await;
+        let mut client = rig.connect().await;
+        client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+        assert!(client.try_response().await.is_none(), "{rest}");
+        rig.counts("http_downstream_rq_flags_total", "\"UC\"", 1.0)
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn a_pinned_certificate_is_trusted_without_a_ca_or_a_name() {
+    let ca = Authority::new();
+    let own = ca.issue_expired("own", &[]);
+    let provider = tokio_rustls::rustls::crypto::aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256;
+    let sha256 = provider.tls13().unwrap().common.hash_provider;
+    let digest = sha256.hash(&own.read().0[0]);
+    let pin: Vec<_> = digest
+        .as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02X}"))
+        .collect();
+    let settings = format!("pinned_sha256: ['{}']", pin.join(":"));
+    let pinned = saying_hi(ca.server(&own, false)).await;
+    let mut rig = Rig::start(&calling(&settings, &pinned)).await;
+    assert_eq!(rig.get("/").await.text(), "hi");
+    let probed = format!("tls: {{ {settings} }}\nprobe: {{ http: /, every: 50ms }}");
+    is_found(Verdict::Healthy, &probed, &pinned).await;
+
+    let other = saying_hi(ca.server(&ca.issue("other", &["127.0.0.1"]), false)).await;
+    rig.apply(&calling(&settings, &other)).await;
+    let refused = rig.get("/").await;
+    let why = refused.header("proxy-status").concat();
+    assert!(
+        refused.status == 503 && why.contains("tls_certificate_error"),
+        "{why}"
+    );
+    assert!(other.seen().is_empty());
+}
+
+#[tokio::test]
+async fn an_unusable_file_is_reported_while_the_previous_settings_serve() {
+    let ca = Authority::new();
+    let own = ca.issue("own", &["127.0.0.1"]);
+    let backend = saying_hi(ca.server(&own, false)).await;
+    let good = calling(&trusting(&ca), &backend);
+    let mut rig = Rig::start(&good).await;
+    let errors = rig.proxy.cluster_errors();
+    let der = ca.path().join("ca.der");
+    std::fs::write(&der, &own.read().0[0]).unwrap();
+    let mismatched = Pair {
+        key: ca.issue("other", &["a.example"]).key,
+        ..own
+    };
+    let typo = ca.path().join("typo.pem");
+    for (settings, cause) in [
+        (format!("trusted_ca: {}", typo.display()), "No such file"),
+        (
+            format!("trusted_ca: {}", der.display()),
+            "`openssl x509 -inform DER",
+        ),
+        (
+            format!("{}, certificate: {}", trusting(&ca), mismatched.yaml()),
+            "not the key",
+        ),
+    ] {
+        assert!(errors.borrow().is_empty());
+        rig.apply(&calling(&settings, &backend)).await;
+        let error = errors.borrow()[0].error.to_string();
+        assert!(error.contains(cause), "{error}");
+        assert_eq!(rig.get("/").await.text(), "hi");
+        rig.apply(&good).await;
+    }
+    rig.apply(&calling(
+        &format!("trusted_ca: {}", typo.display()),
+        &backend,
+    ))
     .await;
-    let settings = format!("{}, sni: api.example", trusting(&ca));
-    let rig = Rig::start(&calling(&settings, &backend)).await;
-    let mut client = rig.connect().await;
-    client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-    assert!(client.try_response().await.is_none());
-    rig.counts("http_downstream_rq_flags_total", "\"UC\"", 1.0)
-        .await;
+    rig.apply("kind: Defaults\nname: default\n").await;
+    assert!(errors.borrow().is_empty());
 }
 
 #[tokio::test]

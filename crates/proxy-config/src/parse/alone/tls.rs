@@ -10,6 +10,8 @@ use crate::words::is_host_name;
 /// So many certificates can be at one listener, and so many names may be asked for.
 const CERTIFICATES_MAX: usize = 1024;
 const NAMES_MAX: usize = 64;
+/// The most certificates that one cluster may pin.
+const PINS_MAX: usize = 1024;
 
 pub(super) fn check_listener(
     spec: &ListenerTlsSpec,
@@ -50,7 +52,7 @@ pub(super) fn check_listener(
             let is_http = matches!(name.as_str(), "h2" | "http/1.1");
             findings.refuse_if(!is_http, format!("tls.alpn[{index}]"), || {
                 format!(
-                    "an http listener does not speak `{name}`; leave `alpn` out, or give of h2 and http/1.1"
+                    "an http listener does not speak `{name}`; leave `alpn` out, or give h2 or http/1.1, which includes http/1.0"
                 )
             });
         }
@@ -60,8 +62,8 @@ pub(super) fn check_listener(
 pub(super) fn check_cluster(spec: &ClusterTlsSpec, findings: &mut Findings) {
     let bad = spec.sni.as_ref().filter(|name| !is_host_name(name));
     findings.refuse_if(bad.is_some(), "tls.sni", || {
-        "not the name of a host; give one such as api.example.com, or leave it out to check for the \
-         endpoint's address"
+        "not the name of a host; give one such as api.example.com, without a port, or leave it out to \
+         check for the endpoint's address"
             .into()
     });
     findings.refuse_if(spec.auto_sni && spec.sni.is_some(), "tls.sni", || {
@@ -73,6 +75,23 @@ pub(super) fn check_cluster(spec: &ClusterTlsSpec, findings: &mut Findings) {
         findings,
     );
     findings.refuse_repeats("tls.alpn", spec.alpn.as_deref().unwrap_or_default());
+    check_pins(spec, findings);
+}
+
+fn check_pins(spec: &ClusterTlsSpec, findings: &mut Findings) {
+    let (path, pins) = ("tls.pinned_sha256", &spec.pinned_sha256);
+    findings.refuse_repeats(path, pins);
+    findings.refuse_if(pins.len() > PINS_MAX, path, || {
+        format!("there are more than {PINS_MAX} fingerprints; use `trusted_ca` instead")
+    });
+    for (field, is_set) in [
+        ("trusted_ca", spec.trusted_ca.is_some()),
+        ("subject_alt_names", !spec.subject_alt_names.is_empty()),
+    ] {
+        findings.refuse_if(is_set && !pins.is_empty(), path, || {
+            format!("`{field}` has no effect on pinned certificates; remove one of the two")
+        });
+    }
 }
 
 fn refuse_many(path: &str, count: usize, findings: &mut Findings) {
