@@ -111,7 +111,7 @@ impl Client {
         for step in 0..count * settings.attempts as usize {
             let index = (first + step) % count;
             join_all(queries.iter_mut().map(|query| query.attempt(index))).await;
-            if queries.iter().all(|query| query.records.is_none()) {
+            if !queries.iter().any(|query| query.is_final(index)) {
                 continue;
             }
             // The query that matters may have been lost, or dropped for arriving with another.
@@ -155,6 +155,17 @@ impl<'a> Pending<'a> {
             errors: settings.servers.iter().map(|_| None).collect(),
             is_servfail: false,
             records: None,
+        }
+    }
+
+    /// Whether the server at `index` has settled the query. Errors such as FORMERR are about the
+    /// query, so glibc asks no other server.
+    fn is_final(&self, index: usize) -> bool {
+        use ResponseCode::{NotImp, Refused, ServFail};
+        match self.errors[index] {
+            _ if self.records.is_some() => true,
+            Some(ServerError::Code(code)) => !matches!(code, ServFail | Refused | NotImp),
+            _ => false,
         }
     }
 

@@ -161,6 +161,15 @@ async fn the_next_server_is_asked_after_an_error_a_referral_or_a_timeout() {
 }
 
 #[tokio::test]
+async fn formerr_fails_without_asking_the_next_server() {
+    let first = Mock::with(|response| error(response, ResponseCode::FormErr)).await;
+    let second = Mock::with(|response| host(response, 2)).await;
+    let resolver = resolver("", &[first.address, second.address], None);
+    let answer = resolver.host("api.internal", 80).await.unwrap();
+    assert!(answer.failed.len() == 1 && second.is_unused(), "{answer:?}");
+}
+
+#[tokio::test]
 async fn a_closed_port_is_an_error_without_waiting_for_the_timeout() {
     // A socket that is connected elsewhere keeps its port, and the kernel rejects other senders.
     let closed = UdpSocket::bind("127.0.0.1:0").unwrap();
