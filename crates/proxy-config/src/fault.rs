@@ -73,17 +73,30 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for part in [&self.resource, &self.path] {
             if !part.is_empty() {
-                write!(f, "{part}: ")?;
+                write!(f, "{}: ", OneLine(part))?;
             }
         }
-        f.write_str(&self.message)?;
+        write!(f, "{}", OneLine(&self.message))?;
         if !self.remedy.is_empty() {
-            write!(f, "; {}", self.remedy)?;
+            write!(f, "; {}", OneLine(&self.remedy))?;
         }
         match &self.location {
-            Some(location) => write!(f, " ({location})"),
+            Some(location) => write!(f, " ({})", OneLine(&location.to_string())),
             None => Ok(()),
         }
+    }
+}
+
+/// Displays text with its control characters escaped. Errors quote their input, and a refusal has
+/// one error per line.
+struct OneLine<'a>(&'a str);
+
+impl fmt::Display for OneLine<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.chars().try_for_each(|c| match c.is_control() {
+            true => write!(f, "{}", c.escape_default()),
+            false => write!(f, "{c}"),
+        })
     }
 }
 
@@ -141,6 +154,19 @@ mod tests {
         };
         let whole = Fault::new("Cluster/a", "", "it is odd").at(Some(location));
         assert_eq!(whole.to_string(), "Cluster/a: it is odd (a.yaml:3:7)");
+    }
+
+    #[test]
+    fn quoted_control_characters_are_escaped() {
+        let fault = Fault::new(
+            "Cluster/a",
+            "x\ny",
+            "unknown field `x\ny\u{1b}`; remove\rit",
+        );
+        assert_eq!(
+            fault.to_string(),
+            r"Cluster/a: x\ny: unknown field `x\ny\u{1b}`; remove\rit"
+        );
     }
 
     #[test]

@@ -239,7 +239,10 @@ impl Reader {
         };
         let word = node.text().unwrap_or_default();
         let is_lenient = self.input != Input::Stored;
-        let kind = (word.parse::<Kind>().ok())
+        let kind = word
+            .trim()
+            .parse::<Kind>()
+            .ok()
             .filter(|kind| is_lenient || kind.as_str() == word)
             .ok_or_else(|| {
                 fault(

@@ -10,6 +10,12 @@ use crate::tree::{check_size, parse_yaml};
 /// The most characters that are tested as the cause; each test parses the input again.
 const SUSPECTS_MAX: usize = 8;
 
+/// How the placeholders of Jinja, Helm and `envsubst` begin.
+const PLACEHOLDERS: [&str; 3] = ["{{", "{%", "${"];
+
+/// The ASCII characters that U+FF01 to U+FF5E are the full-width forms of.
+const GRAPHIC_ASCII: &str = r##"!"#$%&'()*+,-./0123456789:;<=>?@ABCDEFGHIJKLMNOPQRSTUVWXYZ[\]^_`abcdefghijklmnopqrstuvwxyz{|}~"##;
+
 /// A character that looks like an ASCII one, or like nothing.
 #[derive(Clone, Copy)]
 struct Lookalike {
@@ -42,6 +48,10 @@ fn lookalike(character: char) -> Option<Lookalike> {
         '\u{2022}' => ("a bullet", "-"),
         '\u{ff1a}' => ("a full-width colon", ": "),
         '\u{ff0c}' => ("a full-width comma", ", "),
+        '\u{ff01}'..='\u{ff5e}' => {
+            let index = character as usize - 0xff01;
+            ("a full-width character", &GRAPHIC_ASCII[index..=index])
+        }
         _ if character.is_control() => ("a control character", ""),
         _ if character.is_whitespace() => ("a typographic space", " "),
         _ => return None,
@@ -73,15 +83,20 @@ fn fault_at(source: &str, text: &str, line: usize, column: usize) -> Fault {
     Fault::new(source, "", text).at(Some(Location { file, line, column }))
 }
 
-fn lines_of(faults: &[Fault]) -> Vec<usize> {
-    let locations = faults.iter().filter_map(|fault| fault.location.as_ref());
+fn lines_of<'a>(faults: impl IntoIterator<Item = &'a Fault>) -> Vec<usize> {
+    let locations = faults
+        .into_iter()
+        .filter_map(|fault| fault.location.as_ref());
     locations.map(|location| location.line).collect()
 }
 
 /// The first line that is not YAML at all.
 fn foreign_line(source: &str, text: &str, faults: &[Fault]) -> Option<Fault> {
     let syntax_error = parse_yaml(text).err().map(|fault| fault.place.line);
-    let reported = lines_of(faults);
+    // A placeholder in a valid value is content, unless an error quotes it.
+    let quotes_placeholder =
+        |fault: &&Fault| PLACEHOLDERS.iter().any(|it| fault.message.contains(it));
+    let quoted = lines_of(faults.iter().filter(quotes_placeholder));
     (1..).zip(text.lines()).find_map(|(number, line)| {
         let content = line.trim_start_matches([' ', '\t']);
         let indent = &line[..line.len() - content.len()];
@@ -98,10 +113,10 @@ fn foreign_line(source: &str, text: &str, faults: &[Fault]) -> Option<Fault> {
             "this is an HTML page; download the raw file instead"
         } else if is_syntax_error && indent.contains('\t') {
             "this line is indented with a tab, which YAML forbids; indent with spaces"
-        } else if (is_syntax_error
-            || starts(&["{"])
-            || (reported.contains(&number) && faults.len() == 1))
-            && has_placeholder(content)
+        } else if syntax_error.is_some() && starts(&["//", "/*"]) {
+            "this line is a C-style comment, which YAML and JSON lack; start it with `#`"
+        } else if starts(&["{{", "{%"])
+            || ((is_syntax_error || quoted.contains(&number)) && has_placeholder(content))
         {
             "this line has a template placeholder; render the template first"
         } else {
@@ -111,11 +126,11 @@ fn foreign_line(source: &str, text: &str, faults: &[Fault]) -> Option<Fault> {
     })
 }
 
-/// Whether a placeholder of Jinja, Helm or `envsubst` starts the line or a value in it.
+/// Whether a placeholder starts the line or a value in it.
 fn has_placeholder(line: &str) -> bool {
     let values = without_comment(line).split([':', '[', ',']);
     let mut values = values.map(|value| value.trim_start_matches([' ', '-', '"', '\'']));
-    values.any(|value| ["{{", "{%", "${"].iter().any(|it| value.starts_with(it)))
+    values.any(|value| PLACEHOLDERS.iter().any(|it| value.starts_with(it)))
 }
 
 fn without_comment(line: &str) -> &str {
@@ -155,7 +170,7 @@ fn foreign_character(
         " " => "replace it and any others like it with a plain space".to_owned(),
         "\n" => "replace it and any others like it with a newline".to_owned(),
         _ => format!(
-            "replace it and any others like it with `{}`",
+            "replace it with `{}`, and any others like it with their ASCII forms",
             plain.trim_end()
         ),
     };

@@ -241,6 +241,13 @@ fn damage_from_copying_is_named_at_its_place() {
         ),
         (format!("{CLUSTER}```\n"), "a Markdown code fence", "4:1"),
         (
+            CLUSTER.replace("Cl", "\u{ff23}l"),
+            "(U+FF23); replace it with `C`",
+            "1:7",
+        ),
+        (CLUSTER.replace(" a", " \u{ff41}"), "with `a`", "2:7"),
+        (format!("// note\n{CLUSTER}"), "a C-style comment", "1:1"),
+        (
             format!("<<<<<<< HEAD\n{CLUSTER}"),
             "a merge conflict marker",
             "1:1",
@@ -279,6 +286,8 @@ fn typography_in_content_and_comments_is_kept_and_never_blamed() {
     );
     let found = errors(&format!("{text}colour: red"));
     assert!(found.starts_with("Cluster/a: colour: unknown field") && !found.contains("U+"));
+    let found = errors(r#"{"kind": "Cluster", "name": "a", "labels": {"a": "${b}"}}"#);
+    assert!(found.contains("there is no endpoint"), "{found}");
     let found = errors(&format!("{text}balance:\u{a0}random\nhttp: h2"));
     assert!(found.ends_with("(in:6:9)"), "{found}");
 }
