@@ -23,6 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use crate::backlog::{KeptBody, kept};
+use crate::gzip::decompressed;
 use crate::service::{Answering, Call, MessageLimits};
 use crate::unread::room_for;
 
@@ -47,7 +48,7 @@ where
     F: Future<Output = Given<A>> + Send + 'static,
 {
     Box::pin(async move {
-        let (mut head, body) = call.into_parts();
+        let (mut head, body) = decompressed(call, limits.request).into_parts();
         let message = match only_message(body, limits.request).await {
             Ok(message) => Q::decode(message).map_err(|fault| {
                 Status::internal(format!("failed to decode Protobuf message: {fault}"))
@@ -82,6 +83,7 @@ where
     F: Future<Output = Given<S>> + Send + 'static,
 {
     let mut grpc = grpc::<Q, A>(limits);
+    let call = decompressed(call, limits.request);
     Box::pin(async move {
         let answer = grpc.server_streaming(Once(Some(work)), call).await;
         answer.map(KeptBody).map(Body::new)
@@ -97,6 +99,7 @@ where
     F: Future<Output = Given<A>> + Send + 'static,
 {
     let mut grpc = grpc::<Q, A>(limits);
+    let call = decompressed(call, limits.request);
     Box::pin(async move { grpc.client_streaming(Once(Some(work)), call).await })
 }
 
@@ -110,6 +113,7 @@ where
     F: Future<Output = Given<S>> + Send + 'static,
 {
     let mut grpc = grpc::<Q, A>(limits);
+    let call = decompressed(call, limits.request);
     Box::pin(async move {
         let answer = grpc.streaming(Once(Some(work)), call).await;
         answer.map(KeptBody).map(Body::new)
@@ -210,7 +214,7 @@ fn parse_timeout(told: &str) -> Option<Duration> {
 /// # Errors
 /// As the method itself refuses what is no message.
 pub async fn whole(call: Call, limit: usize) -> Result<Call, Status> {
-    let (head, body) = call.into_parts();
+    let (head, body) = decompressed(call, limit).into_parts();
     let message = framed_message(body, limit).await?;
     Ok(Call::from_parts(head, Body::new(Full::new(message))))
 }
@@ -267,17 +271,23 @@ fn message_bytes(bytes: &[u8], limit: usize) -> Result<Option<usize>, Status> {
         return Ok(None);
     };
     if flag != 0 {
-        return Err(Status::unimplemented(
-            "skein: compressed messages are not understood; send them as they are",
+        return Err(Status::internal(
+            "grpc: compressed flag set with identity or empty encoding",
         ));
     }
     let length = u32::from_be_bytes([a, b, c, d]) as usize;
+    check_size(length, limit)?;
+    Ok(Some(length))
+}
+
+/// Refuses a request message of `length` bytes if that exceeds `limit`.
+pub(crate) fn check_size(length: usize, limit: usize) -> Result<(), Status> {
     if length > limit {
         return Err(Status::resource_exhausted(format!(
             "grpc: received message larger than max ({length} vs. {limit})"
         )));
     }
-    Ok(Some(length))
+    Ok(())
 }
 
 /// The answer with its message.

@@ -26,14 +26,14 @@ const SAMPLE_BYTES: usize = 64 << 10;
 
 /// So many bytes wait for their client until this is dropped.
 #[derive(Debug)]
-struct Waiting {
+pub(crate) struct Waiting {
     bytes: usize,
     connection: Unread,
 }
 
 impl Waiting {
     /// For the client whose call is polled. `None`: what this process asks of itself has no client.
-    fn begin(bytes: usize) -> Option<Self> {
+    pub(crate) fn begin(bytes: usize) -> Option<Self> {
         let connection = CONNECTION.try_with(Unread::clone).ok()?;
         connection.waits_for(bytes);
         Some(Self { bytes, connection })
@@ -155,14 +155,23 @@ impl<B: http_body::Body<Data = Bytes> + Unpin> http_body::Body for Arriving<B> {
 /// How much of a message of gRPC has arrived. JSON looks like the beginning of an endless one, so a call with
 /// JSON counts until its end.
 #[derive(Debug, Default)]
-struct Message {
+pub(crate) struct Message {
     head: [u8; HEAD_BYTES],
     /// Of the head and what follows it.
     arrived: usize,
 }
 
+/// The messages that some data completed.
+#[derive(Debug, Default)]
+pub(crate) struct Completed {
+    pub(crate) messages: u64,
+    /// Without their heads.
+    pub(crate) bytes: u64,
+}
+
 impl Message {
-    fn take(&mut self, mut data: &[u8]) {
+    pub(crate) fn take(&mut self, mut data: &[u8]) -> Completed {
+        let mut completed = Completed::default();
         while !data.is_empty() {
             if self.is_whole() {
                 self.arrived = 0;
@@ -177,7 +186,12 @@ impl Message {
             };
             self.arrived += taken;
             data = &data[taken..];
+            if self.is_whole() {
+                completed.messages += 1;
+                completed.bytes += (self.arrived - HEAD_BYTES) as u64;
+            }
         }
+        completed
     }
 
     /// With the head, once that has arrived.

@@ -7,7 +7,7 @@
 //! length, before HTTP/2 sees it. Never looks past the first request of a connection: later ones
 //! refer to the name by its index. HTTP/1.1 goes through as it is.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -58,6 +58,43 @@ impl<S> Connection<S> {
 }
 
 impl<S: AsyncRead + Unpin> Connection<S> {
+    /// Waits for the first bytes, and so for the TLS handshake. They remain to be read.
+    pub(crate) async fn is_http2(&mut self) -> io::Result<bool> {
+        loop {
+            if let Some(is_http2) = self.opening.as_ref().and_then(Opening::is_http2) {
+                return Ok(is_http2);
+            }
+            poll_fn(|context| self.poll_opening(context)).await?;
+        }
+    }
+
+    /// Reads more of the opening.
+    fn poll_opening(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Some(opening) = &mut self.opening else {
+            return Poll::Ready(Err(io::ErrorKind::InvalidInput.into()));
+        };
+        let mut scratch = [0; 4096];
+        let mut arrived = ReadBuf::new(&mut scratch);
+        let read = Pin::new(&mut self.stream).poll_read(context, &mut arrived)?;
+        let result = if read.is_ready() {
+            opening.take(arrived.filled());
+            Ok(())
+        } else if let Some(deadline) = &mut self.deadline {
+            ready!(deadline.as_mut().poll(context));
+            opening.expire();
+            Err(io::ErrorKind::TimedOut.into())
+        } else {
+            return Poll::Pending;
+        };
+        if opening.has_begun() {
+            self.deadline = None;
+        }
+        if opening.is_foreign() {
+            self.strangers.tell();
+        }
+        Poll::Ready(result)
+    }
+
     /// Reads on until the other side has ended, too, or had the time to.
     fn poll_linger(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let linger = self
@@ -82,41 +119,16 @@ impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        let Some(opening) = &mut this.opening else {
-            return Pin::new(&mut this.stream).poll_read(context, buffer);
-        };
-        loop {
+        while let Some(opening) = &mut this.opening {
             if opening.give(buffer) {
-                break;
-            }
-            let mut scratch = [0; 4096];
-            let mut arrived = ReadBuf::new(&mut scratch);
-            if Pin::new(&mut this.stream)
-                .poll_read(context, &mut arrived)?
-                .is_pending()
-            {
-                if let Some(deadline) = &mut this.deadline {
-                    ready!(deadline.as_mut().poll(context));
-                    opening.expire();
-                    if opening.is_foreign() {
-                        this.strangers.tell();
-                    }
-                    return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+                if opening.is_over() {
+                    this.opening = None;
                 }
-                return Poll::Pending;
+                return Poll::Ready(Ok(()));
             }
-            opening.take(arrived.filled());
-            if opening.has_begun() {
-                this.deadline = None;
-            }
-            if opening.is_foreign() {
-                this.strangers.tell();
-            }
+            ready!(this.poll_opening(context))?;
         }
-        if opening.is_over() {
-            this.opening = None;
-        }
-        Poll::Ready(Ok(()))
+        Pin::new(&mut this.stream).poll_read(context, buffer)
     }
 }
 
@@ -141,11 +153,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Connection<S> {
         Poll::Ready(Ok(written))
     }
 
-    /// HTTP/2 asks when the connection opens, and sends an answer of more than 256 bytes in a write of
-    /// its own if it can gather slices, of more than 1,024 if not. Most answers are in between, and
-    /// many of them fit into one write.
     fn is_write_vectored(&self) -> bool {
-        self.opening.is_none() && self.stream.is_write_vectored()
+        self.stream.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

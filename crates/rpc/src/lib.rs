@@ -5,11 +5,13 @@
 
 mod answer;
 mod backlog;
-mod calls;
 mod connection;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod gzip;
+mod http2;
 mod identity;
+mod metrics;
 mod serve;
 mod service;
 mod strangers;
@@ -18,7 +20,9 @@ mod unread;
 pub use answer::{TIMEOUT, answer_within, answers_stream, asks_stream, both_stream, unary, whole};
 pub use backlog::{KeptBody, kept};
 pub use connection::Speaks;
+pub use gzip::decompressed;
 pub use identity::CommonName;
+pub use metrics::{CallMetrics, MethodInfo};
 pub use serve::{Port, serve};
 pub use service::{
     Answer, Answering, Call, InProcess, MessageLimits, Service, Services, method, no_such_method,

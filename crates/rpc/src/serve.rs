@@ -3,15 +3,15 @@
 //! Owns the listening socket and what every connection is held to. Never waits for a connection
 //! before it accepts the next.
 
-use std::error::Error;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::body::Incoming;
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::server::conn::auto::Builder;
 use lifecycle::Shutdown;
 use prometheus_client::metrics::counter::Counter;
 use socket2::{SockRef, TcpKeepalive};
@@ -23,17 +23,16 @@ use tonic::body::Body;
 use tonic::codegen::http;
 
 use crate::backlog::Arriving;
-use crate::calls::{Arrivals, WithCalls};
 use crate::connection::{Connection, Speaks};
+use crate::http2::{self, Closed};
+use crate::identity::identified;
 use crate::service::{Answer, Infallibly};
 use crate::strangers::Strangers;
-use crate::unread::{AllUnread, Unread};
+use crate::unread::{AllUnread, CONNECTION, Unread};
 
 /// A silent connection is asked for a sign of life after so long: a watch over HTTP/1.1 may be
 /// silent for ever, and has no pings of its own.
 const KEEPALIVE: Duration = Duration::from_secs(30);
-/// How long a connection of HTTP/2 may leave a ping unanswered.
-const PONG: Duration = Duration::from_secs(20);
 /// The wait after a failed accept (no file descriptors, say), so that it does not spin.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
@@ -62,6 +61,8 @@ pub struct Port {
     pub calls_max: u32,
     /// Counts connections that turn out to speak something else.
     pub strangers: Counter,
+    /// Counts connections that are closed for flooding, or for holding memory that others need.
+    pub abusive: Counter,
 }
 
 /// Answers what comes to `listener` with `answers`, until `shutdown` is requested. Returns when the
@@ -79,24 +80,15 @@ pub async fn serve(
     // They end with this, at the latest.
     let mut connections = JoinSet::new();
     let begin = |stream: TcpStream, client: SocketAddr, connections: &mut JoinSet<()>| {
-        let strangers = Strangers::new(&port.strangers);
-        let unread = Unread::new(&unread);
-        let connection = port.open(stream, strangers.clone(), unread.clone());
-        let serving = port.converse(
-            connection,
-            Arc::clone(&answers),
-            unread.clone(),
-            told.clone(),
-        );
-        connections.spawn(async move {
-            tokio::select! {
-                // A broken connection ends only itself; there is nobody to tell.
-                ended = serving => if ended.is_err_and(|fault| is_nonsense(&*fault)) {
-                    strangers.tell();
-                },
-                () = unread.ended() => unread.tell_of_end(client),
-            }
-        });
+        let accepted = Accepted {
+            port: port.clone(),
+            client,
+            answers: Arc::clone(&answers),
+            strangers: Strangers::new(&port.strangers),
+            unread: Unread::new(&unread),
+            shutdown: told.clone(),
+        };
+        connections.spawn(accepted.run(stream));
     };
     loop {
         let accepted = tokio::select! {
@@ -127,14 +119,6 @@ pub async fn serve(
     while connections.join_next().await.is_some() {}
 }
 
-/// Whether a connection of HTTP/2 ended because what came was no such thing.
-fn is_nonsense(fault: &(dyn Error + 'static)) -> bool {
-    let said = fault
-        .source()
-        .and_then(|cause| cause.downcast_ref::<h2::Error>());
-    said.is_some_and(|error| error.is_go_away() && error.is_library())
-}
-
 impl Port {
     /// A port without TLS, with the limit to calls that most servers have.
     pub fn plain(speaks: Speaks) -> Self {
@@ -143,73 +127,106 @@ impl Port {
             tls: None,
             calls_max: CALLS_MAX,
             strangers: Counter::default(),
+            abusive: Counter::default(),
+        }
+    }
+}
+
+/// One connection of a port.
+struct Accepted {
+    port: Port,
+    client: SocketAddr,
+    answers: Arc<dyn Answer>,
+    strangers: Strangers,
+    unread: Unread,
+    shutdown: Shutdown,
+}
+
+impl Accepted {
+    /// Serves the connection, and reports it if its client is to blame for its end.
+    async fn run(self, stream: TcpStream) {
+        let abuse = tokio::select! {
+            ended = CONNECTION.scope(self.unread.clone(), self.converse(stream)) => match ended {
+                Ok(()) | Err(Closed::Lost) => return,
+                Err(Closed::Malformed) => return self.strangers.tell(),
+                Err(Closed::RapidReset) => "cancels calls too fast",
+                Err(Closed::Flood) => "sent too many empty, oversized or invalid HTTP/2 frames",
+            },
+            () = self.unread.ended() => {
+                "does not read its answers, does not end its requests, or has the most calls open, \
+                 as others need the room"
+            }
+        };
+        self.port.abusive.inc();
+        if self.unread.may_log() {
+            tracing::warn!(client = %self.client, "ended a client that {abuse}");
         }
     }
 
-    fn open(
-        &self,
-        stream: TcpStream,
-        strangers: Strangers,
-        unread: Unread,
-    ) -> Connection<ServerStream> {
+    fn open(&self, stream: TcpStream) -> ServerStream {
         let keepalive = TcpKeepalive::new().with_time(KEEPALIVE);
         // Whoever is gone already is found out when it is read.
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
         // Else it takes nothing until a third of a large buffer is free, and a slow reader looks like none.
         let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES);
-        let stream = match &self.tls {
+        match &self.port.tls {
             None => ServerStream::plain(stream),
             Some(credentials) => {
-                let strangers = strangers.clone();
+                let strangers = self.strangers.clone();
                 credentials.accept(stream, move || strangers.tell())
             }
-        };
-        Connection::new(stream, self.speaks, strangers, unread)
+        }
     }
 
-    /// Serves one connection until it ends.
-    fn converse(
-        &self,
-        connection: Connection<ServerStream>,
-        answers: Arc<dyn Answer>,
-        unread: Unread,
-        mut shutdown: Shutdown,
-    ) -> impl Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + use<> {
-        let arrivals = Arrivals::default();
-        let opened_by = Instant::now() + OPENING;
-        let mut builder = Builder::new(arrivals.clone());
-        // A request's head has 30 s in HTTP/1.1.
-        builder.http1().timer(TokioTimer::new());
-        // An answer is then written as it lies there, and takes its room until it is.
-        builder.http1().writev(true);
-        builder
-            .http2()
-            .timer(TokioTimer::new())
-            .keep_alive_interval(KEEPALIVE)
-            .keep_alive_timeout(PONG)
-            .max_concurrent_streams(self.calls_max)
-            .auto_date_header(false);
-        if self.speaks == Speaks::Http2 {
-            builder = builder.http2_only();
-        }
-        async move {
-            let answering = service_fn(move |request: http::Request<Incoming>| {
-                Infallibly(answers.answer(request.map(Arriving::new).map(Body::new)))
-            });
-            let connection = builder.serve_connection(TokioIo::new(connection), answering);
-            let mut serving = WithCalls::new(connection, arrivals, unread);
-            let end = async {
-                shutdown.requested().await;
-                sleep_until(opened_by).await;
-            };
-            tokio::select! {
-                ended = &mut serving => return ended,
-                () = end => serving.connection().graceful_shutdown(),
-            }
-            serving.await
+    async fn converse(&self, stream: TcpStream) -> Result<(), Closed> {
+        let (opened_by, mut shutdown) = (Instant::now() + OPENING, self.shutdown.clone());
+        let mut drain = pin!(async move {
+            shutdown.requested().await;
+            sleep_until(opened_by).await;
+        });
+        let stream = self.open(stream);
+        let identity = stream.client_identity();
+        let (strangers, unread) = (self.strangers.clone(), self.unread.clone());
+        let mut connection = Connection::new(stream, self.port.speaks, strangers, unread);
+        let is_http2 = tokio::select! {
+            biased;
+            is_http2 = connection.is_http2() => is_http2.map_err(|_| Closed::Lost)?,
+            () = &mut drain => return Ok(()),
+        };
+        let answers = identified(Arc::clone(&self.answers), identity.common_name());
+        // Boxed, so that a connection has the state of one protocol only.
+        if is_http2 {
+            let (calls_max, unread) = (self.port.calls_max, self.unread.clone());
+            Box::pin(http2::serve(connection, calls_max, answers, unread, drain)).await
+        } else {
+            let served = Box::pin(serve_http1(connection, answers, drain)).await;
+            served.map_err(|_| Closed::Lost)
         }
     }
+}
+
+async fn serve_http1(
+    connection: Connection<ServerStream>,
+    answers: Arc<dyn Answer>,
+    drain: impl Future<Output = ()>,
+) -> hyper::Result<()> {
+    let answering = service_fn(move |request: http::Request<Incoming>| {
+        Infallibly(answers.answer(request.map(Arriving::new).map(Body::new)))
+    });
+    let serving = http1::Builder::new()
+        // A request's head has 30 s.
+        .timer(TokioTimer::new())
+        // An answer is then written as it lies there, and takes its room until it is.
+        .writev(true)
+        .serve_connection(TokioIo::new(connection), answering);
+    let mut serving = pin!(serving);
+    tokio::select! {
+        biased;
+        ended = &mut serving => return ended,
+        () = drain => serving.as_mut().graceful_shutdown(),
+    }
+    serving.await
 }
 
 #[cfg(test)]

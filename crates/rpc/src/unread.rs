@@ -9,7 +9,6 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -339,6 +338,7 @@ impl Unread {
     }
 
     /// Polls calls of this connection.
+    #[cfg(test)]
     pub(crate) fn polling<T>(&self, poll: impl FnOnce() -> T) -> T {
         CONNECTION.sync_scope(self.clone(), poll)
     }
@@ -392,15 +392,16 @@ impl Unread {
         }
     }
 
-    /// Says that this client was ended, if no other one was in this second: thousands may come back at once.
-    pub(crate) fn tell_of_end(&self, client: SocketAddr) {
+    /// Whether the end of this connection may be logged. The port logs one a second: thousands of
+    /// clients may come back at once.
+    pub(crate) fn may_log(&self) -> bool {
         let now = Instant::now();
         let mut looks = self.0.all.looks();
-        if looks.told.is_none_or(|told| now - told >= LOOK_EVERY) {
+        let is_due = looks.told.is_none_or(|told| now - told >= LOOK_EVERY);
+        if is_due {
             looks.told = Some(now);
-            drop(looks);
-            tracing::warn!(%client, "ended a client that does not read its answers, does not end its requests, or has the most calls open, as others need the room");
         }
+        is_due
     }
 
     /// Returns when this connection is to end, for the sake of others.

@@ -93,7 +93,7 @@ async fn what_is_no_message_is_refused_and_the_reason_told() {
         ),
         (
             vec![framed_bytes(1, &text("abc"))],
-            Code::Unimplemented,
+            Code::Internal,
             "compressed",
         ),
         (

@@ -40,6 +40,8 @@ pub(crate) struct Opening {
     phase: Phase,
     /// It does not begin as what the port speaks.
     foreign: bool,
+    /// It began with the preface of HTTP/2.
+    has_preface: bool,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -94,6 +96,12 @@ impl Opening {
         self.phase == Phase::Over && self.bytes.is_empty()
     }
 
+    /// Whether it is to be served as HTTP/2; `None` until enough has arrived.
+    pub(crate) fn is_http2(&self) -> Option<bool> {
+        let is_known = self.phase != Phase::Preface;
+        is_known.then_some(self.has_preface || self.speaks == Speaks::Http2)
+    }
+
     /// Whether it has shown what it speaks.
     pub(crate) fn has_begun(&self) -> bool {
         !matches!(self.phase, Phase::Preface | Phase::Settings)
@@ -130,6 +138,7 @@ impl Opening {
             }
             Phase::Preface => {
                 self.phase = Phase::Settings;
+                self.has_preface = true;
                 PREFACE.len()
             }
             Phase::Settings | Phase::Frames => {

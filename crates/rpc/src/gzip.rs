@@ -1,0 +1,231 @@
+//! Compressed request messages.
+//!
+//! Owns their conversion to plain messages, within the method's size limit, before anything decodes
+//! them. Responses are never compressed, which gRPC allows.
+
+use std::io::Read;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, Bytes, BytesMut};
+use flate2::bufread::MultiGzDecoder;
+use http_body::Frame;
+use lifecycle::aside;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::HeaderValue;
+use tonic::metadata::MetadataValue;
+
+use crate::answer::{HEAD_BYTES, check_size};
+use crate::backlog::{Waiting, kept};
+use crate::service::Call;
+
+/// Output beyond this takes long enough to hold up the thread's other tasks.
+const LONG_BYTES: usize = 128 << 10;
+
+/// The same call with plain messages of at most `limit` bytes each.
+pub fn decompressed(mut call: Call, limit: usize) -> Call {
+    match call.headers_mut().remove("grpc-encoding") {
+        Some(encoding) if encoding != "identity" => call.map(|body| {
+            Body::new(Decompressed {
+                body,
+                encoding,
+                limit,
+                unread: BytesMut::new(),
+                largest: 0,
+                _counted: None,
+            })
+        }),
+        _ => call,
+    }
+}
+
+struct Decompressed {
+    body: Body,
+    encoding: HeaderValue,
+    limit: usize,
+    unread: BytesMut,
+    /// A stream's decoder keeps a buffer of this size, which cost the client a thousandth of it.
+    largest: usize,
+    _counted: Option<Waiting>,
+}
+
+impl Decompressed {
+    /// The next message with its head, if all of it has arrived.
+    fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
+        let Some(&[flag, length @ ..]) = self.unread.first_chunk::<HEAD_BYTES>() else {
+            return Ok(None);
+        };
+        let length = u32::from_be_bytes(length) as usize;
+        check_size(length, self.limit)?;
+        if self.unread.len() < HEAD_BYTES + length {
+            return Ok(None);
+        }
+        let mut message = self.unread.split_to(HEAD_BYTES + length);
+        if flag != 1 {
+            return Ok(Some(message.freeze()));
+        }
+        if self.encoding != "gzip" {
+            return Err(unsupported(&self.encoding));
+        }
+        message.advance(HEAD_BYTES);
+        let message = gunzip(&message, self.limit)?;
+        if message.len() > self.largest {
+            self.largest = message.len();
+            self._counted = Waiting::begin(self.largest);
+        }
+        Ok(Some(kept(message.into())))
+    }
+}
+
+impl http_body::Body for Decompressed {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let this = self.get_mut();
+        loop {
+            // A long run of messages that are large when decompressed must let other tasks run.
+            let budget = ready!(tokio::task::coop::poll_proceed(context));
+            if let Some(message) = this.next_message()? {
+                budget.made_progress();
+                return Poll::Ready(Some(Ok(Frame::data(message))));
+            }
+            match ready!(Pin::new(&mut this.body).poll_frame(context)) {
+                Some(frame) => {
+                    let data = frame?.into_data().unwrap_or_default();
+                    this.unread.extend_from_slice(&data);
+                }
+                None if this.unread.is_empty() => return Poll::Ready(None),
+                None => {
+                    let cut_off = Status::internal("Unexpected EOF decoding stream.");
+                    return Poll::Ready(Some(Err(cut_off)));
+                }
+            }
+        }
+    }
+}
+
+/// The plain message with its head. Never produces more than `limit` bytes and one.
+fn gunzip(compressed: &[u8], limit: usize) -> Result<Vec<u8>, Status> {
+    let limit = limit.min(u32::MAX as usize);
+    let mut decoder = MultiGzDecoder::new(compressed).take(limit as u64 + 1);
+    let mut message = vec![0; HEAD_BYTES];
+    let mut read = (&mut decoder)
+        .take(LONG_BYTES as u64)
+        .read_to_end(&mut message);
+    if matches!(read, Ok(LONG_BYTES)) {
+        read = aside(|| decoder.read_to_end(&mut message));
+    }
+    read.map_err(|error| {
+        Status::internal(format!(
+            "grpc: failed to decompress the received message: {error}"
+        ))
+    })?;
+    let length = message.len() - HEAD_BYTES;
+    if length > limit {
+        return Err(Status::resource_exhausted(format!(
+            "grpc: received message after decompression larger than max ({limit})"
+        )));
+    }
+    message[1..HEAD_BYTES].copy_from_slice(&(length as u32).to_be_bytes());
+    Ok(message)
+}
+
+fn unsupported(encoding: &HeaderValue) -> Status {
+    let mut status = Status::unimplemented(format!(
+        "grpc: Decompressor is not installed for grpc-encoding {encoding:?}"
+    ));
+    let accepted = MetadataValue::from_static("gzip");
+    let metadata = status.metadata_mut();
+    metadata.insert("grpc-accept-encoding", accepted);
+    status
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use flate2::Compression;
+    use flate2::write::GzEncoder;
+    use futures_util::stream;
+    use http_body_util::{BodyExt, StreamBody};
+    use tonic::Code;
+
+    use super::*;
+
+    fn framed(flag: u8, payload: &[u8]) -> Vec<u8> {
+        let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
+        [&[flag], &length[..], payload].concat()
+    }
+
+    fn gzip(plain: &[u8]) -> Vec<u8> {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        encoder.write_all(plain).unwrap();
+        encoder.finish().unwrap()
+    }
+
+    fn call(encoding: &'static str, sent: &[u8], piece: usize) -> Call {
+        let pieces = sent.chunks(piece).map(Bytes::copy_from_slice);
+        let frames: Vec<Result<_, Status>> = pieces.map(Frame::data).map(Ok).collect();
+        let mut call = Call::new(Body::new(StreamBody::new(stream::iter(frames))));
+        let encoding = HeaderValue::from_static(encoding);
+        call.headers_mut().insert("grpc-encoding", encoding);
+        call
+    }
+
+    async fn read(call: Call, limit: usize) -> Result<Bytes, Status> {
+        let body = decompressed(call, limit).into_body();
+        Ok(body.collect().await?.to_bytes())
+    }
+
+    #[tokio::test]
+    async fn compressed_and_plain_messages_mix_in_pieces_of_any_size() {
+        let large = vec![7; 2 * LONG_BYTES];
+        let two_members = [gzip(b"a"), gzip(b"b")].concat();
+        let sent = [
+            framed(1, &gzip(b"first")),
+            framed(0, b"plain"),
+            framed(1, &gzip(b"")),
+            framed(1, &two_members),
+            framed(1, &gzip(&large)),
+        ];
+        let plain = [&b"first"[..], b"plain", b"", b"ab", &large].map(|it| framed(0, it));
+        for piece in [1, 4, 33, usize::MAX] {
+            let read = read(call("gzip", &sent.concat(), piece), large.len()).await;
+            assert_eq!(read.unwrap(), plain.concat(), "by {piece}");
+        }
+    }
+
+    #[tokio::test]
+    async fn bad_messages_are_refused_with_the_reason() {
+        let good = gzip(b"message");
+        let whole = framed(1, &good);
+        let cases = [
+            (
+                "gzip",
+                framed(1, &gzip(&[0; 1001])),
+                Code::ResourceExhausted,
+            ),
+            ("gzip", vec![1, 0, 0, 4, 0], Code::ResourceExhausted),
+            ("gzip", framed(1, b"this is not gzip"), Code::Internal),
+            ("gzip", framed(1, &good[..good.len() - 1]), Code::Internal),
+            ("gzip", whole[..whole.len() - 1].to_vec(), Code::Internal),
+            ("snappy", whole, Code::Unimplemented),
+        ];
+        for (encoding, sent, code) in cases {
+            let refused = read(call(encoding, &sent, 16), 1000).await.unwrap_err();
+            assert_eq!(refused.code(), code, "{sent:?}: {refused}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_unary_call_is_decompressed_once() {
+        let call = call("gzip", &framed(1, &gzip(b"message")), 3);
+        let call = crate::whole(call, 100).await.unwrap();
+        assert_eq!(read(call, 100).await.unwrap(), framed(0, b"message"));
+    }
+}

@@ -1,0 +1,227 @@
+//! One HTTP/2 connection and its calls, on h2 directly.
+//!
+//! Owns the connection's settings and the order in which it reads, runs calls and writes. A
+//! connection and its calls are one task, because waking a task per call costs more than most calls
+//! do. A call that works for long must yield, or it holds up its own connection (never another).
+
+mod keepalive;
+mod request;
+mod resets;
+mod response;
+mod transport;
+
+use std::future::poll_fn;
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use h2::server::{Builder, SendResponse};
+use h2::{Reason, RecvStream};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::{Instant, timeout};
+use tonic::codegen::http;
+
+use self::keepalive::Keepalive;
+use self::request::Receivers;
+use self::resets::ResetRate;
+use self::response::Outcome;
+use self::transport::Transport;
+use crate::service::Answer;
+use crate::unread::Unread;
+
+/// Request bytes that one call may have unread. At the limit its client waits.
+const STREAM_WINDOW: u32 = 1 << 20;
+/// The same for all calls of a connection: a few stalled streams hold up no other call.
+const CONNECTION_WINDOW: u32 = 16 * STREAM_WINDOW;
+/// The largest metadata of a call, counted as in RFC 9113, 6.5.2. Larger ones get status 431.
+const METADATA_BYTES_MAX: u32 = 1 << 20;
+/// Response bytes that h2 queues for one stream before the call has to wait.
+const SEND_BUFFER_BYTES: usize = 64 << 10;
+/// Streams that ended early are remembered for a few seconds, at least this many. A late frame of
+/// a forgotten one counts as a protocol error, of which h2 allows 1,024 per connection.
+const ENDED_STREAMS_MIN: usize = 8192;
+/// How long a client that is disconnected has to take its GOAWAY.
+const GOAWAY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why a connection ended other than by an orderly close.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Closed {
+    /// The transport failed, or the client did not respond to a ping.
+    Lost,
+    /// The client sent something that is not HTTP/2.
+    Malformed,
+    /// The client cancelled calls faster than [`ResetRate`] allows.
+    RapidReset,
+    /// The client exceeded one of h2's limits on useless frames.
+    Flood,
+}
+
+impl From<h2::Error> for Closed {
+    fn from(error: h2::Error) -> Self {
+        match error.reason() {
+            _ if !(error.is_go_away() && error.is_library()) => Self::Lost,
+            Some(Reason::ENHANCE_YOUR_CALM) => Self::Flood,
+            _ => Self::Malformed,
+        }
+    }
+}
+
+/// Serves `stream` until it ends. Once `drain` completes, calls in flight finish and no more begin.
+pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: S,
+    calls_max: u32,
+    answers: Arc<dyn Answer>,
+    unread: Unread,
+    drain: impl Future<Output = ()>,
+) -> Result<(), Closed> {
+    let transport = Transport::new(stream);
+    let mut connection = match builder(calls_max).handshake(transport.clone()).await {
+        Ok(connection) => connection,
+        Err(error) => {
+            // Our SETTINGS tell a client of another protocol what this port speaks.
+            let _ = timeout(GOAWAY_TIMEOUT, poll_fn(|cx| transport.poll_send(cx))).await;
+            return Err(error.into());
+        }
+    };
+    let mut server = Server {
+        keepalive: Keepalive::new(connection.ping_pong()),
+        connection,
+        transport,
+        answers,
+        receivers: Receivers::default(),
+        calls: FuturesUnordered::new(),
+        resets: ResetRate::new(calls_max, Instant::now()),
+        unread,
+    };
+    let mut drain = pin!(drain.fuse());
+    let ended = poll_fn(|context| {
+        if drain.as_mut().poll(context).is_ready() {
+            server.connection.graceful_shutdown();
+        }
+        server.poll(context)
+    });
+    let ended = ended.await;
+    if ended == Err(Closed::RapidReset) {
+        server.connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
+        let closed = poll_fn(|context| server.connection.poll_closed(context));
+        let _ = timeout(GOAWAY_TIMEOUT, closed).await;
+    }
+    ended
+}
+
+fn builder(calls_max: u32) -> Builder {
+    let mut builder = Builder::new();
+    builder
+        .initial_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_concurrent_streams(calls_max)
+        .max_header_list_size(METADATA_BYTES_MAX)
+        .max_send_buffer_size(SEND_BUFFER_BYTES)
+        .max_concurrent_reset_streams(ENDED_STREAMS_MIN.max(2 * calls_max as usize))
+        // At these two limits h2 would close the connection of a well-behaved client. They bound
+        // queues that never grow here: each poll reads a limited amount and then empties both.
+        .data_frame_budget(usize::MAX)
+        .max_pending_accept_reset_streams(usize::MAX);
+    builder
+}
+
+struct Server<S> {
+    connection: h2::server::Connection<Transport<S>, Bytes>,
+    transport: Transport<S>,
+    answers: Arc<dyn Answer>,
+    receivers: Receivers,
+    /// Only those that were woken are polled.
+    calls: FuturesUnordered<BoxFuture<'static, Outcome>>,
+    resets: ResetRate,
+    keepalive: Keepalive,
+    unread: Unread,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Server<S> {
+    /// Reads once, runs the calls that can go on, and writes all that they produced together.
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Closed>> {
+        self.transport.allow_reading();
+        // First, too: busy calls may use up the task's budget before every later attempt.
+        self.send(context)?;
+        let mut calls_ran = false;
+        loop {
+            let running = self.calls.len();
+            while let Poll::Ready(next) = self.connection.poll_accept(context) {
+                let Some(next) = next else {
+                    return Poll::Ready(Ok(()));
+                };
+                let (request, reply) = next?;
+                self.accept(request, reply, context)?;
+            }
+            if calls_ran && self.calls.len() == running {
+                break;
+            }
+            self.run_calls(context)?;
+            calls_ran = true;
+        }
+        self.send(context)?;
+        self.unread.has_calls(self.calls.len());
+        if self.receivers.take_activity() {
+            self.keepalive.note_activity();
+        }
+        self.keepalive
+            .poll_timeout(context)
+            .map(|()| Err(Closed::Lost))
+    }
+
+    fn send(&self, context: &mut Context<'_>) -> Result<(), Closed> {
+        match self.transport.poll_send(context) {
+            Poll::Ready(Err(_)) => Err(Closed::Lost),
+            Poll::Ready(Ok(())) | Poll::Pending => Ok(()),
+        }
+    }
+
+    fn accept(
+        &mut self,
+        request: http::Request<RecvStream>,
+        mut reply: SendResponse<Bytes>,
+        context: &mut Context<'_>,
+    ) -> Result<(), Closed> {
+        self.keepalive.note_activity();
+        if reply.poll_reset(context).is_ready() {
+            return self.count(Outcome::Cancelled);
+        }
+        let call = request.map(|stream| self.receivers.body(stream));
+        let responding = response::respond(Arc::clone(&self.answers), call, reply);
+        // A panic ends its call alone: what the call held is dropped, which resets its stream.
+        let responding = AssertUnwindSafe(responding).catch_unwind().map(|outcome| {
+            outcome.unwrap_or_else(|_| {
+                tracing::error!("a call panicked");
+                Outcome::Responded
+            })
+        });
+        self.calls.push(responding.boxed());
+        Ok(())
+    }
+
+    fn run_calls(&mut self, context: &mut Context<'_>) -> Result<(), Closed> {
+        self.receivers.poll(context);
+        while let Poll::Ready(Some(outcome)) = self.calls.poll_next_unpin(context) {
+            self.count(outcome)?;
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, outcome: Outcome) -> Result<(), Closed> {
+        match outcome {
+            Outcome::Responded => self.resets.note_response(),
+            Outcome::Cancelled if self.resets.allow(Instant::now()) => {}
+            Outcome::Cancelled => return Err(Closed::RapidReset),
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

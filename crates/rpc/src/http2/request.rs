@@ -1,0 +1,180 @@
+//! Request bodies, taken from h2 as they arrive.
+//!
+//! h2 keeps some 300 bytes for each unread DATA frame, however short it is. So frames are joined in
+//! one buffer per call at once, and the window is reopened only when the call reads that buffer. A
+//! client that sends faster than its call reads is thus held back by flow control alone.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use h2::{FlowControl, Reason, RecvStream};
+use http_body::Frame;
+use http_body_util::Full;
+use tonic::Status;
+use tonic::body::Body;
+
+use crate::backlog::{Arriving, Waiting};
+
+/// Larger buffers count towards the port's memory limit.
+const COUNTED_BYTES: usize = 4 << 10;
+
+/// Receives the unfinished request bodies of one connection.
+#[derive(Default)]
+pub(super) struct Receivers {
+    running: FuturesUnordered<BoxFuture<'static, ()>>,
+    has_received: Arc<AtomicBool>,
+}
+
+impl Receivers {
+    /// The body of a call that was just accepted.
+    pub(super) fn body(&self, mut stream: RecvStream) -> Body {
+        let mut inbox = Inbox::default();
+        match stream.poll_data(&mut Context::from_waker(Waker::noop())) {
+            // Nearly always the whole request is one frame that came with the headers.
+            Poll::Ready(Some(Ok(data))) if stream.is_end_stream() => {
+                let _ = stream.flow_control().release_capacity(data.len());
+                return Body::new(Full::new(data));
+            }
+            Poll::Ready(None) => return Body::empty(),
+            Poll::Ready(received) => inbox.push(received),
+            Poll::Pending => {}
+        }
+        let inbox = SharedInbox(Arc::new(Mutex::new(inbox)));
+        let body = RequestBody {
+            inbox: inbox.clone(),
+            window: stream.flow_control().clone(),
+        };
+        let has_received = Arc::clone(&self.has_received);
+        let receiving = poll_fn(move |context| {
+            has_received.store(true, Ordering::Relaxed);
+            inbox.lock().poll_receive(&mut stream, context)
+        });
+        self.running.push(receiving.boxed());
+        Body::new(Arriving::new(body))
+    }
+
+    /// Moves every frame that has arrived into its call's buffer.
+    pub(super) fn poll(&mut self, context: &mut Context<'_>) {
+        while self.running.poll_next_unpin(context) == Poll::Ready(Some(())) {}
+    }
+
+    /// Whether a body made progress since this was last asked.
+    pub(super) fn take_activity(&self) -> bool {
+        self.has_received.swap(false, Ordering::Relaxed)
+    }
+}
+
+#[derive(Default)]
+struct Inbox {
+    unread: Vec<u8>,
+    counted: Option<Waiting>,
+    /// How the body ended.
+    end: Option<Result<(), Status>>,
+    /// The call, while it waits for data.
+    reader: Option<Waker>,
+    /// The receiver, which must release the stream when the call drops its body.
+    receiver: Option<Waker>,
+}
+
+impl Inbox {
+    fn push(&mut self, received: Option<Result<Bytes, h2::Error>>) {
+        match received {
+            Some(Ok(data)) => {
+                let before = self.unread.capacity();
+                self.unread.extend_from_slice(&data);
+                let capacity = self.unread.capacity();
+                if capacity > before.max(COUNTED_BYTES) {
+                    self.counted = Waiting::begin(capacity);
+                }
+            }
+            Some(Err(error)) => self.end = Some(Err(status_of(&error))),
+            None => self.end = Some(Ok(())),
+        }
+        if let Some(reader) = self.reader.take() {
+            reader.wake();
+        }
+    }
+
+    fn poll_receive(&mut self, stream: &mut RecvStream, context: &mut Context<'_>) -> Poll<()> {
+        while self.end.is_none() {
+            let Poll::Ready(received) = stream.poll_data(context) else {
+                // A member of `FuturesUnordered` keeps its waker for life.
+                self.receiver.get_or_insert_with(|| context.waker().clone());
+                return Poll::Pending;
+            };
+            self.push(received);
+        }
+        Poll::Ready(())
+    }
+}
+
+fn status_of(error: &h2::Error) -> Status {
+    match error.reason() {
+        Some(Reason::CANCEL) => Status::cancelled("the client cancelled the call"),
+        _ => Status::internal(format!("the request was cut off: {error}")),
+    }
+}
+
+#[derive(Clone)]
+struct SharedInbox(Arc<Mutex<Inbox>>);
+
+impl SharedInbox {
+    fn lock(&self) -> MutexGuard<'_, Inbox> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The call's end of the buffer. Request trailers are ignored: gRPC has none.
+struct RequestBody {
+    inbox: SharedInbox,
+    window: FlowControl,
+}
+
+impl http_body::Body for RequestBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let this = self.get_mut();
+        let mut inbox = this.inbox.lock();
+        if !inbox.unread.is_empty() {
+            let data = std::mem::take(&mut inbox.unread);
+            inbox.counted = None;
+            // It fails only for more than was received.
+            let _ = this.window.release_capacity(data.len());
+            return Poll::Ready(Some(Ok(Frame::data(data.into()))));
+        }
+        match &mut inbox.end {
+            Some(end) => Poll::Ready(std::mem::replace(end, Ok(())).err().map(Err)),
+            None => {
+                inbox.reader = Some(context.waker().clone());
+                Poll::Pending
+            }
+        }
+    }
+}
+
+impl Drop for RequestBody {
+    fn drop(&mut self) {
+        let mut inbox = self.inbox.lock();
+        let _ = self.window.release_capacity(inbox.unread.len());
+        let receiver = inbox.receiver.take();
+        *inbox = Inbox {
+            end: Some(Ok(())),
+            ..Inbox::default()
+        };
+        if let Some(receiver) = receiver {
+            receiver.wake();
+        }
+    }
+}

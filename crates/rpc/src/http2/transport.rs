@@ -1,0 +1,128 @@
+//! The socket below h2, with paced reads and gathered writes.
+//!
+//! h2 reads for as long as bytes arrive and queues every frame, and it flushes after each DATA frame
+//! of a kilobyte or more. Here it reads a limited amount per poll, and its writes leave together.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// Bytes that are read before the calls, and other connections, get to run.
+const READ_BYTES_MAX: usize = 64 << 10;
+/// Bytes that are gathered for one write. At the limit h2 waits for the socket.
+const WRITE_BYTES_MAX: usize = 64 << 10;
+
+/// A clone is the same socket: h2 has one, and the connection's task the other.
+pub(super) struct Transport<S>(Arc<Mutex<State<S>>>);
+
+struct State<S> {
+    stream: S,
+    /// What may still be read in this poll.
+    read_allowance: usize,
+    gathered: Vec<u8>,
+    /// How much of `gathered` the stream has taken.
+    written: usize,
+}
+
+impl<S> Clone for Transport<S> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<S> Transport<S> {
+    pub(super) fn new(stream: S) -> Self {
+        Self(Arc::new(Mutex::new(State {
+            stream,
+            read_allowance: READ_BYTES_MAX,
+            gathered: Vec::new(),
+            written: 0,
+        })))
+    }
+
+    /// Renews the allowance, at the start of a poll.
+    pub(super) fn allow_reading(&self) {
+        self.state().read_allowance = READ_BYTES_MAX;
+    }
+
+    fn state(&self) -> MutexGuard<'_, State<S>> {
+        // Both handles belong to one task, so this never waits.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> Transport<S> {
+    /// Writes what was gathered. Must follow every poll of h2, whose own flushes do nothing.
+    pub(super) fn poll_send(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut state = self.state();
+        if state.gathered.capacity() > 0 {
+            ready!(state.poll_write_gathered(context))?;
+            ready!(Pin::new(&mut state.stream).poll_flush(context))?;
+            // An idle connection holds no buffer.
+            state.gathered = Vec::new();
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> State<S> {
+    fn poll_write_gathered(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.written < self.gathered.len() {
+            let rest = &self.gathered[self.written..];
+            match ready!(Pin::new(&mut self.stream).poll_write(context, rest))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                count => self.written += count,
+            }
+        }
+        self.gathered.clear();
+        self.written = 0;
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Transport<S> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let mut state = self.state();
+        if state.read_allowance == 0 {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut state.stream).poll_read(context, buffer))?;
+        let count = buffer.filled().len() - before;
+        state.read_allowance = state.read_allowance.saturating_sub(count);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Transport<S> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let mut state = self.state();
+        if state.gathered.len() >= WRITE_BYTES_MAX {
+            ready!(state.poll_write_gathered(context))?;
+        }
+        let count = bytes.len().min(WRITE_BYTES_MAX - state.gathered.len());
+        state.gathered.extend_from_slice(&bytes[..count]);
+        Poll::Ready(Ok(count))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_send(context))?;
+        Pin::new(&mut self.state().stream).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,268 @@
+//! Per-method call metrics, under the names and labels that etcd exports.
+//!
+//! Owns the counters and their exposition. Only the methods that are listed are counted, so a
+//! client cannot create series.
+
+mod body;
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+use tonic::Code;
+
+use self::body::{CountedRequest, CountedResponse, Handling};
+use crate::service::{Answer, Answering, Call};
+
+/// Status codes by number, spelled as grpc-go spells them.
+const CODES: [&str; 17] = [
+    "OK",
+    "Canceled",
+    "Unknown",
+    "InvalidArgument",
+    "DeadlineExceeded",
+    "NotFound",
+    "AlreadyExists",
+    "PermissionDenied",
+    "ResourceExhausted",
+    "FailedPrecondition",
+    "Aborted",
+    "OutOfRange",
+    "Unimplemented",
+    "Internal",
+    "Unavailable",
+    "DataLoss",
+    "Unauthenticated",
+];
+
+/// Prometheus' default buckets, in seconds. `f64::MAX` is exposed as `+Inf`.
+const BUCKETS: [f64; 12] = [
+    0.005,
+    0.01,
+    0.025,
+    0.05,
+    0.1,
+    0.25,
+    0.5,
+    1.0,
+    2.5,
+    5.0,
+    10.0,
+    f64::MAX,
+];
+
+/// A method whose calls are counted.
+#[derive(Debug, Clone)]
+pub struct MethodInfo {
+    /// The service's full name, `package.Service`.
+    pub service: String,
+    /// The method's name.
+    pub name: String,
+    /// Whether the client sends a stream.
+    pub client_streams: bool,
+    /// Whether the server sends a stream.
+    pub server_streams: bool,
+}
+
+/// The counters of a set of methods. A clone counts the same.
+#[derive(Debug, Clone)]
+pub struct CallMetrics(Arc<Methods>);
+
+#[derive(Debug)]
+struct Methods {
+    in_order: Vec<Arc<Method>>,
+    by_path: HashMap<String, Arc<Method>>,
+}
+
+#[derive(Debug, Default)]
+struct Method {
+    service: String,
+    name: String,
+    kind: &'static str,
+    started: AtomicU64,
+    handled: [AtomicU64; CODES.len()],
+    received: Traffic,
+    sent: Traffic,
+    buckets: [AtomicU64; BUCKETS.len()],
+    handling_micros: AtomicU64,
+}
+
+/// The messages of one direction.
+#[derive(Debug, Default)]
+struct Traffic {
+    messages: AtomicU64,
+    bytes: AtomicU64,
+}
+
+/// A metric that is read from one counter of each method.
+struct Family {
+    name: &'static str,
+    help: &'static str,
+    counter: fn(&Method) -> &AtomicU64,
+}
+
+const PER_METHOD: [Family; 3] = [
+    Family {
+        name: "grpc_server_started",
+        help: "Calls that have started",
+        counter: |method| &method.started,
+    },
+    Family {
+        name: "grpc_server_msg_received",
+        help: "Request messages received",
+        counter: |method| &method.received.messages,
+    },
+    Family {
+        name: "grpc_server_msg_sent",
+        help: "Response messages sent",
+        counter: |method| &method.sent.messages,
+    },
+];
+
+const SUMMED: [Family; 2] = [
+    Family {
+        name: "etcd_network_client_grpc_received_bytes",
+        help: "Bytes of request messages received from clients",
+        counter: |method| &method.received.bytes,
+    },
+    Family {
+        name: "etcd_network_client_grpc_sent_bytes",
+        help: "Bytes of response messages sent to clients",
+        counter: |method| &method.sent.bytes,
+    },
+];
+
+impl CallMetrics {
+    /// Counters for `methods`, all at zero.
+    pub fn new(methods: impl IntoIterator<Item = MethodInfo>) -> Self {
+        let in_order: Vec<_> = methods.into_iter().map(Method::new).map(Arc::new).collect();
+        let by_path = in_order.iter().map(|method| {
+            let path = format!("/{}/{}", method.service, method.name);
+            (path, Arc::clone(method))
+        });
+        let by_path = by_path.collect();
+        Self(Arc::new(Methods { in_order, by_path }))
+    }
+
+    /// `answers`, with its calls counted here.
+    pub fn counting(&self, answers: impl Answer) -> Arc<dyn Answer> {
+        let metrics = self.clone();
+        Arc::new(Counting { metrics, answers })
+    }
+}
+
+struct Counting<A> {
+    metrics: CallMetrics,
+    answers: A,
+}
+
+impl<A: Answer> Answer for Counting<A> {
+    fn answer(&self, call: Call) -> Answering {
+        let Some(method) = self.metrics.0.by_path.get(call.uri().path()) else {
+            return self.answers.answer(call);
+        };
+        let handling = Handling::begin(Arc::clone(method));
+        let call = call.map(|body| CountedRequest::wrap(body, Arc::clone(method)));
+        let answering = self.answers.answer(call);
+        Box::pin(async move { CountedResponse::wrap(answering.await, handling) })
+    }
+}
+
+impl Method {
+    fn new(info: MethodInfo) -> Self {
+        Self {
+            service: info.service,
+            name: info.name,
+            kind: match (info.client_streams, info.server_streams) {
+                (false, false) => "unary",
+                (true, false) => "client_stream",
+                (false, true) => "server_stream",
+                (true, true) => "bidi_stream",
+            },
+            ..Self::default()
+        }
+    }
+
+    fn finish(&self, code: Code, took: Duration) {
+        self.handled[code as usize].fetch_add(1, Ordering::Relaxed);
+        let bucket = BUCKETS.partition_point(|bound| *bound < took.as_secs_f64());
+        self.buckets[bucket].fetch_add(1, Ordering::Relaxed);
+        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        self.handling_micros.fetch_add(micros, Ordering::Relaxed);
+    }
+
+    fn labels(&self) -> [(&str, &str); 3] {
+        [
+            ("grpc_method", &self.name),
+            ("grpc_service", &self.service),
+            ("grpc_type", self.kind),
+        ]
+    }
+
+    /// All codes appear with the first call, so that `rate()` sees the first error.
+    fn encode_handled(&self, family: &mut MetricEncoder<'_>) -> fmt::Result {
+        let codes = if self.was_called() { CODES.len() } else { 1 };
+        let [method, service, kind] = self.labels();
+        for (code, count) in CODES.iter().zip(&self.handled).take(codes) {
+            let labels = [("grpc_code", *code), method, service, kind];
+            encode_count(family.encode_family(&labels)?, load(count))?;
+        }
+        Ok(())
+    }
+
+    fn encode_times(&self, family: &mut MetricEncoder<'_>) -> fmt::Result {
+        let counts = self.buckets.iter().map(load);
+        let buckets: Vec<(f64, u64)> = BUCKETS.into_iter().zip(counts).collect();
+        let count = buckets.iter().map(|(_, count)| count).sum();
+        let seconds = Duration::from_micros(load(&self.handling_micros)).as_secs_f64();
+        let labels = self.labels();
+        let mut series = family.encode_family(&labels)?;
+        series.encode_histogram::<NoLabelSet>(seconds, count, &buckets, None)
+    }
+
+    fn was_called(&self) -> bool {
+        load(&self.started) > 0
+    }
+}
+
+impl Collector for CallMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let methods = &self.0.in_order;
+        for it in PER_METHOD {
+            let mut family =
+                encoder.encode_descriptor(it.name, it.help, None, MetricType::Counter)?;
+            for method in methods {
+                let count = load((it.counter)(method));
+                encode_count(family.encode_family(&method.labels())?, count)?;
+            }
+        }
+        for it in SUMMED {
+            let sum = methods.iter().map(|method| load((it.counter)(method)));
+            let series = encoder.encode_descriptor(it.name, it.help, None, MetricType::Counter)?;
+            encode_count(series, sum.sum())?;
+        }
+        let (name, help) = ("grpc_server_handled", "Calls that have ended, by status");
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for method in methods {
+            method.encode_handled(&mut family)?;
+        }
+        let name = "grpc_server_handling_seconds";
+        let help = "Time from the start of a call to the end of its response";
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
+        let mut called = methods.iter().filter(|method| method.was_called());
+        called.try_for_each(|method| method.encode_times(&mut family))
+    }
+}
+
+fn encode_count(mut series: MetricEncoder<'_>, count: u64) -> fmt::Result {
+    series.encode_counter::<NoLabelSet, u64, u64>(&count, None)
+}
+
+fn load(counter: &AtomicU64) -> u64 {
+    counter.load(Ordering::Relaxed)
+}
