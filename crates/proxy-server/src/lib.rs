@@ -16,6 +16,7 @@ mod flags;
 pub mod fuzz;
 mod http;
 mod http1;
+mod http2;
 mod keepalive;
 mod listener;
 mod metrics;

@@ -20,15 +20,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use h2::server::{Builder, Connection};
-use h2::{Reason, RecvStream, StreamId};
+use h2::{Reason, RecvStream};
 use http::Request;
-use proxy_config::compiled::Defaults;
 use tokio::time::Instant;
 
 use self::streams::Streams;
 use super::connection::{DRAIN_IDLE, LINGER};
 use super::linger::linger;
 use crate::deadline::{Elapsed, Timer, earlier};
+use crate::http2::{
+    Allowance, Body, DATA_FRAME_BUDGET, ERROR_RESETS_MAX, Guard, Guarded, PREFACE, Rejection, Role,
+    decoder_limit,
+};
 use crate::keepalive::{Listened, Signs, silence};
 use crate::listener::Slot;
 use crate::proxy_protocol::Ends;
@@ -36,9 +39,7 @@ use crate::refusal::Refusal;
 use crate::wire::Stream;
 use crate::worker::{Rest, Worker};
 
-/// What a client that speaks HTTP/2 from the start sends first, and a frame of this type behind it (RFC
-/// 9113, 3.4).
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// The type of the frame that follows the preface (RFC 9113, 3.4).
 const SETTINGS: u8 = 4;
 /// What is ahead of a frame's type: its length.
 const LENGTH_BYTES: usize = 3;
@@ -53,18 +54,9 @@ const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 /// All bodies of a connection together. Smaller than all streams' windows, so a client that sends
 /// many bodies to a slow upstream waits with all of them (Envoy's practice at the edge).
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
-/// What short messages that wait for an upstream may take besides their bytes, by `h2`'s count (up to 256 each), before the
-/// connection ends: some 16,000 of them.
-const SHORT_MESSAGES_MAX: usize = 4 << 20;
 /// A stream may have so much waiting to be written, however large a window the client gives.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
-/// A header list may be that much larger than a head, as HTTP/2 counts 32 bytes more for each field. Of a
-/// larger one not all is kept.
-const HEAD_ROOM: u32 = 2;
-/// After so many streams it matters how many of them were reset soon (Envoy's
-/// `premature_reset_total_stream_count`).
-const RESETS_MIN: u32 = 500;
-/// A stream that is reset within this time was opened for nothing.
+/// A stream that the client resets within this time, before its response has begun, was wasted work.
 const SOON: Duration = Duration::from_secs(1);
 /// When a connection ended here, a client that still has to read has so long (nginx's `lingering_time`).
 const LINGER_MAX: Duration = Duration::from_secs(30);
@@ -117,8 +109,8 @@ struct Standing {
     /// Since when there has been no stream, if there is none.
     idle_since: Cell<Option<Instant>>,
     served: Cell<bool>,
-    /// Whose head has begun to arrive and is not whole, and since when.
-    arriving: Cell<Option<(StreamId, Instant)>>,
+    /// The header block that has begun to arrive and is not complete, and since when.
+    arriving: Cell<Option<(u64, Instant)>>,
     /// Something waits to be written.
     unsent: Cell<bool>,
     /// It ends because the client broke the rules of HTTP/2.
@@ -176,17 +168,28 @@ impl Peer {
         Some(since + self.slot.times(&self.worker.routing().config.defaults).head)
     }
 
-    /// Takes in whose head is on its way now, if any is.
-    fn await_head(&self, stream: Option<StreamId>) {
+    /// Notes which header block is in transit, if any is.
+    fn await_head(&self, block: Option<u64>) {
         let arriving = &self.standing.arriving;
-        if stream != arriving.get().map(|(known, _)| known) {
-            arriving.set(stream.map(|stream| (stream, Instant::now())));
+        if block != arriving.get().map(|(known, _)| known) {
+            arriving.set(block.map(|block| (block, Instant::now())));
         }
     }
 
-    fn refuse(&self, refusal: Refusal, count: usize) {
+    fn refuse(&self, refusal: Refusal) {
         let serving = self.slot.serving();
-        serving.counters(self.slot.worker).refused[refusal.index()].add(count as u64);
+        serving.counters(self.slot.worker).refused[refusal.index()].increment();
+    }
+
+    /// Counts the requests that `h2` rejected without handing them over.
+    fn count_rejections(&self, guard: &Guard) {
+        guard.take_rejections(|rejection| {
+            tracing::debug!(peer = %self.ends.client, ?rejection, "rejected an HTTP/2 request head");
+            self.refuse(match rejection {
+                Rejection::Malformed => Refusal::MalformedHead,
+                Rejection::TooLarge => Refusal::HeadTooLarge,
+            });
+        });
     }
 
     fn take_timer(&self, now: Instant) -> Timer {
@@ -207,8 +210,8 @@ impl Peer {
 enum Fate {
     /// It was answered, or it was not the client that broke it off.
     Ended,
-    /// The client reset it.
-    Reset { soon: bool },
+    /// The client reset it; `wasted` as [`SOON`] defines it.
+    Reset { wasted: bool },
     /// The listener does not serve it any more.
     Unserved,
 }
@@ -216,11 +219,13 @@ enum Fate {
 /// What a connection's streams came to.
 #[derive(Debug, Default)]
 struct Toll {
-    streams: u32,
+    streams: u64,
     /// Those that the client opened for nothing.
-    wasted: u32,
-    /// Requests that were no such thing.
-    refused: usize,
+    wasted: u64,
+    /// Limits the rate of those.
+    resets: Allowance,
+    /// The client exceeded that rate: a rapid reset attack (CVE-2023-44487).
+    is_abuse: bool,
     leaving: bool,
 }
 
@@ -228,15 +233,13 @@ impl Toll {
     fn count(&mut self, fate: Fate) {
         self.streams += 1;
         match fate {
-            Fate::Ended => {}
-            Fate::Reset { soon } => self.wasted += u32::from(soon),
+            Fate::Ended | Fate::Reset { wasted: false } => self.resets.earn(),
+            Fate::Reset { wasted: true } => {
+                self.wasted += 1;
+                self.is_abuse |= !self.resets.spend(Instant::now());
+            }
             Fate::Unserved => self.leaving = true,
         }
-    }
-
-    /// Whether the client opens streams only to reset them (CVE-2023-44487).
-    fn is_abuse(&self) -> bool {
-        self.wasted >= RESETS_MIN && self.wasted > self.streams / 2
     }
 }
 
@@ -254,23 +257,36 @@ enum End {
 }
 
 /// A connection that leaves its socket behind, for [`linger`].
-type Served<'a> = Connection<&'a mut Listened, Bytes>;
+type Served<'a> = Connection<Guarded<&'a mut Listened>, Bytes>;
+
+/// A connection, and what is observed of its socket.
+struct Link<'a> {
+    connection: Served<'a>,
+    signs: Rc<Signs>,
+    guard: Rc<Guard>,
+}
 
 /// Serves a connection whose client speaks HTTP/2, to its end.
 pub(super) async fn serve(peer: Rc<Peer>, io: Stream, timer: &mut Timer) {
-    let routing = peer.worker.routing();
+    let head_bytes_max = peer.worker.routing().config.defaults.max_head_bytes;
     let (mut io, signs) = Listened::new(io);
-    let opening = builder(&routing.config.defaults).handshake(&mut io);
-    drop(routing);
+    let guard = Guard::new(Role::Server, head_bytes_max);
+    let opening = builder(head_bytes_max).handshake(Guarded::new(&mut io, guard.clone()));
     let Ok(Ok(mut connection)) = timer.until(|| peer.idle_limit(), opening).await else {
         return;
     };
     let silent = silence(connection.ping_pong(), peer.slot.keepalive(), signs.clone());
+    let mut link = Link {
+        connection,
+        signs,
+        guard: guard.clone(),
+    };
     let mut streams = Streams::new();
     let mut toll = Toll::default();
     let mut rest = None;
     let turns = poll_fn(|cx| {
-        let start = |(request, respond)| {
+        let start = |(request, respond): Arrived| {
+            let request = request.map(|stream| Body::new(guard.clone(), stream));
             // It takes some kilobytes, so it is made where it stays.
             let place = Box::new_uninit();
             Box::into_pin(Box::write(
@@ -278,8 +294,7 @@ pub(super) async fn serve(peer: Rc<Peer>, io: Stream, timer: &mut Timer) {
                 stream::serve(peer.clone(), request, respond),
             ))
         };
-        let wire = (&mut connection, &*signs);
-        match turn(cx, &peer, wire, (&mut streams, start), &mut toll) {
+        match turn(cx, &peer, &mut link, &mut streams, start, &mut toll) {
             Poll::Pending => poll_needless(cx, &peer, &mut rest),
             end => end,
         }
@@ -293,9 +308,10 @@ pub(super) async fn serve(peer: Rc<Peer>, io: Stream, timer: &mut Timer) {
     };
     let limit = || earlier(peer.idle_limit(), peer.head_limit());
     let end = timer.until(limit, ends).await;
-    let lingers = finish(end, &mut connection, &peer, &toll, timer).await;
+    let lingers = finish(end, &mut link.connection, &peer, &toll, timer).await;
+    peer.count_rejections(&guard);
     // What still runs finds its stream broken, and is logged as that.
-    drop(connection);
+    drop(link);
     let limit = Instant::now() + LINGER;
     let rest = poll_fn(|cx| {
         streams.poll(cx, |_| ());
@@ -311,17 +327,19 @@ pub(super) async fn serve(peer: Rc<Peer>, io: Stream, timer: &mut Timer) {
     }
 }
 
-fn builder(defaults: &Defaults) -> Builder {
-    let head_bytes = u32::try_from(defaults.max_head_bytes).unwrap_or(u32::MAX);
+fn builder(head_bytes_max: usize) -> Builder {
     let mut builder = Builder::new();
     builder
         .enable_connect_protocol()
         .max_concurrent_streams(STREAMS_MAX)
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .data_frame_budget(SHORT_MESSAGES_MAX)
+        .data_frame_budget(DATA_FRAME_BUDGET)
+        // The guard's pause bounds these streams, and `Toll` limits their rate.
+        .max_pending_accept_reset_streams(usize::MAX)
+        .max_local_error_reset_streams(Some(ERROR_RESETS_MAX))
         .max_send_buffer_size(SEND_BUFFER_BYTES)
-        .max_header_list_size(head_bytes.saturating_mul(HEAD_ROOM));
+        .max_header_list_size(decoder_limit(head_bytes_max));
     builder
 }
 
@@ -329,20 +347,27 @@ fn builder(defaults: &Defaults) -> Builder {
 fn turn<S>(
     cx: &mut Context<'_>,
     peer: &Peer,
-    (connection, signs): (&mut Served<'_>, &Signs),
-    (streams, start): (&mut Streams<S>, impl Fn(Arrived) -> Pin<Box<S>>),
+    link: &mut Link<'_>,
+    streams: &mut Streams<S>,
+    start: impl Fn(Arrived) -> Pin<Box<S>>,
     toll: &mut Toll,
 ) -> Poll<End>
 where
     S: Future<Output = Fate>,
 {
+    let Link {
+        connection,
+        signs,
+        guard,
+    } = link;
+    guard.resume();
     loop {
         // First the streams, so that what they have to send goes out with what follows.
         streams.poll(cx, |fate| toll.count(fate));
-        if toll.is_abuse() || streams.len() > STREAMS_KEPT_MAX {
+        if toll.is_abuse || streams.len() > STREAMS_KEPT_MAX {
             return Poll::Ready(End::Abuse);
         }
-        if peer.slot.is_draining() || toll.leaving {
+        if peer.slot.is_draining() || toll.leaving || guard.is_worn_out() {
             // Twice is as good as once.
             connection.graceful_shutdown();
         }
@@ -353,12 +378,13 @@ where
                     // It may be over before this turn is.
                     peer.standing.served.set(true);
                     peer.standing.idle_since.set(None);
+                    guard.accepted(arrived.1.stream_id());
                     streams.push(start(arrived));
                 }
                 Some(Err(error)) => {
                     tracing::debug!(%error, peer = %peer.ends.client, "a connection of HTTP/2 broke");
                     if error.is_library() {
-                        peer.refuse(Refusal::Http2, 1);
+                        peer.refuse(Refusal::Http2);
                         peer.standing.broken.set(true);
                     }
                     return Poll::Ready(End::Closed);
@@ -370,6 +396,9 @@ where
             break;
         }
     }
+    peer.count_rejections(guard);
+    // While writes are blocked `h2` may stop reading, so the head timeout must not run.
+    peer.await_head(guard.unfinished_block().filter(|_| !signs.is_held_back()));
     let standing = &peer.standing;
     let is_unsent = connection.has_streams() || signs.is_held_back();
     standing.unsent.set(is_unsent);
@@ -428,7 +457,7 @@ async fn finish(
         }
         Err(_) if is_late => {
             tracing::debug!(peer = %peer.ends.client, "a head did not arrive in time; its connection is closed");
-            peer.refuse(Refusal::Timeout, 1);
+            peer.refuse(Refusal::Timeout);
             Reason::ENHANCE_YOUR_CALM
         }
         Ok(End::Needless) | Err(_) => Reason::NO_ERROR,

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use h2::client::{Builder, SendRequest};
-use proxy_config::compiled::{ConnectionKeepalive, UpstreamHttp};
+use proxy_config::compiled::{Cluster, ConnectionKeepalive, UpstreamHttp};
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
@@ -22,6 +22,10 @@ use super::connect::{ConnectFault, Limit, WAIT_TICK, Waiting, Wanted, Whose, con
 use super::limits::Permit;
 use super::pool::{Connection, Life, OpenConnection};
 use crate::deadline::Timer;
+use crate::http2::{
+    DATA_FRAME_BUDGET, ERROR_RESETS_MAX, Guard, Guarded, Opener, ResponseLimits, Role,
+    decoder_limit,
+};
 use crate::keepalive::{Listened, Signs, silence};
 use crate::wire::{Alpn, whole};
 
@@ -32,17 +36,11 @@ const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 /// All bodies of a connection together: as much as all its streams may have, so that a client that
 /// does not read stops its own stream and no other.
 const CONNECTION_WINDOW_BYTES: u32 = STREAM_WINDOW_BYTES * STREAMS_MAX as u32;
-/// What short messages that clients have not read yet may take besides their bytes, by `h2`'s count (up to 256 each), before
-/// the connection ends. Nobody can bring that about: two short ones in a row are joined, so each that counts has 256 bytes of
-/// the window beside it.
-const SHORT_MESSAGES_MAX: usize = 2 * CONNECTION_WINDOW_BYTES as usize;
 /// A stream may have so much waiting to be written, however large a window the other side gives.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
 /// Stands for "not told yet" where the other side's number of streams is asked for: no peer can say
 /// this one.
 const UNTOLD: usize = usize::MAX - 1;
-/// A response head may have so many bytes.
-const HEAD_BYTES_MAX: u32 = 64 * 1024;
 
 /// This worker's connections of HTTP/2 to an endpoint.
 #[derive(Debug, Default)]
@@ -67,6 +65,8 @@ struct Coming {
 #[derive(Debug)]
 struct Open {
     send: RefCell<SendRequest<Bytes>>,
+    guard: Rc<Guard>,
+    limits: ResponseLimits,
     streams: Cell<usize>,
     served: Cell<bool>,
     life: Cell<Life>,
@@ -86,6 +86,15 @@ impl Open {
             self.send.borrow_mut().poll_ready(&mut cx),
             Poll::Ready(Err(_))
         )
+    }
+
+    /// Whether it may get further streams of this cluster, whose config may have changed.
+    fn is_fit_for(&self, cluster: &Cluster) -> bool {
+        self.is_usable()
+            && !self.life.get().is_over()
+            && !self.guard.is_worn_out()
+            && self.limits == ResponseLimits::of(cluster)
+            && (self.streams.get() > 0 || self.idle_since.get().elapsed() < cluster.idle_timeout)
     }
 
     /// Until the other side told how many streams it takes, one is tried: more could wait for it
@@ -136,8 +145,12 @@ impl Place {
     }
 
     /// What begins the stream.
-    pub(crate) fn send(&self) -> SendRequest<Bytes> {
-        self.open.send.borrow().clone()
+    pub(crate) fn send(&self) -> Opener {
+        Opener {
+            send: self.open.send.borrow().clone(),
+            guard: self.open.guard.clone(),
+            limits: self.open.limits,
+        }
     }
 }
 
@@ -158,9 +171,9 @@ impl Drop for Place {
 
 impl Streams {
     /// A place on a connection that is there, to this host.
-    fn place(&self, called: Option<&str>) -> Option<Place> {
+    fn place(&self, cluster: &Cluster, called: Option<&str>) -> Option<Place> {
         let mut open = self.open.borrow_mut();
-        open.retain(|open| open.is_usable() && !open.life.get().is_over());
+        open.retain(|open| open.is_fit_for(cluster));
         let is_its = |open: &Rc<Open>| open.called.as_deref() == called && open.has_room();
         let at = open.iter().position(is_its)?;
         let (place, goes_on) = Place::new(&open[at]);
@@ -286,7 +299,7 @@ pub(crate) async fn place(
             let connection = connect(upstream, endpoint, wanted, timer, limit).await?;
             return agree(upstream, endpoint, connection, timer, limit).await;
         }
-        if let Some(place) = streams.place(host) {
+        if let Some(place) = streams.place(&upstream.cluster, host) {
             return Ok(Agreed::Http2(place));
         }
         // At the limit of connections, a stream that ends makes room as well.
@@ -380,7 +393,9 @@ async fn begin(
         ..
     } = connection;
     let (io, signs) = Listened::new(whole(reader, writer));
-    let handshake = builder().handshake(io);
+    let limits = ResponseLimits::of(&upstream.cluster);
+    let guard = Guard::new(Role::Client, limits.bytes);
+    let handshake = builder(limits.bytes).handshake(Guarded::new(io, guard.clone()));
     let (send, driver) = match timer.until(limit.0, handshake).await {
         Ok(Ok(opened)) => opened,
         Ok(Err(error)) => {
@@ -394,9 +409,18 @@ async fn begin(
     let (changed, told) = (streams.changed.clone(), Rc::<Notify>::default());
     let news = (changed.clone(), told.clone());
     let keepalive = upstream.cluster.connections.keepalive;
-    spawn_local(drive(driver, (keepalive, signs), news, (_permit, _active)));
+    let counted = (_permit, _active);
+    spawn_local(drive(
+        driver,
+        guard.clone(),
+        (keepalive, signs),
+        news,
+        counted,
+    ));
     let open = Rc::new(Open {
         send: RefCell::new(send),
+        guard,
+        limits,
         streams: Cell::new(0),
         served: Cell::new(false),
         life: Cell::new(life),
@@ -414,7 +438,8 @@ async fn begin(
 
 /// Lets a connection go on to its end.
 async fn drive(
-    mut connection: h2::client::Connection<Listened, Bytes>,
+    mut connection: h2::client::Connection<Guarded<Listened>, Bytes>,
+    guard: Rc<Guard>,
     (keepalive, signs): (Option<ConnectionKeepalive>, Rc<Signs>),
     (changed, told): (Rc<Notify>, Rc<Notify>),
     _counted: (Permit, OpenConnection),
@@ -423,6 +448,7 @@ async fn drive(
     let silent = silence(pings, keepalive, signs);
     let mut untold = true;
     let ended = poll_fn(|cx| {
+        guard.resume();
         let ended = Pin::new(&mut connection).poll(cx);
         if untold && connection.max_concurrent_send_streams() != UNTOLD {
             untold = false;
@@ -446,15 +472,16 @@ async fn drive(
     told.notify_waiters();
 }
 
-pub(crate) fn builder() -> Builder {
+pub(crate) fn builder(head_bytes_max: usize) -> Builder {
     let mut builder = Builder::new();
     builder
         .enable_push(false)
         .initial_max_send_streams(UNTOLD)
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .data_frame_budget(SHORT_MESSAGES_MAX)
+        .data_frame_budget(DATA_FRAME_BUDGET)
+        .max_local_error_reset_streams(Some(ERROR_RESETS_MAX))
         .max_send_buffer_size(SEND_BUFFER_BYTES)
-        .max_header_list_size(HEAD_BYTES_MAX);
+        .max_header_list_size(decoder_limit(head_bytes_max));
     builder
 }

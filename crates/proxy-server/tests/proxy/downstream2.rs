@@ -1,5 +1,8 @@
 //! Clients that speak HTTP/2 to an upstream that speaks HTTP/1.1.
 
+#[path = "downstream2/uploads.rs"]
+mod uploads;
+
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

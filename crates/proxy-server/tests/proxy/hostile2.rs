@@ -6,7 +6,7 @@ use tokio::io::AsyncWriteExt as _;
 use crate::rig::{Backend, Rig, config};
 use crate::streams::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, Frame, GET, GOAWAY, HEADERS, PING,
-    RST_STREAM, Raw, SETTINGS, WINDOW_UPDATE, block, packed,
+    RST_STREAM, Raw, SETTINGS, WINDOW_UPDATE, block, cancel, packed,
 };
 
 async fn rig() -> (Rig, Backend) {
@@ -24,10 +24,6 @@ async fn silent() -> (Rig, Backend) {
     .await;
     let rig = Rig::start(&config("", "", &[backend.address])).await;
     (rig, backend)
-}
-
-fn cancel(stream: u32) -> Frame {
-    Frame::new(RST_STREAM, 0, stream, &[0, 0, 0, 8])
 }
 
 fn get(stream: u32) -> Frame {
@@ -48,58 +44,123 @@ async fn serves(rig: &Rig) {
 async fn streams_that_are_reset_at_once_end_the_connection() {
     let (rig, _backend) = rig().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
-    let pairs = (0..200).flat_map(|n| [get(2 * n + 1), cancel(2 * n + 1)]);
+    let pairs = (0..20_000).flat_map(|n| [get(2 * n + 1), cancel(2 * n + 1)]);
     raw.send(&pairs.collect::<Vec<_>>()).await;
     goes_away(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
+    // Only a request whose reset came with the next read got that far.
+    assert!(rig.metric("cluster_upstream_rq_total", "") < 100.0);
     serves(&rig).await;
 }
 
 #[tokio::test]
-async fn streams_that_are_reset_soon_end_the_connection_in_the_end() {
-    let (rig, _backend) = silent().await;
+async fn all_streams_may_be_cancelled_before_they_are_accepted() {
+    let (rig, _backend) = rig().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
-    let mut ended = None;
-    for n in 0..600 {
-        // The answer to a ping tells that the stream before it was taken, before it is reset.
-        let ping = Frame::new(PING, 0, 0, &[7; 8]);
-        raw.send(&[get(2 * n + 1), ping.clone()]).await;
-        match raw.until(PING).await {
-            Some(_) => raw.send(&[cancel(2 * n + 1)]).await,
-            None => {
-                ended = Some(n);
-                break;
+    for round in 0..5 {
+        let streams = (0..100).map(|n| 200 * round + 2 * n + 1);
+        let frames = streams.clone().map(get).chain(streams.map(cancel));
+        raw.send(&frames.collect::<Vec<_>>()).await;
+        assert!(raw.round_trip().await, "{round}");
+    }
+    raw.get(1001, &GET).await;
+    while raw.until(DATA).await.expect("a response").stream != 1001 {}
+}
+
+/// Opens 50 streams at a time and then sends `end` for each, until the connection ends; how many
+/// streams that took, and the code of its GOAWAY.
+async fn end_streams(rig: &Rig, end: fn(u32) -> Frame) -> (u32, Reason) {
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    let ping = Frame::new(PING, 0, 0, &[7; 8]);
+    for opened in (0..20_000).step_by(50) {
+        let streams = (opened..opened + 50).map(|n| 2 * n + 1);
+        let requests: Vec<_> = streams.clone().map(get).collect();
+        for frames in [requests, streams.map(end).collect()] {
+            raw.send(&[frames, vec![ping.clone()]].concat()).await;
+            loop {
+                let frame = raw.next().await.expect("a GOAWAY before the end");
+                match frame.kind {
+                    GOAWAY => return (opened + 50, frame.code()),
+                    PING => break,
+                    _ => {}
+                }
             }
         }
     }
-    let ended = ended.expect("an end before so many");
-    assert!(ended >= 500, "{ended}");
+    panic!("the connection was never ended");
+}
+
+/// A proxy whose HTTP/2 upstream never responds.
+async fn waiting() -> (Rig, Backend) {
+    let backend = Backend::raw(|stream, _| async move {
+        let mut raw = Raw::accept(stream).await;
+        while raw.read().await.is_some() {}
+    })
+    .await;
+    let rig = Rig::start(&config("", "http: h2", &[backend.address])).await;
+    (rig, backend)
+}
+
+#[tokio::test]
+async fn streams_that_are_reset_soon_end_the_connection_in_the_end() {
+    let (rig, _backend) = waiting().await;
+    let (streams, why) = end_streams(&rig, cancel).await;
+    assert_eq!(why, Reason::ENHANCE_YOUR_CALM);
+    assert!(streams > 1000, "{streams}");
     rig.counts("http_downstream_cx_active", "", 0.0).await;
 }
 
 /// "MadeYouReset": it is the proxy that resets each stream, for a fault that the client makes on purpose.
 #[tokio::test]
 async fn streams_that_are_to_be_reset_end_the_connection_in_the_end() {
+    let (rig, _backend) = waiting().await;
+    let overflow = |stream| Frame::new(WINDOW_UPDATE, 0, stream, &(u32::MAX >> 1).to_be_bytes());
+    let (_, why) = end_streams(&rig, overflow).await;
+    assert_eq!(why, Reason::ENHANCE_YOUR_CALM);
+    rig.counts("http_downstream_rq_active", "", 0.0).await;
+}
+
+fn malformed(stream: u32) -> Frame {
+    Frame::new(HEADERS, END_STREAM | END_HEADERS, stream, &block(&GET[1..]))
+}
+
+/// A proxy in front may forward malformed requests now and then, for days on one connection.
+#[tokio::test]
+async fn many_stream_errors_end_the_connection_gracefully() {
+    let (rig, _backend) = rig().await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    let mut fields = GET.to_vec();
+    fields[0].1 = "POST";
+    raw.send(&[Frame::new(HEADERS, END_HEADERS, 1, &block(&fields))])
+        .await;
+    let errors: Vec<_> = (1..=2500).map(|n| malformed(2 * n + 1)).collect();
+    raw.send(&errors).await;
+    assert_eq!(raw.until(GOAWAY).await.unwrap().code(), Reason::NO_ERROR);
+    raw.send(&[Frame::new(DATA, END_STREAM, 1, b"late")]).await;
+    assert_eq!(raw.until(DATA).await.unwrap().payload, b"x");
+}
+
+#[tokio::test]
+async fn a_flood_of_stream_errors_ends_the_connection() {
+    let (rig, _backend) = rig().await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    let errors: Vec<_> = (0..6000).map(|n| malformed(2 * n + 1)).collect();
+    raw.send(&errors).await;
+    rig.counts("http_downstream_rq_refused_total", "http2", 1.0)
+        .await;
+    serves(&rig).await;
+}
+
+#[tokio::test]
+async fn empty_data_frames_are_limited_by_rate() {
     let (rig, _backend) = silent().await;
-    let too_much_room =
-        |stream| Frame::new(WINDOW_UPDATE, 0, stream, &(u32::MAX >> 1).to_be_bytes());
-    let behind_the_end = |stream| Frame::new(DATA, 0, stream, b"x");
-    let faults: [fn(u32) -> Frame; 2] = [too_much_room, behind_the_end];
-    for (number, fault) in faults.into_iter().enumerate() {
-        let mut raw = Raw::connect(rig.address("edge")).await;
-        let mut end = None;
-        for stream in (1..4000).step_by(2) {
-            raw.send(&[get(stream), fault(stream)]).await;
-            let told = raw.next().await.expect("a word of farewell");
-            if told.kind == GOAWAY {
-                end = Some((told.code(), stream));
-                break;
-            }
-            assert_eq!((told.kind, told.stream), (RST_STREAM, stream), "{number}");
-        }
-        let (why, _) = end.expect("an end before so many");
-        assert_eq!(why, Reason::ENHANCE_YOUR_CALM, "{number}");
-        rig.counts("http_downstream_rq_active", "", 0.0).await;
-    }
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    raw.send(&[Frame::new(HEADERS, END_HEADERS, 1, &block(&GET))])
+        .await;
+    let empty = Frame::new(DATA, 0, 1, &[]);
+    raw.send(&vec![empty.clone(); 900]).await;
+    assert!(raw.round_trip().await);
+    raw.send(&vec![empty; 3000]).await;
+    goes_away(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
 }
 
 #[tokio::test]
@@ -208,6 +269,9 @@ async fn a_malformed_head_costs_its_stream_only() {
     }
     raw.get(stream, &GET).await;
     assert_eq!(raw.until(HEADERS).await.unwrap().stream, stream);
+    let count = f64::from(stream / 2);
+    rig.counts("http_downstream_rq_refused_total", "malformed_head", count)
+        .await;
     // What cannot be a name at all costs the connection.
     for name in [":unknown", "Upper"] {
         let mut raw = Raw::connect(rig.address("edge")).await;
@@ -236,6 +300,9 @@ async fn a_body_that_is_not_as_long_as_said_is_refused() {
             (stream, Reason::PROTOCOL_ERROR)
         );
     }
+    rig.counts("http_downstream_rq_refused_total", "malformed_body", 2.0)
+        .await;
+    assert_eq!(rig.metric("http_downstream_rq_refused_total", ""), 2.0);
 }
 
 #[tokio::test]

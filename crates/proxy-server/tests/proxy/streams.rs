@@ -287,6 +287,21 @@ pub(crate) fn packed(times: usize) -> Vec<u8> {
     [&[0x40][..], &long[1..], &[0x80 | 62].repeat(times)].concat()
 }
 
+/// A header block in as many frames as it needs; `end` is END_STREAM or 0.
+pub(crate) fn block_frames(stream: u32, end: u8, block: &[u8]) -> Vec<Frame> {
+    let pieces = block.chunks(16_384);
+    let pieces = pieces.map(|piece| Frame::new(CONTINUATION, 0, stream, piece));
+    let mut frames: Vec<_> = pieces.collect();
+    (frames[0].kind, frames[0].flags) = (HEADERS, end);
+    frames.last_mut().unwrap().flags |= END_HEADERS;
+    frames
+}
+
+/// Cancels a stream.
+pub(crate) fn cancel(stream: u32) -> Frame {
+    Frame::new(RST_STREAM, 0, stream, &[0, 0, 0, 8])
+}
+
 /// The pseudo fields of a GET.
 pub(crate) const GET: [(&str, &str); 4] = [
     (":method", "GET"),
@@ -362,7 +377,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Raw<S> {
         }
     }
 
-    async fn read(&mut self) -> Option<Frame> {
+    /// Waits until the other side has read all that was sent; false if it sends GOAWAY or closes.
+    pub(crate) async fn round_trip(&mut self) -> bool {
+        self.send(&[Frame::new(PING, 0, 0, &[7; 8])]).await;
+        loop {
+            match self.next().await.map(|frame| frame.kind) {
+                Some(PING) => return true,
+                Some(GOAWAY) | None => return false,
+                Some(_) => {}
+            }
+        }
+    }
+
+    /// The next frame of any kind.
+    pub(crate) async fn read(&mut self) -> Option<Frame> {
         let mut head = [0; 9];
         self.stream.read_exact(&mut head).await.ok()?;
         let [a, b, c, kind, flags, s, t, u, v] = head;

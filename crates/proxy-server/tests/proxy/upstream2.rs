@@ -1,5 +1,8 @@
 //! Upstreams that speak HTTP/2, to clients of both versions.
 
+#[path = "upstream2/sharing.rs"]
+mod sharing;
+
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -8,19 +8,19 @@ mod streaming;
 
 use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf, Bytes};
-use h2::client::{ResponseFuture, SendRequest};
+use h2::Reason;
 use h2::server::SendResponse;
-use h2::{Reason, RecvStream};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header};
 
 use super::{FromClient, FromUpstream, HeadEnd, Source, ToClient};
+use crate::deadline::Progress;
 use crate::http::headers::{Closing, interim_fields, response_fields};
 use crate::http::upgrade::Switch;
 use crate::http1::{BodyFault, Framing, HeadFault, RequestHead, ResponseHead, Step, TrailersOf};
+use crate::http2::{Body, INVALID_NAME, Opener, PendingResponse, ResponseLimits, has_invalid_name};
 
 pub(in crate::http) use streaming::Streaming;
 use streaming::closed;
@@ -32,7 +32,7 @@ const AGAINST_RULES: &str = "it breaks the rules of HTTP/2";
 #[derive(Debug)]
 pub(in crate::http) struct Streamed {
     /// `None`: nothing of it is wanted.
-    stream: Option<RecvStream>,
+    stream: Option<Body>,
     data: Bytes,
     trailers: Option<HeaderMap>,
     next: Next,
@@ -44,24 +44,26 @@ enum Next {
     Data,
     Trailers,
     Nothing,
+    /// The trailers were refused for this reason.
+    Refused(&'static str),
 }
 
 impl Streamed {
-    pub(in crate::http) fn new(stream: RecvStream) -> Self {
+    pub(in crate::http) fn new(stream: Body) -> Self {
         Self::response(Some(stream))
     }
 
     /// One whose bytes are not of the request, and wait until both sides agreed about them.
-    pub(in crate::http) fn held(stream: RecvStream) -> Self {
+    pub(in crate::http) fn held(stream: Body) -> Self {
         Self {
             next: Next::Nothing,
             ..Self::response(Some(stream))
         }
     }
 
-    fn response(stream: Option<RecvStream>) -> Self {
+    fn response(stream: Option<Body>) -> Self {
         Self {
-            next: if stream.as_ref().is_none_or(RecvStream::is_end_stream) {
+            next: if stream.as_ref().is_none_or(Body::is_end_stream) {
                 Next::Nothing
             } else {
                 Next::Data
@@ -78,7 +80,7 @@ impl Streamed {
             false if error.is_reset() => BodyFault::Reset,
             false => BodyFault::Truncated,
         };
-        let Some(stream) = &mut self.stream else {
+        let Some(stream) = &self.stream else {
             return Poll::Ready(Ok(()));
         };
         while self.next == Next::Data {
@@ -95,16 +97,42 @@ impl Streamed {
         if self.next == Next::Trailers {
             self.trailers = ready!(stream.poll_trailers(cx)).map_err(broken)?;
             self.trailers.iter_mut().for_each(trim_values);
-            self.next = Next::Nothing;
+            self.next = match &self.trailers {
+                Some(all) if stream.is_oversize(all) => Next::Refused("the trailers are too large"),
+                Some(all) if has_invalid_name(all) => Next::Refused(INVALID_NAME),
+                _ => Next::Nothing,
+            };
         }
-        Poll::Ready(Ok(()))
+        Poll::Ready(match self.next {
+            Next::Refused(why) => Err(BodyFault::Malformed(why)),
+            _ => Ok(()),
+        })
     }
 
-    /// Whether the stream was reset here, as what came on it breaks the rules of HTTP/2.
-    pub(in crate::http) fn broke_rules(&mut self) -> bool {
-        let Some(stream) = &mut self.stream else {
+    /// Whether the peer may still be sending it.
+    pub(in crate::http) fn is_arriving(&self) -> bool {
+        self.next == Next::Data && !self.is_over()
+    }
+
+    /// Reads to the end of the body or to an error, and drops the data.
+    pub(in crate::http) async fn discard(&mut self, heard: &Progress) {
+        loop {
+            self.consume(self.data.len());
+            if self.more().await.is_err() || self.data.is_empty() {
+                return;
+            }
+            heard.mark();
+        }
+    }
+
+    /// Whether what came on the stream breaks the rules of HTTP/2, so that it is or must be reset.
+    pub(in crate::http) fn broke_rules(&self) -> bool {
+        let Some(stream) = &self.stream else {
             return false;
         };
+        if matches!(self.next, Next::Refused(_)) {
+            return true;
+        }
         let mut cx = Context::from_waker(Waker::noop());
         loop {
             match stream.poll_data(&mut cx) {
@@ -116,10 +144,9 @@ impl Streamed {
         }
     }
 
-    fn make_room(&mut self, count: usize) {
-        if let Some(stream) = &mut self.stream {
-            // It fails when the stream is closed, and then the room is nobody's.
-            let _ = stream.flow_control().release_capacity(count);
+    fn make_room(&self, count: usize) {
+        if let Some(stream) = &self.stream {
+            stream.release(count);
         }
     }
 }
@@ -173,8 +200,12 @@ impl Source for Streamed {
     }
 
     fn is_over(&self) -> bool {
-        let ended = || self.stream.as_ref().is_none_or(RecvStream::is_end_stream);
-        self.data.is_empty() && (self.next == Next::Nothing || ended())
+        self.data.is_empty()
+            && match self.next {
+                Next::Nothing => true,
+                Next::Refused(_) => false,
+                Next::Data | Next::Trailers => self.stream.as_ref().is_none_or(Body::is_end_stream),
+            }
     }
 
     fn take_trailers(&mut self) -> Option<HeaderMap> {
@@ -262,60 +293,81 @@ impl Responding {
 /// A request on its stream to an upstream, whose response is awaited.
 #[derive(Debug)]
 pub(in crate::http) struct Asked {
-    response: ResponseFuture,
-    body: Option<RecvStream>,
+    response: PendingResponse,
+    body: Option<Body>,
+    limits: ResponseLimits,
 }
 
 impl Asked {
     /// Sends a request's head; `whole`: it has no body. What sends the body needs a place for the
     /// number of bytes sent.
     pub(in crate::http) fn new<'a>(
-        mut send: SendRequest<Bytes>,
+        mut opener: Opener,
         request: Request<()>,
         whole: bool,
         sent: &'a mut u64,
     ) -> Result<(Self, Streaming<'a>), h2::Error> {
-        let (response, stream) = send.send_request(request, whole)?;
+        let (response, stream) = opener.send.send_request(request, whole)?;
         let body = Streaming::new(Some(stream), whole, sent, TrailersOf::Request);
         let asked = Self {
-            response,
+            response: PendingResponse::new(opener.guard, response),
             body: None,
+            limits: opener.limits,
         };
         Ok((asked, body))
     }
 
-    /// The next response, final or interim.
-    fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response<()>, h2::Error>> {
-        if let Some(interim) = ready!(self.response.poll_informational(cx)) {
-            return Poll::Ready(interim);
+    /// Checks what `h2` does not.
+    fn check(&self, headers: &HeaderMap) -> Result<(), HeadFault> {
+        // Counted as in HTTP/1.1, so that the limit means the same for both.
+        let fields = headers.iter();
+        let bytes = fields.map(|(name, value)| name.as_str().len() + value.len() + ": \r\n".len());
+        if headers.len() > self.limits.fields || bytes.sum::<usize>() > self.limits.bytes {
+            return Err(HeadFault::TooLarge);
         }
-        let response = ready!(Pin::new(&mut self.response).poll(cx))?;
-        let (parts, body) = response.into_parts();
-        self.body = Some(body);
-        Poll::Ready(Ok(Response::from_parts(parts, ())))
+        if has_invalid_name(headers) {
+            return Err(HeadFault::Malformed(INVALID_NAME));
+        }
+        Ok(())
     }
 
     fn framing(&self, method: &Method, status: StatusCode, headers: &HeaderMap) -> Framing {
         let bodyless = method == Method::HEAD || matches!(status.as_u16(), 100..=199 | 204 | 304);
-        if bodyless || self.body.as_ref().is_none_or(RecvStream::is_end_stream) {
+        if bodyless || self.body.as_ref().is_none_or(Body::is_end_stream) {
             return Framing::Empty;
         }
         let length = headers.get(header::CONTENT_LENGTH);
         let length = length.and_then(|length| length.to_str().ok()?.parse().ok());
         match length {
-            // `h2` sees to it that it is true. Trailers may follow no bytes at all.
-            Some(length @ 1..) => Framing::Length(length),
-            _ => Framing::Chunked,
+            // An HTTP/1.1 client gets trailers only after chunks.
+            Some(0) if expects_trailers(headers) => Framing::Chunked,
+            // `h2` sees to it that it is true.
+            Some(length) => Framing::Length(length),
+            None => Framing::Chunked,
         }
     }
+}
+
+/// Whether a response announces trailers, or is one of gRPC, which always has them.
+fn expects_trailers(headers: &HeaderMap) -> bool {
+    let kind = headers.get(header::CONTENT_TYPE);
+    headers.contains_key(header::TRAILER)
+        || kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
 impl FromUpstream for Asked {
     type Body<'a> = Streamed;
 
     async fn head(&mut self, method: &Method, head: &mut ResponseHead) -> Result<Framing, HeadEnd> {
-        let response = poll_fn(|cx| self.poll_response(cx)).await;
-        let (parts, ()) = response.map_err(|error| end_of(&error))?.into_parts();
+        let (parts, body) = match poll_fn(|cx| self.response.poll_next(cx)).await {
+            Ok(response) => response.into_parts(),
+            Err(error) if error.is_library() && self.response.had_oversize_block() => {
+                return Err(HeadEnd::Malformed(HeadFault::TooLarge));
+            }
+            Err(error) => return Err(end_of(&error)),
+        };
+        self.body = body;
+        self.check(&parts.headers).map_err(HeadEnd::Malformed)?;
         let framing = self.framing(method, parts.status, &parts.headers);
         head.status = parts.status;
         let reason = parts.status.canonical_reason().unwrap_or_default();

@@ -6,13 +6,13 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf, Bytes};
 use http::{Method, header};
-use proxy_config::compiled::Defaults;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::head::request_head;
 use super::{PREFACE, builder};
 use crate::http::ends::{Asked, FromUpstream as _};
-use crate::http1::{RequestHead, ResponseHead};
+use crate::http1::{FIELDS_MAX, RequestHead, ResponseHead};
+use crate::http2::{Guard, Guarded, Opener, ResponseLimits, Role};
 use crate::upstream::http2_client;
 
 const HEAD_BYTES_MAX: usize = 4096;
@@ -60,8 +60,7 @@ impl AsyncWrite for Wire {
 pub(crate) fn requests(frames: &[u8], check: impl Fn(&RequestHead)) {
     let cx = &mut Context::from_waker(Waker::noop());
     let bytes = [PREFACE, frames].concat();
-    let defaults = Defaults::default();
-    let handshake = builder(&defaults).handshake::<_, Bytes>(Wire(bytes.into()));
+    let handshake = builder(HEAD_BYTES_MAX).handshake::<_, Bytes>(Wire(bytes.into()));
     let Poll::Ready(Ok(mut connection)) = std::pin::pin!(handshake).poll(cx) else {
         return;
     };
@@ -85,17 +84,29 @@ pub(crate) fn requests(frames: &[u8], check: impl Fn(&RequestHead)) {
 pub(crate) fn answers(frames: &[u8]) {
     let cx = &mut Context::from_waker(Waker::noop());
     let bytes = Bytes::copy_from_slice(frames);
-    let handshake = http2_client().handshake::<_, Bytes>(Wire(bytes));
+    let guard = Guard::new(Role::Client, HEAD_BYTES_MAX);
+    let io = Guarded::new(Wire(bytes), guard.clone());
+    let handshake = http2_client(HEAD_BYTES_MAX).handshake::<_, Bytes>(io);
     let Poll::Ready(Ok((send, mut connection))) = std::pin::pin!(handshake).poll(cx) else {
         return;
     };
     let request = http::Request::new(());
     let mut sent = 0;
-    let Ok((mut asked, _body)) = Asked::new(send, request, true, &mut sent) else {
+    let limits = ResponseLimits {
+        bytes: HEAD_BYTES_MAX,
+        fields: FIELDS_MAX,
+    };
+    let opener = Opener {
+        send,
+        guard: guard.clone(),
+        limits,
+    };
+    let Ok((mut asked, _body)) = Asked::new(opener, request, true, &mut sent) else {
         return;
     };
     let mut head = ResponseHead::default();
     for _ in 0..=frames.len() {
+        guard.resume();
         let _ = Pin::new(&mut connection).poll(cx);
         let Poll::Ready(framing) = std::pin::pin!(asked.head(&Method::GET, &mut head)).poll(cx)
         else {

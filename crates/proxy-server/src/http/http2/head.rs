@@ -11,6 +11,7 @@ use http::{HeaderMap, HeaderValue, Method, Version, header};
 use crate::http1::{
     FIELDS_MAX, Framing, HeadFault, RequestHead, check_target, is_ours, remove_lookalikes,
 };
+use crate::http2::{INVALID_NAME, has_invalid_name};
 
 /// The head of a request, and how its body is framed if nothing is wrong with it. `whole`: there is
 /// no body.
@@ -37,6 +38,7 @@ pub(super) fn request_head(
     let checked = check_target(target)
         .and_then(|()| name_host(&mut head.headers, authority))
         .and_then(|()| check_size(&head, bytes_max))
+        .and_then(|()| check_names(&head.headers))
         .and_then(|()| check_values(&head.headers))
         .and_then(|()| protocol.map_or(Ok(()), |name| ask_for(name, &mut head.headers)))
         .and_then(|()| framing(&head.headers, whole));
@@ -63,6 +65,13 @@ fn check_size(head: &RequestHead, bytes_max: usize) -> Result<(), HeadFault> {
 fn has_many_fields(headers: &HeaderMap) -> bool {
     let cookies = || headers.get_all(header::COOKIE).iter().count();
     headers.len() > FIELDS_MAX && headers.len() - cookies().saturating_sub(1) > FIELDS_MAX
+}
+
+fn check_names(headers: &HeaderMap) -> Result<(), HeadFault> {
+    match has_invalid_name(headers) {
+        true => Err(HeadFault::Malformed(INVALID_NAME)),
+        false => Ok(()),
+    }
 }
 
 /// A space at an end is none of a value's (RFC 9113, 8.2.1).

@@ -6,17 +6,18 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use h2::Reason as Code;
 use h2::server::SendResponse;
-use h2::{Reason as Code, RecvStream};
+use http::header::EXPECT;
 use http::{HeaderMap, Method, Request, StatusCode};
 use proxy_config::compiled::{AccessLog, Protocol};
 use rand::RngExt as _;
 use tokio::time::Instant;
 
 use super::head::request_head;
-use super::{Fate, Peer, SOON};
+use super::{Fate, LINGER_MAX, Peer, SOON};
 use crate::counters::Active;
-use crate::deadline::Timer;
+use crate::deadline::{Progress, Timer, earlier};
 use crate::flags::Flag;
 use crate::http::answer::{Reason, answer_fields};
 use crate::http::attempt::Client;
@@ -29,12 +30,13 @@ use crate::http::grpc;
 use crate::http::record::{Record, log};
 use crate::http::upload::{Standing, Upload};
 use crate::http1::{Framing, RequestHead, ResponseHead};
+use crate::http2::Body;
 use crate::refusal::Refusal;
 
 /// Answers one request.
 pub(super) async fn serve(
     peer: Rc<Peer>,
-    request: Request<RecvStream>,
+    request: Request<Body>,
     respond: SendResponse<Bytes>,
 ) -> Fate {
     let started = Instant::now();
@@ -46,16 +48,62 @@ pub(super) async fn serve(
         return Fate::Unserved;
     }
     let mut timer = peer.take_timer(started);
-    let fate = answer(&peer, request, to, &mut timer).await;
+    let mut unread = None;
+    let fate = answer(&peer, request, to, &mut timer, &mut unread).await;
+    if let Some(body) = &mut unread {
+        discard(&peer, body, &mut timer).await;
+    }
     peer.put_timer(timer);
     fate
 }
 
+/// When the rest of an upload that no upstream takes is read and dropped.
+///
+/// Otherwise the stream is reset with NO_ERROR after the response, as RFC 9113, 8.1 allows. But
+/// clients that are still sending, such as curl 7.88, then report an error instead of the response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Discard {
+    /// curl keeps sending after a 2xx but stops reading, so it would never see the window open.
+    BeforeReply,
+    /// Most clients end their upload when they see the status.
+    AfterResponse,
+    Never,
+}
+
+impl Discard {
+    fn of(head: &RequestHead, body: &Streamed, outcome: Outcome, record: &Record<'_>) -> Self {
+        // gRPC clients expect the reset when a call ends early.
+        if !body.is_arriving() || grpc::is_call(head) {
+            return Self::Never;
+        }
+        let is_success = record.own.as_ref().is_some_and(|own| own.status() < 300);
+        match outcome {
+            Outcome::Own if is_success && !head.headers.contains_key(EXPECT) => Self::BeforeReply,
+            Outcome::Answered if record.status < 300 => Self::Never,
+            Outcome::Gone => Self::Never,
+            Outcome::Answered | Outcome::Answer(_) | Outcome::Own => Self::AfterResponse,
+        }
+    }
+}
+
+/// Drops the rest of an upload, until the client is silent for [`LINGER`] or [`LINGER_MAX`] passes.
+async fn discard(peer: &Peer, body: &mut Streamed, timer: &mut Timer) {
+    let began = Instant::now();
+    let heard = Progress::new(began);
+    let limit = || {
+        let own = heard.limit(LINGER).min(began + LINGER_MAX);
+        earlier(peer.slot.cut_at(), Some(own))
+    };
+    let _ = timer.until(limit, body.discard(&heard)).await;
+}
+
+/// Leaves the request's body in `unread` if the client should be allowed to finish sending it.
 async fn answer(
     peer: &Peer,
-    request: Request<RecvStream>,
+    request: Request<Body>,
     mut to: Responding,
     timer: &mut Timer,
+    unread: &mut Option<Streamed>,
 ) -> Fate {
     let started = Instant::now();
     // The newest config decides, whatever it was when the connection was made.
@@ -76,7 +124,10 @@ async fn answer(
     let (head, checked) = request_head(parts, whole, defaults.max_head_bytes);
     let framing = *checked.as_ref().unwrap_or(&Framing::Empty);
     let standing = Standing::new(framing, started);
+    let mut upload = Upload::new(body, &standing);
     let (outcome, is_reset) = match checked {
+        // A request that was cancelled before it was accepted must cost no upstream anything.
+        Ok(_) if to.is_reset() => (Outcome::Gone, upload.body.broke_rules()),
         Err(fault) => (Outcome::Answer(Reason::Head(fault)), false),
         Ok(_) => {
             let scene = Scene {
@@ -91,7 +142,6 @@ async fn answer(
                 framing,
                 standing: &standing,
             };
-            let mut upload = Upload::new(body, &standing);
             let answer = &mut ResponseHead::default();
             let to = &mut to;
             let mut client = Client { to, timer, answer };
@@ -105,14 +155,11 @@ async fn answer(
         counters.refused[refusal.index()].increment();
     }
     let (outcome, by_client) = blame(&mut record, (outcome, &mut to), is_reset, peer);
-    match outcome {
-        Outcome::Answered => {}
-        Outcome::Gone => to.reset(Code::CANCEL),
-        Outcome::Answer(reason) => {
-            answer_refused(peer, &head, reason, (&mut to, timer), &mut record).await;
-        }
-        Outcome::Own => answer_own(peer, &head, (&mut to, timer), &mut record).await,
+    let discarding = Discard::of(&head, &upload.body, outcome, &record);
+    if discarding == Discard::BeforeReply {
+        discard(peer, &mut upload.body, timer).await;
     }
+    conclude(peer, &head, outcome, &mut to, timer, &mut record).await;
     record.sent = to.sent;
     let ended = record.ended.filter(|_| outcome == Outcome::Answered);
     let ended = ended.unwrap_or_else(Instant::now);
@@ -121,11 +168,28 @@ async fn answer(
         let told = (&head, &record, ended);
         log(&peer.worker, &peer.slot, peer.ends.client, told);
     }
-    if by_client {
-        let soon = ended - started < SOON;
-        Fate::Reset { soon }
-    } else {
-        Fate::Ended
+    *unread = (discarding == Discard::AfterResponse).then_some(upload.body);
+    let wasted = record.status == 0 && ended - started < SOON;
+    match by_client {
+        true => Fate::Reset { wasted },
+        false => Fate::Ended,
+    }
+}
+
+/// Sends the local reply or the reset that an outcome calls for.
+async fn conclude(
+    peer: &Peer,
+    head: &RequestHead,
+    outcome: Outcome,
+    to: &mut Responding,
+    timer: &mut Timer,
+    record: &mut Record<'_>,
+) {
+    match outcome {
+        Outcome::Answered => {}
+        Outcome::Gone => to.reset(Code::CANCEL),
+        Outcome::Answer(reason) => answer_refused(peer, head, reason, (to, timer), record).await,
+        Outcome::Own => answer_own(peer, head, (to, timer), record).await,
     }
 }
 
@@ -145,6 +209,10 @@ fn blame(
     is_reset: bool,
     peer: &Peer,
 ) -> (Outcome, bool) {
+    if is_reset {
+        // Unless `h2` has done so.
+        to.reset(Code::PROTOCOL_ERROR);
+    }
     // There is nobody left to answer on a stream that was reset.
     let outcome = if is_reset { Outcome::Gone } else { outcome };
     if let Some((flag, details)) = flag_of(outcome) {
@@ -161,7 +229,7 @@ fn blame(
 }
 
 /// Whether a request has no body, and what arrives of it. That of CONNECT is none, and waits.
-fn arriving(method: &Method, body: RecvStream) -> (bool, Streamed) {
+fn arriving(method: &Method, body: Body) -> (bool, Streamed) {
     let whole = body.is_end_stream();
     match *method {
         Method::CONNECT => (whole, Streamed::held(body)),

@@ -1,0 +1,69 @@
+//! A token bucket for events that are normal now and then, and an attack in bulk.
+//!
+//! Owns the rate. Never reads the clock.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Events that may occur at once: ten times the stream limit.
+const BURST: u32 = 1000;
+/// One more event is allowed after this time, which makes 100 a second.
+const REFILL: Duration = Duration::from_millis(10);
+
+/// How many more events a peer may cause.
+#[derive(Debug, Default)]
+pub(crate) struct Allowance {
+    spent: u32,
+    /// The time up to which tokens were refilled.
+    refilled: Option<Instant>,
+}
+
+impl Allowance {
+    /// Takes a token; false if there is none.
+    pub(crate) fn spend(&mut self, now: Instant) -> bool {
+        let since = self.refilled.unwrap_or(now);
+        let due = now.saturating_duration_since(since).as_nanos() / REFILL.as_nanos();
+        let due = u32::try_from(due).unwrap_or(u32::MAX);
+        self.spent = self.spent.saturating_sub(due);
+        self.refilled = Some(match self.spent {
+            0 => now,
+            _ => since + REFILL * due,
+        });
+        let is_allowed = self.spent < BURST;
+        self.spent += u32::from(is_allowed);
+        is_allowed
+    }
+
+    /// Returns a token for useful work, so that the rate grows with a connection's traffic.
+    pub(crate) fn earn(&mut self) {
+        self.spent = self.spent.saturating_sub(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn drain(allowance: &mut Allowance, now: Instant) -> usize {
+        (0..).take_while(|_| allowance.spend(now)).count()
+    }
+
+    #[test]
+    fn a_burst_is_allowed_and_then_the_rate() {
+        let (mut allowance, start) = (Allowance::default(), Instant::now());
+        let after = |millis| start + Duration::from_millis(millis);
+        assert_eq!(drain(&mut allowance, start), 1000);
+        assert_eq!(drain(&mut allowance, after(1005)), 100);
+        assert_eq!(drain(&mut allowance, after(1010)), 1);
+        allowance.earn();
+        assert_eq!(drain(&mut allowance, after(1010)), 1);
+        assert_eq!(drain(&mut allowance, after(3_600_000)), 1000);
+    }
+
+    #[test]
+    fn a_steady_rate_is_allowed_for_ever() {
+        let (mut allowance, start) = (Allowance::default(), Instant::now());
+        assert!((0..100_000).all(|event| allowance.spend(start + REFILL * event)));
+    }
+}

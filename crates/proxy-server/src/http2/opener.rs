@@ -1,0 +1,33 @@
+//! What a request needs of a connection to an upstream.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use h2::client::SendRequest;
+use proxy_config::compiled::Cluster;
+
+use super::guard::Guard;
+
+/// The limits of a response head. `bytes` also limits trailers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ResponseLimits {
+    pub(crate) bytes: usize,
+    pub(crate) fields: usize,
+}
+
+impl ResponseLimits {
+    pub(crate) fn of(_cluster: &Cluster) -> Self {
+        Self {
+            bytes: 64 * 1024,
+            fields: usize::MAX,
+        }
+    }
+}
+
+/// Opens one stream.
+#[derive(Debug)]
+pub(crate) struct Opener {
+    pub(crate) send: SendRequest<Bytes>,
+    pub(crate) guard: Rc<Guard>,
+    pub(crate) limits: ResponseLimits,
+}
