@@ -123,7 +123,7 @@ fn the_pages_tell_the_nodes_health_and_metrics_and_garbage_hurts_nobody() {
         assert!(metrics.body.contains("\nprocess_resident_memory_bytes "));
         assert!(metrics.body.ends_with("# EOF\n"));
         let kind = metrics.header("content-type").expect("a content type");
-        assert!(kind.starts_with("application/openmetrics-text"), "{kind}");
+        assert!(kind.starts_with("text/plain; version=0.0.4"), "{kind}");
         let ready = harness::get(node.at(2379), "x", "/readyz").expect("readiness");
         assert_eq!((ready.status, ready.body.as_str()), (200, "ok\n"));
     }

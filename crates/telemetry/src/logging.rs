@@ -4,9 +4,19 @@
 
 use std::io::IsTerminal;
 use std::str::FromStr;
+use std::sync::OnceLock;
+use std::time::Duration;
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::time::SystemTime;
+
+use crate::log_fields::EscapedFields;
+use crate::log_queue::LogQueue;
+
+/// How long a process that is ending waits for its log to be read.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+static QUEUE: OnceLock<LogQueue> = OnceLock::new();
 
 /// What a log line looks like.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -37,6 +47,9 @@ pub enum LoggingError {
     /// Another part of the process was first.
     #[error("logging is already set up in this process")]
     Twice,
+    /// The system has no more threads.
+    #[error("cannot start the log writer: {0}")]
+    Thread(#[from] std::io::Error),
 }
 
 impl FromStr for LogFormat {
@@ -62,16 +75,48 @@ pub fn init_logging(format: LogFormat) -> Result<(), LoggingError> {
         fault: fault.to_string(),
         filter,
     })?;
+    let report_gap =
+        |lines| tracing::warn!(lines, "log lines were dropped: stderr was not writable");
+    let queue = LogQueue::start(std::io::stderr(), report_gap)?;
+    let writer = queue.clone();
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_timer(SystemTime)
-        // A log on a full disk is lost; reporting that to stderr would fail too, and panic in
-        // whoever logs: the log's writer, the very task that tells of the full disk.
+        // They would be written to stderr directly, which may block.
         .log_internal_errors(false)
-        .with_writer(std::io::stderr);
+        .with_writer(move || writer.clone());
     match format {
-        LogFormat::Text => lines.with_ansi(std::io::stderr().is_terminal()).try_init(),
+        LogFormat::Text => lines
+            .with_ansi(std::io::stderr().is_terminal())
+            .fmt_fields(EscapedFields)
+            .try_init(),
         LogFormat::Json => lines.json().flatten_event(true).try_init(),
     }
-    .map_err(|_| LoggingError::Twice)
+    .map_err(|_| LoggingError::Twice)?;
+    QUEUE.set(queue.clone()).map_err(|_| LoggingError::Twice)?;
+    // The default hook writes to stderr directly too.
+    std::panic::set_hook(Box::new(move |panic| {
+        let thread = std::thread::current();
+        let name = thread.name().unwrap_or("unnamed");
+        let backtrace = std::backtrace::Backtrace::capture();
+        let trace = match backtrace.status() {
+            std::backtrace::BacktraceStatus::Captured => backtrace.to_string(),
+            _ => String::new(),
+        };
+        queue.push(format!("thread '{name}' {panic}\n{trace}").as_bytes());
+        queue.wait_until_written(FLUSH_TIMEOUT);
+    }));
+    Ok(())
+}
+
+/// Waits briefly for queued log lines to be written; call it before the process ends. Returns
+/// `false` if stderr is blocked.
+pub fn flush_log() -> bool {
+    let flush = |queue: &LogQueue| queue.wait_until_written(FLUSH_TIMEOUT);
+    QUEUE.get().is_none_or(flush)
+}
+
+/// The number of log lines that were dropped because stderr was blocked or failed.
+pub fn dropped_log_lines() -> u64 {
+    QUEUE.get().map_or(0, LogQueue::dropped)
 }

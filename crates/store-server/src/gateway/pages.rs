@@ -10,6 +10,7 @@ use store_api::errors;
 use store_api::etcdserverpb::maintenance_server::Maintenance;
 use store_api::etcdserverpb::{AlarmRequest, AlarmType};
 use store_raft::{Role, Store};
+use telemetry::Exposition;
 use tokio::sync::Semaphore;
 use tonic::Request;
 use tonic::body::Body;
@@ -26,7 +27,6 @@ pub type MetricsText = Arc<dyn Fn() -> String + Send + Sync>;
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
-const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// A page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -140,13 +140,17 @@ impl Pages {
                 });
                 text(StatusCode::OK, JSON, format!("{versions}\n"))
             }
-            Page::Metrics => self.metrics().await,
+            Page::Metrics => {
+                let headers = request.headers();
+                let exposition = Exposition::negotiate(|name| headers.get(name)?.to_str().ok());
+                self.metrics(exposition).await
+            }
             Page::Health => self.health(query).await,
             Page::Checks(checks) => self.checks(checks, query).await,
         }
     }
 
-    async fn metrics(&self) -> Response<Body> {
+    async fn metrics(&self, exposition: Exposition) -> Response<Body> {
         let Ok(turn) = self.metrics_turn.clone().acquire_owned().await else {
             // The semaphore is never closed.
             return text(StatusCode::SERVICE_UNAVAILABLE, TEXT, String::new());
@@ -155,10 +159,17 @@ impl Pages {
         // The turn lasts as long as the work, also when nobody waits for it any more.
         let work = move || {
             let _turn = turn;
-            metrics()
+            exposition.body(metrics())
         };
         match tokio::task::spawn_blocking(work).await {
-            Ok(metrics) => text(StatusCode::OK, OPEN_METRICS, metrics),
+            Ok(body) => {
+                let mut response = fault::whole(StatusCode::OK, TEXT, body.into());
+                for (name, value) in exposition.headers() {
+                    let value = http::HeaderValue::from_static(value);
+                    response.headers_mut().insert(name, value);
+                }
+                response
+            }
             Err(fault) => text(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 TEXT,

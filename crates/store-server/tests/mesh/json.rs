@@ -418,7 +418,7 @@ async fn the_pages_are_etcds() {
         get_page(node, "/metrics")
             .await
             .head
-            .contains("application/openmetrics-text")
+            .contains("text/plain; version=0.0.4")
     );
     let told = send(
         node,
