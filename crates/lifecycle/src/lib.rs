@@ -5,10 +5,13 @@
 
 mod aside;
 mod background;
+mod executor;
 mod shutdown;
+pub mod supervisor;
 mod tasks;
 
 pub use aside::aside;
 pub use background::{background, yield_to_others};
-pub use shutdown::{Shutdown, ShutdownTrigger, terminate_signal};
+pub use executor::Executor;
+pub use shutdown::{Shutdown, ShutdownTrigger, ignore_reload_signals, terminate_signal};
 pub use tasks::{TaskFault, Tasks};

@@ -50,17 +50,43 @@ impl Shutdown {
     }
 }
 
-/// Waits for SIGTERM or SIGINT and returns its name.
+/// Waits for SIGTERM, SIGINT or SIGQUIT and returns its name.
 ///
 /// # Errors
 /// When the process cannot install signal handlers.
 pub async fn terminate_signal() -> std::io::Result<&'static str> {
     let mut term = signal(SignalKind::terminate())?;
     let mut int = signal(SignalKind::interrupt())?;
+    let mut quit = signal(SignalKind::quit())?;
     tokio::select! {
         _ = term.recv() => Ok("SIGTERM"),
         _ = int.recv() => Ok("SIGINT"),
+        _ = quit.recv() => Ok("SIGQUIT"),
     }
+}
+
+/// From now on, logs and ignores the signals that make other daemons reload or reopen their logs.
+/// Call it on a runtime.
+///
+/// # Errors
+/// When the process cannot install signal handlers.
+pub fn ignore_reload_signals() -> std::io::Result<()> {
+    for (name, kind) in [
+        ("SIGHUP", SignalKind::hangup()),
+        ("SIGUSR1", SignalKind::user_defined1()),
+        ("SIGUSR2", SignalKind::user_defined2()),
+    ] {
+        let mut signals = signal(kind)?;
+        tokio::spawn(async move {
+            while signals.recv().await.is_some() {
+                tracing::info!(
+                    signal = name,
+                    "signal ignored: config and certificates reload automatically"
+                );
+            }
+        });
+    }
+    Ok(())
 }
 
 #[cfg(test)]

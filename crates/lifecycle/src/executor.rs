@@ -1,0 +1,75 @@
+//! A runtime with one thread, for work that must not delay the tasks of another runtime.
+
+use std::io;
+
+use tokio::runtime::{Builder, Handle, Runtime};
+
+/// A runtime that can be dropped anywhere, including on its own thread.
+#[derive(Debug)]
+pub struct Executor {
+    handle: Handle,
+    runtime: Option<Runtime>,
+}
+
+impl Executor {
+    /// Starts a thread called `name`.
+    ///
+    /// # Errors
+    /// The system has no more threads or file descriptors.
+    pub fn start(name: &str) -> io::Result<Self> {
+        Self::build(name, || {})
+    }
+
+    /// Starts a thread called `name` with a lower priority than the others.
+    ///
+    /// # Errors
+    /// The system has no more threads or file descriptors.
+    pub fn start_low_priority(name: &str) -> io::Result<Self> {
+        Self::build(name, crate::yield_to_others)
+    }
+
+    fn build(name: &str, on_start: fn()) -> io::Result<Self> {
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(1)
+            .thread_name(name)
+            .on_thread_start(on_start)
+            .enable_all()
+            .build()?;
+        Ok(Self {
+            handle: runtime.handle().clone(),
+            runtime: Some(runtime),
+        })
+    }
+
+    /// Calls `start` on this thread. The tasks and sockets that it creates belong to the executor.
+    pub fn host<T>(&self, start: impl FnOnce() -> T) -> T {
+        let _entered = self.handle.enter();
+        start()
+    }
+}
+
+impl Drop for Executor {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_blocked_executor_does_not_delay_the_calling_runtime() {
+        let executor = Executor::start("test").unwrap();
+        let (release, released) = mpsc::channel();
+        let block = async move { released.recv_timeout(Duration::from_secs(30)) };
+        let blocked = executor.host(|| tokio::spawn(block));
+        tokio::spawn(async move { release.send(7) });
+        assert_eq!(blocked.await.unwrap(), Ok(7));
+    }
+}

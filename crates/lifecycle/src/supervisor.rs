@@ -1,0 +1,42 @@
+//! Notifications for a service manager such as systemd (`sd_notify`).
+//!
+//! Owns the messages. Does nothing unless `NOTIFY_SOCKET` is set.
+
+use std::time::Duration;
+
+use sd_notify::NotifyState;
+
+/// Reports that start-up is complete.
+pub fn ready() {
+    send(NotifyState::Ready);
+}
+
+/// Reports that the process has begun to stop.
+pub fn stopping() {
+    send(NotifyState::Stopping);
+}
+
+/// Sets the line that `systemctl status` shows.
+pub fn status(text: &str) {
+    // A line break would begin another assignment.
+    send(NotifyState::Status(&text.replace(char::is_control, " ")));
+}
+
+/// Sends watchdog keep-alives from the current runtime, if the service manager expects them. They
+/// stop when the runtime stalls.
+pub async fn feed_watchdog() {
+    let Some(timeout) = sd_notify::watchdog_enabled() else {
+        return;
+    };
+    let pause = (timeout / 4).max(Duration::from_millis(1));
+    loop {
+        send(NotifyState::Watchdog);
+        tokio::time::sleep(pause).await;
+    }
+}
+
+fn send(state: NotifyState<'_>) {
+    if let Err(error) = sd_notify::notify(&[state]) {
+        tracing::warn!(%error, "cannot notify the service manager");
+    }
+}
