@@ -3,11 +3,10 @@
 //! Owns etcd's rules and refusals: what would cost the mesh its quorum is not done. Never adds
 //! a member that is not there: whoever is added runs already, since its disk mints its id.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::{MeshId, NodeId, Version};
+use model::{HostPort, MeshId, NodeId, Version};
 use store_api::errors;
 use store_api::etcdserverpb as etcd;
 use store_api::skeinpb as pb;
@@ -185,7 +184,7 @@ fn failed(error: MembershipError) -> WriteError {
     }
 }
 
-/// The one address in a request's URLs: `http://IP:PORT`, perhaps with `https`.
+/// The one address in a request's URLs: `http://HOST:PORT`, perhaps with `https`.
 pub(crate) fn peer_address(urls: &[String]) -> Result<String, Status> {
     let [url] = urls else {
         return Err(errors::member_bad_urls());
@@ -193,8 +192,8 @@ pub(crate) fn peer_address(urls: &[String]) -> Result<String, Status> {
     let address = url
         .strip_prefix("http://")
         .or_else(|| url.strip_prefix("https://"))
-        .and_then(|address| address.parse::<SocketAddr>().ok())
-        .filter(|address| !address.ip().is_unspecified() && address.port() != 0);
+        .and_then(|address| address.parse::<HostPort>().ok())
+        .filter(|address| !address.host().is_wildcard() && address.port() != 0);
     address
         .map(|address| address.to_string())
         .ok_or_else(errors::member_bad_urls)

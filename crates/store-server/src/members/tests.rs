@@ -78,6 +78,10 @@ fn a_members_address_is_one_url() {
     };
     assert_eq!(address(&["http://10.0.0.4:2380"]).unwrap(), "10.0.0.4:2380");
     assert_eq!(address(&["https://[::1]:2380"]).unwrap(), "[::1]:2380");
+    assert_eq!(
+        address(&["https://N4.example:2380"]).unwrap(),
+        "n4.example:2380"
+    );
     let bad: [&[&str]; 8] = [
         &[],
         &["http://10.0.0.4:2380", "http://10.0.0.5:2380"],
