@@ -4,6 +4,10 @@
 //! the words that both sides must spell alike. Never decides: the node serves it, the command line
 //! asks.
 
+mod tolerance;
+
+pub use tolerance::failure_tolerance;
+
 /// The generated messages, clients and servers of the package `skein.v1`. The fields are documented
 /// in `proto/control.proto`.
 pub mod v1 {
