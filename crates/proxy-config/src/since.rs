@@ -22,7 +22,16 @@ struct Addition {
 }
 
 /// All that was added since the first version.
-const ADDITIONS: &[Addition] = &[];
+const ADDITIONS: &[Addition] = &[field_of_0_2("Cluster", "tls.pinned_sha256")];
+
+const fn field_of_0_2(kind: &'static str, path: &'static str) -> Addition {
+    Addition {
+        kind,
+        path,
+        word: None,
+        since: Version { major: 0, minor: 2 },
+    }
+}
 
 /// What the resource `value` under `key` uses that nodes of version `mesh` do not know. A value
 /// that cannot be read uses nothing: reading it tells the fault.
