@@ -9,6 +9,7 @@ use std::time::SystemTime;
 use control_api::v1;
 use model::{MeshId, NodeId};
 use serde::Serialize;
+use store_api::etcdserverpb::MemberListRequest;
 
 use crate::age;
 use crate::failure::Failure;
@@ -25,11 +26,32 @@ pub(crate) struct Status {}
 
 impl MeshCommand for Status {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
-        output.show(&StatusReport::of(
-            session.status().await?,
-            age::unix_seconds(SystemTime::now()),
-        ))
+        let status = session.status().await?;
+        // Roles do not show a voter whose store has stopped, so the member list is read too. The status
+        // is shown without it if the node's store is not open.
+        let is_open = |node: &v1::NodeStatus| {
+            node.name == status.answered_by && node.role() != v1::Role::None
+        };
+        let voters = match status.nodes.iter().any(is_open) {
+            true => voters(session).await,
+            false => Vec::new(),
+        };
+        let now = age::unix_seconds(SystemTime::now());
+        output.show(&StatusReport::of(status, &voters, now))
     }
+}
+
+/// The ids of the voters; empty if they cannot be read.
+async fn voters(session: &Session) -> Vec<u64> {
+    let request = MemberListRequest {
+        linearizable: false,
+    };
+    let listed = session.store().member_list(request).await;
+    let members = listed.into_iter().flat_map(|list| list.members);
+    members
+        .filter(|it| !it.is_learner)
+        .map(|it| it.id)
+        .collect()
 }
 
 /// What `status` answers.
@@ -38,6 +60,8 @@ struct StatusReport {
     mesh_id: Option<MeshId>,
     leader: Option<String>,
     has_quorum: bool,
+    voters: Option<usize>,
+    failure_tolerance: Option<usize>,
     config_revision: u64,
     answered_by: String,
     cluster_version: Option<String>,
@@ -193,8 +217,10 @@ impl From<v1::NodeStatus> for Node {
 }
 
 impl StatusReport {
-    fn of(response: v1::StatusResponse, now: u64) -> Self {
+    fn of(response: v1::StatusResponse, voters: &[u64], now: u64) -> Self {
         Self {
+            voters: (!voters.is_empty()).then_some(voters.len()),
+            failure_tolerance: control_api::failure_tolerance(&response, voters),
             mesh_id: (response.mesh_id != 0).then_some(MeshId(response.mesh_id)),
             leader: present(response.leader),
             has_quorum: response.has_quorum,
@@ -236,6 +262,26 @@ impl StatusReport {
 }
 
 impl StatusReport {
+    /// How many more failures the store survives, and which node reported all this.
+    fn tolerance(&self) -> String {
+        let source = format!("reported by {}", self.answered_by);
+        let (Some(voters), Some(spare), true) =
+            (self.voters, self.failure_tolerance, self.has_quorum)
+        else {
+            return source;
+        };
+        match (voters, spare) {
+            (1 | 2, _) => format!(
+                "warning: with fewer than three voters the store cannot tolerate a failure; {source}"
+            ),
+            (_, 0) => format!(
+                "warning: the store cannot tolerate another failure: start the missing ones of its \
+                 {voters} voters, or remove them with `skein member remove`; {source}"
+            ),
+            _ => format!("{spare} of {voters} voters may fail without losing the quorum; {source}"),
+        }
+    }
+
     /// What to do about a store that fills up. History is not counted: it makes way.
     fn space_warning(&self) -> Option<String> {
         let (live, quota) = (u128::from(self.live_bytes), u128::from(self.quota_bytes));
@@ -311,6 +357,7 @@ impl Report for StatusReport {
             ]);
         }
         table.write(out)?;
+        writeln!(out, "{}", self.tolerance())?;
         if let Some(warning) = self.space_warning() {
             writeln!(out, "{warning}")?;
         }

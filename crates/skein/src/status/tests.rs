@@ -70,12 +70,13 @@ fn response() -> v1::StatusResponse {
 
 #[test]
 fn people_see_a_table_and_each_fault_below_it() {
-    let (text, _) = rendered(&StatusReport::of(response(), 1_125));
+    let (text, _) = rendered(&StatusReport::of(response(), &[], 1_125));
     let expected = "\
 mesh 000000000000beef, version 0.1, config revision 12, leader n1, quorum
 NODE  ROLE      STATE    SINCE  CONFIG  VERSION  ZONE  CLIENT         LISTENERS
 n1    leader    SYNCED   2m     12      0.1.0    west  10.0.0.1:2379  edge 0.0.0.0:8080
 n2    follower  REFUSED  -      12      -        -     -              edge 0.0.0.0:8080 (failed)
+reported by n1
 n1: warning: name api.test:80: timed out; it leads nowhere
 n2: Listener edge: address in use; stop the other process
 n2: Cluster api: endpoints: no such host; correct it
@@ -86,7 +87,7 @@ n2: the store stopped: no space left on device
 
 #[test]
 fn programs_see_every_field() {
-    let (_, json) = rendered(&StatusReport::of(response(), 0));
+    let (_, json) = rendered(&StatusReport::of(response(), &[], 0));
     let first = json!({
         "name": "n1", "id": "000000000000000a", "role": "leader", "state": "SYNCED",
         "config_revision": 12, "version": "0.1.0", "zone": "west", "labels": {"tier": "edge"},
@@ -140,7 +141,7 @@ fn a_node_alone_says_so() {
         has_quorum: false,
         ..response()
     };
-    let (text, json) = rendered(&StatusReport::of(alone, 0));
+    let (text, json) = rendered(&StatusReport::of(alone, &[], 0));
     assert!(text.contains("leader none, NO QUORUM"), "{text}");
     assert_eq!(json["leader"], json!(null));
 
@@ -148,7 +149,7 @@ fn a_node_alone_says_so() {
         mesh_id: 0,
         ..response()
     };
-    let (text, json) = rendered(&StatusReport::of(unformed, 0));
+    let (text, json) = rendered(&StatusReport::of(unformed, &[], 0));
     assert!(text.starts_with("no mesh yet: n1 waits"), "{text}");
     assert_eq!(json["mesh_id"], json!(null));
 
@@ -156,7 +157,7 @@ fn a_node_alone_says_so() {
         live_bytes: 800,
         ..response()
     };
-    let (text, _) = rendered(&StatusReport::of(filling, 0));
+    let (text, _) = rendered(&StatusReport::of(filling, &[], 0));
     assert!(
         text.contains("take 80 % of its quota (800 of 1000 bytes)"),
         "{text}"
@@ -165,7 +166,7 @@ fn a_node_alone_says_so() {
         quota_bytes: 0,
         ..response()
     };
-    let (text, _) = rendered(&StatusReport::of(unknown, 0));
+    let (text, _) = rendered(&StatusReport::of(unknown, &[], 0));
     assert!(
         !text.contains("quota"),
         "an older node does not tell it: {text}"
@@ -175,12 +176,32 @@ fn a_node_alone_says_so() {
         downgrade: true,
         ..response()
     };
-    let (text, _) = rendered(&StatusReport::of(held, 0));
+    let (text, _) = rendered(&StatusReport::of(held, &[], 0));
     assert!(text.contains(", version 0.1 (downgrade), "), "{text}");
     let unagreed = v1::StatusResponse {
         cluster_version: String::new(),
         ..response()
     };
-    let (_, json) = rendered(&StatusReport::of(unagreed, 0));
+    let (_, json) = rendered(&StatusReport::of(unagreed, &[], 0));
     assert_eq!(json["cluster_version"], json!(null));
+}
+
+#[test]
+fn the_failure_tolerance_is_shown_and_zero_is_a_warning() {
+    let mut status = response();
+    status.nodes[1].id = 0x0b;
+    let (text, json) = rendered(&StatusReport::of(status.clone(), &[0x0a, 0x0b, 0x0c], 0));
+    assert!(
+        text.contains("warning: the store cannot tolerate"),
+        "{text}"
+    );
+    assert_eq!([&json["voters"], &json["failure_tolerance"]], [3, 0]);
+
+    let third = v1::NodeStatus {
+        id: 0x0c,
+        ..status.nodes[1].clone()
+    };
+    status.nodes.push(third);
+    let (text, _) = rendered(&StatusReport::of(status, &[0x0a, 0x0b, 0x0c], 0));
+    assert!(text.contains("\n1 of 3 voters may fail"), "{text}");
 }
