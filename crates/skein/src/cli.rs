@@ -21,6 +21,7 @@ use crate::failure::Failure;
 use crate::graph::GraphCommand;
 use crate::keygen::Keygen;
 use crate::keys::{Del, Get, Put};
+use crate::man::Man;
 use crate::member;
 use crate::members::Members;
 use crate::node::Node;
@@ -238,6 +239,12 @@ Example:
 Example:
   skein completions bash > /etc/bash_completion.d/skein")]
     Completions(Completions),
+
+    /// Write the manual pages of all commands
+    #[command(after_help = "\
+Example:
+  skein man /usr/local/share/man/man1")]
+    Man(Man),
 }
 
 /// Every command about config resources.
@@ -359,6 +366,7 @@ impl Command {
             Self::Register(command) => command.run(),
             Self::Keygen(command) => local(Format::Text, |output| command.run(output)),
             Self::Completions(command) => local(Format::Text, |output| command.run(output)),
+            Self::Man(command) => local(Format::Text, |_| command.run()),
         }
     }
 }

@@ -26,6 +26,7 @@ mod in_force;
 mod keygen;
 mod keys;
 mod line_diff;
+mod man;
 mod manifest;
 mod member;
 mod members;
