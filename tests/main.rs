@@ -6,9 +6,11 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
 mod abuse;
+mod addresses;
 mod auth;
 mod changing;
 mod config;
+mod daemon;
 mod demo;
 mod differential;
 mod envoy;
@@ -35,4 +37,5 @@ mod tidy;
 mod tls;
 mod turns;
 mod versions;
+mod visibility;
 mod without_store;

@@ -462,7 +462,7 @@ fn requests_are_logged_and_counted_and_the_config_can_be_seen() {
     assert!(
         page.header("content-type")
             .unwrap()
-            .starts_with("application/openmetrics-text")
+            .starts_with("text/plain; version=0.0.4")
     );
     assert!(page.body.ends_with("# EOF\n"));
     assert!(

@@ -7,4 +7,4 @@ mod respond;
 mod serve;
 
 pub use respond::{Answers, Readiness};
-pub use serve::{AdminServer, StartError};
+pub use serve::AdminServer;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::{Method, Response, StatusCode, header};
 use http_body_util::Full;
 use serde_json::{Value, json};
+use telemetry::Exposition;
 
 /// What the node tells about itself. Called where blocking is allowed, a few at a time.
 pub trait Answers: Send + Sync + 'static {
@@ -35,13 +36,24 @@ const INDEX: &str = "\
 skein admin (read-only)
 
 /ready        200 when this node should be sent traffic, with what is wrong all the same; else 503 and why
-/metrics      OpenMetrics, for Prometheus
+/metrics      Prometheus text or OpenMetrics, by the Accept header
 /config_dump  the compiled config in force, JSON
 /status       every node of the mesh as this node knows it, JSON
 ";
 
+/// The parts of a request that the response depends on.
+#[derive(Debug)]
+pub(crate) struct Query {
+    pub(crate) method: Method,
+    pub(crate) path: String,
+    pub(crate) exposition: Exposition,
+    /// Whether the client may read the config and the status.
+    pub(crate) is_trusted: bool,
+}
+
 /// Answers one request.
-pub(crate) fn respond(method: &Method, path: &str, node: &dyn Answers) -> Response<Full<Bytes>> {
+pub(crate) fn respond(query: &Query, node: &dyn Answers) -> Response<Full<Bytes>> {
+    let (method, path) = (&query.method, query.path.as_str());
     if !matches!(
         path,
         "/" | "/ready" | "/metrics" | "/config_dump" | "/status"
@@ -71,7 +83,11 @@ pub(crate) fn respond(method: &Method, path: &str, node: &dyn Answers) -> Respon
                 json!({ "ready": false, "why": why }).to_string(),
             ),
         },
-        "/metrics" => answer(StatusCode::OK, OPEN_METRICS, node.metrics()),
+        "/metrics" => metrics(query.exposition, node),
+        _ if !query.is_trusted => {
+            let error = json!({ "error": UNTRUSTED });
+            answer(StatusCode::FORBIDDEN, JSON, error.to_string())
+        }
         "/config_dump" => answer(StatusCode::OK, JSON, pretty(&node.config_dump())),
         _ => answer(StatusCode::OK, JSON, pretty(&node.status())),
     }
@@ -79,14 +95,28 @@ pub(crate) fn respond(method: &Method, path: &str, node: &dyn Answers) -> Respon
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
-const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+const UNTRUSTED: &str = "off loopback only /ready and /metrics are served; to read this page, connect \
+    over loopback, or start the node with --admin-trusted-ca-file and present a client certificate";
+
+fn metrics(exposition: Exposition, node: &dyn Answers) -> Response<Full<Bytes>> {
+    let mut response = answer(StatusCode::OK, TEXT, exposition.body(node.metrics()));
+    for (name, value) in exposition.headers() {
+        let value = header::HeaderValue::from_static(value);
+        response.headers_mut().insert(name, value);
+    }
+    response
+}
 
 fn pretty(value: &Value) -> String {
     format!("{value:#}\n")
 }
 
-fn answer(status: StatusCode, content_type: &'static str, body: String) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(Bytes::from(body)));
+fn answer(
+    status: StatusCode,
+    content_type: &'static str,
+    body: impl Into<Bytes>,
+) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(
@@ -122,7 +152,24 @@ mod tests {
     }
 
     fn ask(method: Method, path: &str, node: &Fixed) -> StatusCode {
-        respond(&method, path, node).status()
+        respond(&query(method, path, true), node).status()
+    }
+
+    fn query(method: Method, path: &str, is_trusted: bool) -> Query {
+        Query {
+            method,
+            path: path.to_owned(),
+            exposition: Exposition::default(),
+            is_trusted,
+        }
+    }
+
+    #[test]
+    fn an_untrusted_client_gets_readiness_and_metrics_only() {
+        let node = Fixed(Readiness::Ready { fault: None });
+        let status = |path| respond(&query(Method::GET, path, false), &node).status();
+        assert_eq!(["/ready", "/metrics"].map(status), [200; 2]);
+        assert_eq!(["/config_dump", "/status"].map(status), [403; 2]);
     }
 
     #[test]

@@ -1,28 +1,33 @@
 //! The accept loop of the admin address.
 //!
-//! Owns the listening socket and its connections. Never lets a slow or hostile client hold more than
+//! Owns its connections, and who may read the config. Never lets a slow or hostile client hold more than
 //! its share: connections, head size and head time are bounded.
 
-use std::net::SocketAddr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Method, Request, Response};
+use http::{Request, Response};
 use http_body_util::Full;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
 use prometheus_client::metrics::counter::Counter;
-use tokio::net::{TcpListener, TcpStream};
+use telemetry::Exposition;
+use tls::{Credentials, ServerStream};
+use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::respond::{Answers, respond};
+use crate::respond::{Answers, Query, respond};
 
 /// Connections served at one time; more wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 64;
 /// Answers that are put together at one time; more wait.
 const ANSWERS_MAX: usize = 2;
+/// Requests in flight on one HTTP/2 connection.
+const STREAMS_MAX: u32 = 4;
 /// The largest request head.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// The time for a request head to arrive, and for an idle connection to send its next one.
@@ -32,40 +37,22 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(120);
 /// The wait after a failed accept (no file descriptors, say), so that it does not spin.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The admin address cannot be served.
-#[derive(Debug, thiserror::Error)]
-#[error("admin address {address}: {source}; free it or give another --admin-addr")]
-pub struct StartError {
-    /// The address that was asked for.
-    pub address: SocketAddr,
-    /// What the system said.
-    pub source: std::io::Error,
-}
-
-/// A bound admin address.
-#[derive(Debug)]
+/// The admin server's settings. A clone serves another socket.
+#[derive(Clone)]
 pub struct AdminServer {
-    listener: TcpListener,
-    address: SocketAddr,
+    /// The source of the pages.
+    pub node: Arc<dyn Answers>,
+    /// The port's certificates; `None` for plain text.
+    pub tls: Option<Arc<Credentials>>,
+    /// Whether clients off loopback may read the config and the status.
+    pub trusts_remote_clients: bool,
+    /// Counts connections that do not speak the port's protocol.
+    pub strangers: Counter,
 }
 
 impl AdminServer {
-    /// Binds `address`; connections wait until [`AdminServer::serve`] runs.
-    pub async fn bind(address: SocketAddr) -> Result<Self, StartError> {
-        let fault = |source| StartError { address, source };
-        let listener = TcpListener::bind(address).await.map_err(fault)?;
-        let address = listener.local_addr().map_err(fault)?;
-        Ok(Self { listener, address })
-    }
-
-    /// The bound address, with the port that the system chose if 0 was asked for.
-    pub fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    /// Answers requests until dropped. Connections that turn out to speak no HTTP are counted as
-    /// `strangers`.
-    pub async fn serve(self, node: Arc<dyn Answers>, strangers: Counter) {
+    /// Answers requests until dropped.
+    pub async fn serve(self, listener: TcpListener) {
         let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let at_work = Arc::new(Semaphore::new(ANSWERS_MAX));
         // They end with this.
@@ -75,15 +62,17 @@ impl AdminServer {
             let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
                 return; // The semaphore is never closed.
             };
-            match self.listener.accept().await {
-                Ok((stream, _)) => {
-                    let (node, at_work) = (Arc::clone(&node), Arc::clone(&at_work));
-                    let strangers = strangers.clone();
+            match listener.accept().await {
+                Ok((stream, client)) => {
+                    let strangers = self.strangers.clone();
+                    let stream = match &self.tls {
+                        Some(tls) => tls.accept(stream, move || _ = strangers.inc()),
+                        None => ServerStream::plain(stream),
+                    };
+                    let (server, at_work) = (self.clone(), Arc::clone(&at_work));
                     connections.spawn(async move {
                         let _permit = permit;
-                        if !serve_connection(stream, node, at_work).await {
-                            strangers.inc();
-                        }
+                        server.serve_connection(stream, client.ip(), at_work).await;
                     });
                 }
                 Err(fault) => {
@@ -93,43 +82,64 @@ impl AdminServer {
             }
         }
     }
-}
 
-/// Serves a connection to its end; false if it spoke no HTTP.
-async fn serve_connection(
-    stream: TcpStream,
-    node: Arc<dyn Answers>,
-    at_work: Arc<Semaphore>,
-) -> bool {
-    let service = service_fn(|request: Request<_>| {
-        let (node, at_work) = (Arc::clone(&node), Arc::clone(&at_work));
-        let (method, path) = (request.method().clone(), request.uri().path().to_owned());
-        async move { answer(method, path, node, at_work).await }
-    });
-    let connection = hyper::server::conn::http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIMEOUT)
-        .max_buf_size(HEAD_BYTES_MAX)
-        .serve_connection(TokioIo::new(stream), service);
-    // A broken or late client ends only itself; there is nobody to tell.
-    match tokio::time::timeout(CONNECTION_TIMEOUT, connection).await {
-        Ok(Err(fault)) => !fault.is_parse(),
-        Ok(Ok(())) | Err(_) => true,
+    fn trusts(&self, client: IpAddr) -> bool {
+        self.trusts_remote_clients || client.to_canonical().is_loopback()
+    }
+
+    async fn serve_connection(
+        &self,
+        stream: ServerStream,
+        client: IpAddr,
+        at_work: Arc<Semaphore>,
+    ) {
+        let (node, is_trusted) = (Arc::clone(&self.node), self.trusts(client));
+        let service = service_fn(move |request: Request<_>| {
+            let header = |name: &str| request.headers().get(name)?.to_str().ok();
+            let query = Query {
+                method: request.method().clone(),
+                path: request.uri().path().to_owned(),
+                exposition: Exposition::negotiate(header),
+                is_trusted,
+            };
+            answer(query, Arc::clone(&node), Arc::clone(&at_work))
+        });
+        let mut builder = Builder::new(TokioExecutor::new());
+        builder
+            .http1()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HEAD_TIMEOUT)
+            .max_buf_size(HEAD_BYTES_MAX);
+        builder.http2().max_concurrent_streams(STREAMS_MAX);
+        // TLS offers HTTP/2. Detecting it has no timeout of its own, so plain text goes without.
+        if self.tls.is_none() {
+            builder = builder.http1_only();
+        }
+        let connection = builder.serve_connection(TokioIo::new(stream), service);
+        // A broken or late client ends only itself.
+        if let Ok(Err(error)) = tokio::time::timeout(CONNECTION_TIMEOUT, connection).await
+            && error.downcast_ref().is_some_and(hyper::Error::is_parse)
+        {
+            self.strangers.inc();
+        }
     }
 }
 
-/// A large config takes a while to write out: not on a thread that heartbeats wait for.
+/// A large config takes a while to write out: not on a thread that gossip waits for.
 async fn answer(
-    method: Method,
-    path: String,
+    query: Query,
     node: Arc<dyn Answers>,
     at_work: Arc<Semaphore>,
 ) -> Result<Response<Full<Bytes>>, AnswerLost> {
-    let permit = at_work.acquire_owned().await.map_err(|_| AnswerLost)?;
+    // A load balancer's check must not queue behind large scrapes.
+    let permit = match query.path.as_str() {
+        "/ready" => None,
+        _ => Some(at_work.acquire_owned().await.map_err(|_| AnswerLost)?),
+    };
     // The work goes on when nobody waits for it any more, and counts as long.
     let answering = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        respond(&method, &path, &*node)
+        respond(&query, &*node)
     });
     answering.await.map_err(|_| AnswerLost)
 }
@@ -146,6 +156,16 @@ mod tests {
     use serde_json::{Value, json};
     use std::sync::Barrier;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
+
+    fn server() -> AdminServer {
+        AdminServer {
+            node: Arc::new(Up),
+            tls: None,
+            trusts_remote_clients: false,
+            strangers: Counter::default(),
+        }
+    }
 
     struct Up;
 
@@ -187,12 +207,13 @@ mod tests {
     #[tokio::test]
     async fn work_counts_until_it_ends_though_its_caller_left() {
         let (node, at_work) = (Arc::new(Slow(Barrier::new(2))), Arc::new(Semaphore::new(1)));
-        let asked = answer(
-            Method::GET,
-            "/metrics".into(),
-            node.clone(),
-            at_work.clone(),
-        );
+        let query = Query {
+            method: http::Method::GET,
+            path: "/metrics".into(),
+            exposition: Exposition::default(),
+            is_trusted: true,
+        };
+        let asked = answer(query, node.clone(), at_work.clone());
         // It is asked once, and given up.
         assert!(tokio::time::timeout(Duration::ZERO, asked).await.is_err());
         node.0.wait();
@@ -203,10 +224,10 @@ mod tests {
 
     #[tokio::test]
     async fn garbage_closes_its_connection_and_the_next_one_is_served() {
-        let admin = AdminServer::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
-        let address = admin.address();
-        let strangers = Counter::default();
-        let serving = tokio::spawn(admin.serve(Arc::new(Up), strangers.clone()));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, admin) = (listener.local_addr().unwrap(), server());
+        let strangers = admin.strangers.clone();
+        let serving = tokio::spawn(admin.serve(listener));
 
         let mut bad = TcpStream::connect(address).await.unwrap();
         bad.write_all(b"\x16\x03\x01 not http\r\n\r\n")
@@ -227,14 +248,10 @@ mod tests {
         serving.abort();
     }
 
-    #[tokio::test]
-    async fn a_taken_address_is_named_with_the_remedy() {
-        let first = AdminServer::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
-        let fault = AdminServer::bind(first.address())
-            .await
-            .unwrap_err()
-            .to_string();
-        assert!(fault.contains(&first.address().to_string()), "{fault}");
-        assert!(fault.contains("--admin-addr"), "{fault}");
+    #[test]
+    fn only_loopback_clients_are_trusted_by_default() {
+        let trusts = |ip: &str| server().trusts(ip.parse().unwrap());
+        assert!(trusts("127.0.0.2") && trusts("::1") && trusts("::ffff:127.0.0.1"));
+        assert!(!trusts("192.0.2.1") && !trusts("::ffff:192.0.2.1"));
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use model::{ConfigRevision, MeshId, NodeId, NodeName};
+use model::{ConfigRevision, HostPort, MeshId, NodeId, NodeName};
 use serde::{Deserialize, Serialize};
 
 /// The gossip key of what a node is.
@@ -76,6 +76,10 @@ pub struct Identity {
     /// Where it gossips; filled in by [`Mesh`](crate::Mesh).
     #[serde(default)]
     pub gossip_addr: Option<SocketAddr>,
+    /// The addresses that it advertises by name. The corresponding fields above are then `None`, so
+    /// that a 0.1 node, which reads only those, uses the store's member record.
+    #[serde(default)]
+    pub named_addrs: NamedAddrs,
     /// Its zone.
     #[serde(default)]
     pub zone: Option<String>,
@@ -88,6 +92,39 @@ pub struct Identity {
     /// What it does: `store`, `proxy`.
     #[serde(default)]
     pub roles: Vec<String>,
+}
+
+/// Advertised addresses whose host is a DNS name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NamedAddrs {
+    /// The client port.
+    pub client: Option<HostPort>,
+    /// The peer port.
+    pub peer: Option<HostPort>,
+    /// The admin port.
+    pub admin: Option<HostPort>,
+}
+
+impl Identity {
+    /// The advertised address of the client port.
+    pub fn client(&self) -> Option<HostPort> {
+        advertised(self.named_addrs.client.as_ref(), self.client_addr)
+    }
+
+    /// The advertised address of the peer port.
+    pub fn peer(&self) -> Option<HostPort> {
+        advertised(self.named_addrs.peer.as_ref(), self.peer_addr)
+    }
+
+    /// The advertised address of the admin port.
+    pub fn admin(&self) -> Option<HostPort> {
+        advertised(self.named_addrs.admin.as_ref(), self.admin_addr)
+    }
+}
+
+fn advertised(name: Option<&HostPort>, ip: Option<SocketAddr>) -> Option<HostPort> {
+    name.cloned().or_else(|| ip.map(HostPort::from))
 }
 
 /// One member of a mesh that is being formed.

@@ -14,6 +14,8 @@ use telemetry::Registry;
 
 use crate::metrics;
 use crate::parts::Parts;
+use crate::readiness::Conditions;
+use crate::status::failure_tolerance;
 
 /// Answers for one node.
 pub(crate) struct NodeAnswers {
@@ -50,17 +52,22 @@ impl Answers for NodeAnswers {
 
     fn readiness(&self) -> Readiness {
         let parts = &self.parts;
-        if parts.leaving.load(Ordering::Relaxed) || parts.stopping.load(Ordering::Relaxed) {
-            return Readiness::NotReady("this node is stopping".to_owned());
-        }
+        let active = parts.in_force.borrow().clone();
         let member = |store: Store| store.status().is_member();
-        if self.parts.has_config() || self.parts.store().is_some_and(member) {
+        let conditions = Conditions {
+            is_stopping: parts.leaving.load(Ordering::Relaxed)
+                || parts.stopping.load(Ordering::Relaxed),
+            is_member: parts.store().is_some_and(member),
+            has_config: active.compiled.config.config_revision.0 > 0,
+            mesh_has_config: parts.committed().max(parts.board.newest()).0 > 0,
+            never_opened: &active.never_opened.0,
+        };
+        match conditions.obstacle() {
+            Some(why) => Readiness::NotReady(why),
             // Traffic needs no store, so its fault is told and turns nobody away.
-            Readiness::Ready {
-                fault: self.parts.store_fault(),
-            }
-        } else {
-            Readiness::NotReady("this node is in no mesh yet and has no config".to_owned())
+            None => Readiness::Ready {
+                fault: parts.store_fault(),
+            },
         }
     }
 
@@ -87,7 +94,9 @@ impl Answers for NodeAnswers {
     fn status(&self) -> Value {
         let status = self.parts.status();
         let nodes: Vec<Value> = status.nodes.iter().map(node).collect();
+        let raft = self.parts.store().map(|store| store.status());
         json!({
+            "failure_tolerance": raft.and_then(|raft| failure_tolerance(&raft, &status)),
             "mesh_id": format!("{:016x}", status.mesh_id),
             "leader": status.leader,
             "has_quorum": status.has_quorum,

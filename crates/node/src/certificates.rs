@@ -25,6 +25,8 @@ pub(crate) struct Certificates {
     pub(crate) client: Option<Arc<Credentials>>,
     /// Those of the peer port, and of calls to the others'.
     pub(crate) peer: Option<Arc<Credentials>>,
+    /// Those of the admin port.
+    pub(crate) admin: Option<Arc<Credentials>>,
 }
 
 impl Certificates {
@@ -32,11 +34,15 @@ impl Certificates {
     pub(crate) fn load(options: &NodeOptions) -> Result<Self, Fault> {
         let client = options.client_files();
         let client = client.map(|files| Credentials::load(files, Use::Clients));
-        let (peer, address) = (options.peer_files(), options.peer_addr.ip());
-        let peer = peer.map(|files| Credentials::load(files, Use::Peers(address)));
+        let host = options.addresses.peer.advertise.host().to_string();
+        let peer = options.peer_files();
+        let peer = peer.map(|files| Credentials::load_for_peers(files, &host));
+        let admin = options.admin_files();
+        let admin = admin.map(|files| Credentials::load(files, Use::Clients));
         Ok(Self {
             client: client.transpose()?,
             peer: peer.transpose()?,
+            admin: admin.transpose()?,
         })
     }
 
@@ -50,6 +56,7 @@ impl Certificates {
         for (port, credentials) in self.ports() {
             let task = match port {
                 "client" => "client certificates",
+                "admin" => "admin certificates",
                 _ => "peer certificates",
             };
             tasks.spawn(task, Arc::clone(credentials).follow());
@@ -73,7 +80,9 @@ impl Certificates {
 
     fn ports(&self) -> impl Iterator<Item = (&'static str, &Arc<Credentials>)> {
         let client = self.client.iter().map(|it| ("client", it));
-        client.chain(self.peer.iter().map(|it| ("peer", it)))
+        let peer = self.peer.iter().map(|it| ("peer", it));
+        let admin = self.admin.iter().map(|it| ("admin", it));
+        client.chain(peer).chain(admin)
     }
 }
 

@@ -260,6 +260,11 @@ impl DataKeys {
         Ok(())
     }
 
+    /// Changes whenever this node learns of a key.
+    pub(crate) fn changes(&self) -> watch::Receiver<usize> {
+        self.0.known.subscribe()
+    }
+
     fn known(&self) -> usize {
         self.state().ring.size()
     }

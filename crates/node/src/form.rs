@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use mesh_gossip::{GOSSIP_INTERVAL, HEARD_WITHIN_INTERVALS, Identity, Peers, Promised};
-use model::{MeshId, NodeId};
+use model::{HostPort, MeshId, NodeId};
 use store_disk::Promise;
 use store_raft::{Member, Store};
 use store_server::JoinError;
@@ -49,6 +49,7 @@ async fn become_member(parts: &Parts, store: &Store) {
         let known = status.wait_for(standing::was_member);
         let _ = tokio::time::timeout(MEMBERS_KNOWN, known).await;
     }
+    let has_seeds = parts.knew_peers || joins_another_node(parts).await;
     let mut listened = Duration::ZERO;
     let mut said = String::new();
     loop {
@@ -56,7 +57,12 @@ async fn become_member(parts: &Parts, store: &Store) {
             return;
         }
         let peers = parts.mesh.peers().borrow().clone();
-        let result = match next_step(&own(parts, listened >= LISTEN), &others(&peers)) {
+        let own = Own {
+            has_seeds,
+            listened: listened >= LISTEN,
+            ..own(parts)
+        };
+        let result = match next_step(&own, &others(&peers)) {
             Step::Wait(waiting) => Err(Pending {
                 why: waiting.to_string(),
                 pause: LOOK_EVERY,
@@ -95,14 +101,38 @@ impl Pending {
     }
 }
 
-fn own(parts: &Parts, listened: bool) -> Own {
+/// Whether `--join` names any node but this one. A name that does not resolve may be another node.
+async fn joins_another_node(parts: &Parts) -> bool {
+    let gossip = &parts.options.addresses.gossip;
+    let is_own = |seed: &SocketAddr| {
+        let listens = |bound: &HostPort| {
+            let covers = bound.host().is_wildcard() && seed.ip().is_loopback();
+            bound.port() == seed.port() && (covers || bound.socket_addr() == Some(*seed))
+        };
+        *seed == parts.mesh.address() || gossip.listen.iter().any(listens)
+    };
+    for seed in &parts.options.join {
+        let found = tokio::net::lookup_host(seed).await;
+        let found: Vec<SocketAddr> = found.into_iter().flatten().collect();
+        // `localhost` also has an address of the other IP version; any other address may be a peer's.
+        let is_alias = |it: &SocketAddr| {
+            it.ip().is_loopback() && it.is_ipv4() != parts.mesh.address().is_ipv4()
+        };
+        if !found.iter().any(is_own) || !found.iter().all(|it| is_own(it) || is_alias(it)) {
+            return true;
+        }
+    }
+    false
+}
+
+fn own(parts: &Parts) -> Own {
     Own {
         id: parts.node_id,
-        peer_addr: parts.options.peer_addr,
+        peer_addr: parts.options.addresses.peer.advertise.clone(),
         expect: parts.options.bootstrap_expect,
         mesh: parts.data.mesh(),
-        has_seeds: !parts.options.join.is_empty() || parts.knew_peers,
-        listened,
+        has_seeds: true,
+        listened: false,
         promise: parts.data.promise().and_then(|promise| from_disk(&promise)),
     }
 }
@@ -119,7 +149,7 @@ fn other(identity: &Identity) -> Option<Other> {
     Some(Other {
         id: identity.node_id,
         name: identity.name.clone(),
-        peer_addr: identity.peer_addr?,
+        peer_addr: identity.peer()?,
         mesh: identity.mesh_id,
         expect: identity
             .bootstrap_expect
@@ -154,7 +184,7 @@ fn from_disk(promise: &Promise) -> Option<FoundingSet> {
 }
 
 fn set<'a>(members: impl Iterator<Item = (NodeId, &'a str)>) -> Option<FoundingSet> {
-    let parsed = members.map(|(id, address)| Some((id, address.parse::<SocketAddr>().ok()?)));
+    let parsed = members.map(|(id, address)| Some((id, address.parse::<HostPort>().ok()?)));
     parsed.collect::<Option<BTreeMap<_, _>>>().map(FoundingSet)
 }
 
@@ -185,7 +215,7 @@ async fn found(
     let founders = set
         .0
         .iter()
-        .map(|(id, address)| founder(parts, *id, *address, peers));
+        .map(|(id, address)| founder(parts, *id, address, peers));
     let Some(members) = founders.collect::<Option<Vec<Member>>>() else {
         return Err(Pending::retry("a founding node was just lost from view"));
     };
@@ -198,7 +228,7 @@ async fn found(
 }
 
 /// A founding member: its id and address as promised, the rest as gossip has it.
-fn founder(parts: &Parts, id: NodeId, address: SocketAddr, peers: &Peers) -> Option<Member> {
+fn founder(parts: &Parts, id: NodeId, address: &HostPort, peers: &Peers) -> Option<Member> {
     if id == parts.node_id {
         return Some(parts.own_member());
     }
@@ -208,8 +238,8 @@ fn founder(parts: &Parts, id: NodeId, address: SocketAddr, peers: &Peers) -> Opt
         name: identity.name.to_string(),
         peer_addr: address.to_string(),
         client_addr: identity
-            .client_addr
-            .map(|address| client_address(address, identity.client_tls))
+            .client()
+            .map(|address| client_address(&address, identity.client_tls))
             .unwrap_or_default(),
     })
 }
@@ -218,7 +248,7 @@ async fn join(
     parts: &Parts,
     store: &Store,
     mesh: MeshId,
-    through: &[SocketAddr],
+    through: &[HostPort],
 ) -> Result<(), Pending> {
     let through: Vec<String> = through.iter().map(ToString::to_string).collect();
     let joined = store_server::request_join(

@@ -10,15 +10,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
 
-use model::{MeshId, NodeId, NodeName};
+use model::{HostPort, MeshId, NodeId, NodeName};
 use serde::{Deserialize, Serialize};
 
 /// The founding members of a mesh: ids and peer addresses, ordered by id.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct FoundingSet(pub(crate) BTreeMap<NodeId, SocketAddr>);
+pub(crate) struct FoundingSet(pub(crate) BTreeMap<NodeId, HostPort>);
 
 impl FoundingSet {
     /// The id of the mesh that this set founds: the same on every node without a word exchanged.
@@ -44,7 +43,7 @@ pub(crate) struct Own {
     /// Its id.
     pub(crate) id: NodeId,
     /// Where its Raft peers reach it.
-    pub(crate) peer_addr: SocketAddr,
+    pub(crate) peer_addr: HostPort,
     /// The mesh it belongs to already, as far as its disk knows; it may not be a member yet.
     pub(crate) mesh: Option<MeshId>,
     /// How many nodes found the mesh.
@@ -65,7 +64,7 @@ pub(crate) struct Other {
     /// Its name.
     pub(crate) name: NodeName,
     /// Where its Raft peers reach it.
-    pub(crate) peer_addr: SocketAddr,
+    pub(crate) peer_addr: HostPort,
     /// The mesh it belongs to, if any.
     pub(crate) mesh: Option<MeshId>,
     /// How many nodes it expects to found a mesh.
@@ -88,7 +87,7 @@ pub(crate) enum Step {
         /// The mesh.
         mesh: MeshId,
         /// Its nodes' peer addresses.
-        through: Vec<SocketAddr>,
+        through: Vec<HostPort>,
     },
 }
 
@@ -113,7 +112,7 @@ pub(crate) enum Waiting {
     /// The mesh that this node belongs to is not in reach.
     ForOwnMesh(MeshId),
     /// The promise names another peer address of this node.
-    AddressMoved(SocketAddr),
+    AddressMoved(HostPort),
     /// These nodes of the promised set have not promised it yet.
     ForPromises(Vec<NodeId>),
     /// Peers of several meshes are in reach: joining either could be wrong.
@@ -135,8 +134,9 @@ impl fmt::Display for Waiting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::ForMesh => f.write_str(
-                "no mesh answers at the --join addresses yet; start its nodes, or give \
-                 --bootstrap-expect N to found one",
+                "no mesh responds at the --join addresses yet; start its nodes. To found a new mesh \
+                 instead, remove --join on one node, or give each of N founding nodes \
+                 --bootstrap-expect N with N above 1",
             ),
             Self::Listening => f.write_str("listening whether there is a mesh already"),
             Self::ForNodes { seen, expected } => {
@@ -196,9 +196,10 @@ pub(crate) fn next_step(own: &Own, others: &[Other]) -> Step {
         _ if !own.listened => Step::Wait(Waiting::Listening),
         Some(set) => keep_promise(own, set, others),
         // Whoever else is here without a mesh was told to join one: this one.
-        None if own.expect == 1 => {
-            Step::Promise(FoundingSet(BTreeMap::from([(own.id, own.peer_addr)])))
-        }
+        None if own.expect == 1 => Step::Promise(FoundingSet(BTreeMap::from([(
+            own.id,
+            own.peer_addr.clone(),
+        )]))),
         None => choose_set(own, others),
     }
 }
@@ -210,7 +211,7 @@ fn return_to(mesh: MeshId, own: &Own, others: &[Other]) -> Step {
         return keep_promise(own, set, others);
     }
     let members = others.iter().filter(|other| other.mesh == Some(mesh));
-    let through: Vec<SocketAddr> = members.map(|other| other.peer_addr).collect();
+    let through: Vec<HostPort> = members.map(|other| other.peer_addr.clone()).collect();
     if through.is_empty() {
         Step::Wait(Waiting::ForOwnMesh(mesh))
     } else {
@@ -251,19 +252,15 @@ fn existing_mesh(own: &Own, promise: Option<&FoundingSet>, others: &[Other]) -> 
             let members = others.iter().filter(|other| other.mesh.is_some());
             Some(Step::Join {
                 mesh,
-                through: members.map(|other| other.peer_addr).collect(),
+                through: members.map(|other| other.peer_addr.clone()).collect(),
             })
         }
     }
 }
 
 fn keep_promise(own: &Own, set: &FoundingSet, others: &[Other]) -> Step {
-    if let Some(&promised) = set
-        .0
-        .get(&own.id)
-        .filter(|&&promised| promised != own.peer_addr)
-    {
-        return Step::Wait(Waiting::AddressMoved(promised));
+    if let Some(promised) = set.0.get(&own.id).filter(|it| **it != own.peer_addr) {
+        return Step::Wait(Waiting::AddressMoved(promised.clone()));
     }
     // A node that is in the set's mesh kept its promise.
     let kept =
@@ -304,17 +301,20 @@ fn choose_set(own: &Own, others: &[Other]) -> Step {
         return Step::Promise(set.clone());
     }
     // Whoever is free, with the size of the smallest set that it may promise.
-    let mut free = BTreeMap::from([(own.id, (own.peer_addr, at_least))]);
+    let mut free = BTreeMap::from([(own.id, (&own.peer_addr, at_least))]);
     for other in founders() {
         let promise = other.promise.as_ref();
         if promise.is_none_or(|set| is_lost(set, own, others)) {
-            free.insert(other.id, (other.peer_addr, least(promise)));
+            free.insert(other.id, (&other.peer_addr, least(promise)));
         }
     }
     // The smallest set that enough of them may promise: none has to wait for those who may not.
     let set = (own.expect..=free.len()).find_map(|size| {
         let may = free.iter().filter(|(_, (_, least))| *least <= size);
-        let set: BTreeMap<_, _> = may.map(|(id, (at, _))| (*id, *at)).take(size).collect();
+        let set: BTreeMap<_, _> = may
+            .map(|(id, (at, _))| (*id, (*at).clone()))
+            .take(size)
+            .collect();
         (set.len() == size).then_some(FoundingSet(set))
     });
     let Some(set) = set else {

@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use store_raft::{Role, Store};
 use telemetry::Registry;
@@ -50,18 +51,28 @@ impl Collector for NodeCollector {
             figures.extend(store(&open));
             figures.extend(raft(&open));
             figures.extend(soundness(&open));
+            figures.extend(tolerance(&parts, &open));
         }
         for (name, help, value) in figures {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
         }
-        Ok(())
+        let dropped = ConstCounter::new(telemetry::dropped_log_lines());
+        let help = "Log lines that were dropped because stderr was blocked or failed";
+        let kind = dropped.metric_type();
+        dropped.encode(encoder.encode_descriptor("skein_log_lines_dropped", help, None, kind)?)
     }
+}
+
+fn tolerance(parts: &Parts, store: &Store) -> Option<Figure> {
+    let spare = crate::status::failure_tolerance(&store.status(), &parts.status())?;
+    let help = "How many more voters may fail before the store loses its quorum";
+    Some(("skein_raft_failure_tolerance", help, count(spare)))
 }
 
 fn config(parts: &Parts) -> [Figure; 4] {
     let in_force = parts.in_force.borrow().clone();
-    let refused = in_force.compiled.refused.len();
+    let refused = parts.refused(&in_force).len();
     let (revision, faults) = ("skein_config_revision", parts.tasks.faults().len());
     let help = "The config revision in force on this node";
     [

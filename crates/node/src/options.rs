@@ -7,10 +7,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use model::NodeName;
-use store_raft::COMPARE_EVERY;
+use model::{HostPort, NodeName};
+use store_raft::{COMPARE_EVERY, Timings};
 use store_server::{LEASE_TTL_MIN, Limits, QUOTA_BYTES, REQUEST_BYTES, TXN_OPS};
 use tls::{Files, Named};
+
+use crate::addresses::Addresses;
 
 /// How long requests under way get when the node stops. With what comes after it, less than what supervisors
 /// wait for.
@@ -20,6 +22,8 @@ const EXPECT_MAX: usize = 9;
 /// As many threads of the control runtime as serve the store of a large mesh; a task that another thread
 /// is woken for costs more than one that waits its turn, so there are few.
 const CONTROL_THREADS_DEFAULT_MAX: usize = 4;
+/// The shortest progress interval of a watch, as in etcd.
+const WATCH_PROGRESS_MIN: Duration = Duration::from_millis(100);
 /// More workers or control threads than this are surely a mistake.
 const WORKERS_MAX: usize = 1024;
 
@@ -30,14 +34,8 @@ pub struct NodeOptions {
     pub name: NodeName,
     /// Where its identity, log, snapshots and last-known-good config live.
     pub data_dir: PathBuf,
-    /// Where clients reach the store.
-    pub client_addr: SocketAddr,
-    /// Where the other members reach its Raft.
-    pub peer_addr: SocketAddr,
-    /// Where the other nodes gossip with it (UDP).
-    pub gossip_addr: SocketAddr,
-    /// Where metrics and status are served.
-    pub admin_addr: SocketAddr,
+    /// Where its ports listen, and what they advertise.
+    pub addresses: Addresses,
     /// How many nodes found the mesh together.
     pub bootstrap_expect: usize,
     /// Gossip addresses, `HOST:PORT`, of nodes to join.
@@ -52,7 +50,7 @@ pub struct NodeOptions {
     pub labels: BTreeMap<String, String>,
     /// Proxy worker threads.
     pub workers: usize,
-    /// Threads of store, mesh and admin.
+    /// Threads of the store.
     pub control_threads: usize,
     /// Where a Listener with `bind: ":8080"` binds.
     pub proxy_ip: IpAddr,
@@ -66,12 +64,16 @@ pub struct NodeOptions {
     pub drain_time: Duration,
     /// Bytes of each file of the log, 4 KiB to 1 GiB. A small one makes snapshots and purges frequent.
     pub log_file_bytes: Option<u64>,
+    /// Raft's heartbeat interval and election timeout.
+    pub timings: Timings,
     /// The store's limits.
     pub limits: Limits,
     /// The certificates of the client port.
     pub client_tls: TlsFiles,
     /// The certificates of the peer port, and of calls to those of other nodes.
     pub peer_tls: TlsFiles,
+    /// The certificates of the admin port.
+    pub admin_tls: TlsFiles,
     /// Where and how often it saves snapshots by itself, if it does.
     pub snapshots: Option<SnapshotSchedule>,
 }
@@ -118,6 +120,12 @@ const PEER_TLS: TlsFlags = TlsFlags {
     trusted_ca: "--peer-trusted-ca-file",
 };
 
+const ADMIN_TLS: TlsFlags = TlsFlags {
+    cert: "--admin-cert-file",
+    key: "--admin-key-file",
+    trusted_ca: "--admin-trusted-ca-file",
+};
+
 impl TlsFiles {
     /// Whether any of them is given.
     pub(crate) fn are_given(&self) -> bool {
@@ -157,17 +165,23 @@ impl TlsFiles {
 /// The settings cannot be meant.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OptionsError {
-    /// Others must reach the address, and nobody reaches a wildcard.
+    /// No one can connect to a wildcard.
     #[error(
-        "--{flag} {address}: the other nodes are told this address, so it must be one of this \
-         machine's own; give its IP"
+        "--advertise-{port}-addr {address}: others connect to this address, so it cannot be a \
+         wildcard; give an IP address or a name of this machine"
     )]
     Wildcard {
-        /// The flag.
-        flag: &'static str,
-        /// Its value.
-        address: SocketAddr,
+        /// The port.
+        port: &'static str,
+        /// What it would advertise.
+        address: HostPort,
     },
+    /// Gossip has one socket.
+    #[error("--gossip-addr takes one address; use 0.0.0.0:PORT to listen on all interfaces")]
+    SeveralGossipAddresses,
+    /// Progress notifications without a pause.
+    #[error("--watch-progress-notify-interval must be at least 100ms")]
+    WatchProgress,
     /// Plain text off loopback.
     #[error(
         "--{flag} {address} is not on loopback and speaks plain text; {remedy}use a loopback \
@@ -177,8 +191,8 @@ pub enum OptionsError {
         /// The flag.
         flag: &'static str,
         /// Its value.
-        address: SocketAddr,
-        /// The settings that help, if there are.
+        address: HostPort,
+        /// The settings that help.
         remedy: &'static str,
     },
     /// A certificate without its key, or the like.
@@ -194,7 +208,7 @@ pub enum OptionsError {
         "--gossip-addr {0} is not on loopback; make a key with `skein keygen -o gossip.key`, give \
          it to every node and start each with --gossip-key-file gossip.key (or --insecure)"
     )]
-    NoGossipKey(SocketAddr),
+    NoGossipKey(HostPort),
     /// No or too many founding nodes.
     #[error("--bootstrap-expect {0}: give 1 to {EXPECT_MAX}; 3 or 5 are usual")]
     Expect(usize),
@@ -246,14 +260,10 @@ pub enum OptionsError {
 impl NodeOptions {
     /// The defaults for a node of this name.
     pub fn new(name: NodeName) -> Self {
-        let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         Self {
             name,
             data_dir: PathBuf::from("./skein-data"),
-            client_addr: local(2379),
-            peer_addr: local(2380),
-            gossip_addr: local(7946),
-            admin_addr: local(9901),
+            addresses: Addresses::default(),
             bootstrap_expect: 1,
             join: Vec::new(),
             gossip_key_file: None,
@@ -268,31 +278,34 @@ impl NodeOptions {
             drain_delay: Duration::ZERO,
             drain_time: DRAIN_TIME,
             log_file_bytes: None,
+            timings: Timings::default(),
             limits: Limits::default(),
             client_tls: TlsFiles::default(),
             snapshots: None,
             peer_tls: TlsFiles::default(),
+            admin_tls: TlsFiles::default(),
         }
     }
 
     /// Checks the rules that hold among the settings.
     pub fn check(&self) -> Result<(), OptionsError> {
-        let told = [
-            ("client-addr", self.client_addr),
-            ("peer-addr", self.peer_addr),
-            ("gossip-addr", self.gossip_addr),
-        ];
-        for (flag, address) in told {
-            if address.ip().is_unspecified() {
-                return Err(OptionsError::Wildcard { flag, address });
+        for (port, addresses) in self.addresses.by_name() {
+            if addresses.advertise.host().is_wildcard() {
+                let address = addresses.advertise.clone();
+                return Err(OptionsError::Wildcard { port, address });
             }
+        }
+        if self.addresses.gossip.listen.len() > 1 {
+            return Err(OptionsError::SeveralGossipAddresses);
         }
         if !self.insecure {
             self.check_plain()?;
-            if !self.gossip_addr.ip().is_loopback() && self.gossip_key_file.is_none() {
-                return Err(OptionsError::NoGossipKey(self.gossip_addr));
+            if let (Some(address), None) = (self.addresses.gossip.exposed(), &self.gossip_key_file)
+            {
+                return Err(OptionsError::NoGossipKey(address.clone()));
             }
         }
+        self.admin_tls.check(ADMIN_TLS)?;
         self.client_tls.check(CLIENT_TLS)?;
         self.peer_tls.check(PEER_TLS)?;
         if self.peer_tls.cert.is_some() && self.peer_tls.trusted_ca.is_none() {
@@ -335,29 +348,38 @@ impl NodeOptions {
         self.peer_tls.files(PEER_TLS)
     }
 
+    /// The files of the admin port, if it speaks TLS.
+    pub(crate) fn admin_files(&self) -> Option<Files> {
+        self.admin_tls.files(ADMIN_TLS)
+    }
+
+    /// Whether admin clients off loopback may read more than `/ready` and `/metrics`.
+    pub(crate) fn trusts_remote_admin_clients(&self) -> bool {
+        self.insecure || self.admin_tls.trusted_ca.is_some()
+    }
+
     fn check_plain(&self) -> Result<(), OptionsError> {
         let remedy = "give --client-cert-file and --client-key-file, ";
         let of_peer = "give --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, ";
         let plain = [
             (
                 "client-addr",
-                self.client_addr,
+                &self.addresses.client,
                 remedy,
                 self.client_tls.are_given(),
             ),
             (
                 "peer-addr",
-                self.peer_addr,
+                &self.addresses.peer,
                 of_peer,
                 self.peer_tls.are_given(),
             ),
-            ("admin-addr", self.admin_addr, "", false),
         ];
-        for (flag, address, remedy, is_tls) in plain {
-            if !is_tls && !address.ip().is_loopback() {
+        for (flag, port, remedy, is_tls) in plain {
+            if let Some(address) = port.exposed().filter(|_| !is_tls) {
                 return Err(OptionsError::Plain {
                     flag,
-                    address,
+                    address: address.clone(),
                     remedy,
                 });
             }
@@ -378,6 +400,9 @@ impl NodeOptions {
         }
         if !QUOTA_BYTES.contains(&limits.quota_bytes) {
             return Err(OptionsError::Quota(limits.quota_bytes));
+        }
+        if limits.watch_progress_every < WATCH_PROGRESS_MIN {
+            return Err(OptionsError::WatchProgress);
         }
         Ok(())
     }

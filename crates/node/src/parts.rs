@@ -4,18 +4,17 @@
 //! handed this.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::{Instant, SystemTime};
 
 use control_api::v1;
-use lifecycle::Tasks;
+use lifecycle::{Executor, Tasks};
 use mesh_gossip::{
     Facts, Identity, KeyRing, ListenerFact, Mesh, NodeState, RefusedResource, Warning,
 };
 use mesh_health::HealthView;
-use model::{ConfigRevision, NodeId, Version};
+use model::{ConfigRevision, HostPort, NodeId, Version};
 use proxy_dns::Names;
 use proxy_server::ProxyServer;
 use proxy_server::probe::Reports;
@@ -42,14 +41,6 @@ use crate::traffic::Traffic;
 
 /// So many registered endpoints are told that cannot be read; the metrics tell how many there are.
 const ENDPOINTS_TOLD_MAX: usize = 3;
-
-/// Which life of the node this is: microseconds since 1970 grow with every start.
-pub(crate) fn generation(started: SystemTime) -> u64 {
-    let since = started
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .unwrap_or_default();
-    u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
-}
 
 /// One running node.
 pub(crate) struct Parts {
@@ -93,6 +84,10 @@ pub(crate) struct Parts {
     /// How the scheduled snapshots went.
     pub(crate) snapshots: Tally,
     pub(crate) tasks: Tasks,
+    /// Runs gossip, DNS discovery and the admin port.
+    pub(crate) mesh_executor: Executor,
+    /// Runs health checks and merges their results.
+    pub(crate) health_executor: Executor,
 }
 
 impl Parts {
@@ -143,9 +138,9 @@ impl Parts {
         Member {
             id: self.node_id,
             name: self.options.name.to_string(),
-            peer_addr: self.options.peer_addr.to_string(),
+            peer_addr: self.options.addresses.peer.advertise.to_string(),
             client_addr: client_address(
-                self.options.client_addr,
+                &self.options.addresses.client.advertise,
                 self.options.client_tls.are_given(),
             ),
         }
@@ -169,10 +164,11 @@ impl Parts {
         let mut facts = first_facts(&self.options, &self.data);
         facts.identity.gossip_addr = Some(self.mesh.address());
         let in_force = self.in_force.borrow().clone();
+        let refused = self.refused(&in_force);
         facts.state = NodeState {
             config_revision: in_force.compiled.config.config_revision,
-            refused: in_force.compiled.refused.iter().map(refused).collect(),
-            refused_count: in_force.compiled.refused.len(),
+            refused_count: refused.len(),
+            refused,
             warnings: self.warnings(),
             listeners: listener_facts(&in_force),
             listener_count: in_force.listeners.len(),
@@ -182,6 +178,17 @@ impl Parts {
             load_percent: self.load_told.load(Ordering::Relaxed),
         };
         facts
+    }
+
+    /// The resources that did not compile, and the clusters whose TLS files cannot be used.
+    pub(crate) fn refused(&self, active: &InForce) -> Vec<RefusedResource> {
+        let errors = self.proxy.cluster_errors().borrow().clone();
+        let clusters = errors.iter().map(|it| RefusedResource {
+            resource: format!("Cluster/{}", it.name),
+            fault: it.error.to_string(),
+        });
+        let compiled = active.compiled.refused.iter().map(refused);
+        compiled.chain(clusters).collect()
     }
 
     /// What registered badly or is not resolved: told, and no resource that is behind.
@@ -265,7 +272,7 @@ impl Parts {
 }
 
 /// Where clients reach a node, as its member record has it: a scheme says that it is not plain.
-pub(crate) fn client_address(address: SocketAddr, is_tls: bool) -> String {
+pub(crate) fn client_address(address: &HostPort, is_tls: bool) -> String {
     if is_tls {
         format!("https://{address}")
     } else {
@@ -275,22 +282,30 @@ pub(crate) fn client_address(address: SocketAddr, is_tls: bool) -> String {
 
 /// What a node tells before anything runs.
 pub(crate) fn first_facts(options: &NodeOptions, data: &DataDir) -> Facts {
-    let identity = Identity {
+    let addresses = &options.addresses;
+    let [client, peer, admin] =
+        [&addresses.client, &addresses.peer, &addresses.admin].map(|port| &port.advertise);
+    let by_name = |address: &HostPort| address.socket_addr().is_none().then(|| address.clone());
+    let mut identity = Identity {
         node_id: data.identity().node_id,
         name: options.name.clone(),
         mesh_id: data.mesh(),
         promise: data.promise().as_ref().map(form::to_gossip),
         bootstrap_expect: u32::try_from(options.bootstrap_expect).ok(),
-        client_addr: Some(options.client_addr),
+        client_addr: client.socket_addr(),
         client_tls: options.client_tls.are_given(),
-        peer_addr: Some(options.peer_addr),
-        admin_addr: Some(options.admin_addr),
+        peer_addr: peer.socket_addr(),
+        admin_addr: admin.socket_addr(),
         gossip_addr: None,
+        named_addrs: Default::default(),
         zone: options.zone.clone(),
         labels: options.labels.clone(),
         version: telemetry::VERSION.to_owned(),
         roles: vec!["store".to_owned(), "proxy".to_owned()],
     };
+    identity.named_addrs.client = by_name(client);
+    identity.named_addrs.peer = by_name(peer);
+    identity.named_addrs.admin = by_name(admin);
     Facts {
         identity,
         state: NodeState::default(),

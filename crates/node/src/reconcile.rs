@@ -16,12 +16,14 @@ use proxy_server::ListenerOutcome;
 use store_mvcc::Image;
 use store_raft::Store;
 use tokio::sync::watch;
+use tokio::time::{Interval, MissedTickBehavior};
 
 use crate::images::{Images, Sound};
 use crate::last_known_good::{LastKnownGood, LoadError};
 use crate::names;
 use crate::options::NodeOptions;
 use crate::parts::{Parts, target};
+use crate::readiness::NeverOpened;
 
 /// How often a listener that could not be opened is tried again: its port may be free by then.
 const RETRY_LISTENERS: Duration = Duration::from_secs(2);
@@ -35,6 +37,8 @@ pub(crate) struct InForce {
     pub(crate) compiled: Compiled,
     /// What became of each listener.
     pub(crate) listeners: Vec<ListenerOutcome>,
+    /// Those of them that have never been open.
+    pub(crate) never_opened: NeverOpened,
     /// The mesh whose config it is.
     pub(crate) mesh_id: Option<MeshId>,
     /// It is the last-known-good, not yet compared with the store: what was refused is not known.
@@ -53,6 +57,7 @@ pub(crate) fn from_disk(options: &NodeOptions) -> Result<InForce, LoadError> {
     Ok(InForce {
         compiled,
         listeners: Vec::new(),
+        never_opened: NeverOpened::default(),
         mesh_id: kept.mesh_id,
         from_disk: true,
     })
@@ -69,6 +74,7 @@ pub(crate) fn nothing(options: &NodeOptions) -> InForce {
     InForce {
         compiled,
         listeners: Vec::new(),
+        never_opened: NeverOpened::default(),
         mesh_id: None,
         from_disk: true,
     }
@@ -76,7 +82,8 @@ pub(crate) fn nothing(options: &NodeOptions) -> InForce {
 
 /// Follows the store's images for as long as this node runs.
 pub(crate) async fn follow(parts: Arc<Parts>) {
-    let store = opened(&parts).await;
+    let mut retry = Retry::new(&parts);
+    let store = opened(&parts, &mut retry).await;
     let serves = parts.has_config() || store.image().config_revision().0 > 0;
     if !serves {
         skip_history(store.images(), store.caught_up(), CATCH_UP).await;
@@ -98,7 +105,30 @@ pub(crate) async fn follow(parts: Arc<Parts>) {
                     broke = done.is_err().then_some(revision);
                 }
             }
-            () = tokio::time::sleep(RETRY_LISTENERS), if some_failed(&parts) => retry_listeners(&parts).await,
+            () = retry.due(), if some_failed(&parts) => retry_listeners(&parts).await,
+        }
+    }
+}
+
+/// When what failed is tried again. It outlives each wait, so writes to the store do not postpone it.
+struct Retry {
+    timer: Interval,
+    data_keys: watch::Receiver<usize>,
+}
+
+impl Retry {
+    fn new(parts: &Parts) -> Self {
+        let mut timer = tokio::time::interval(RETRY_LISTENERS);
+        timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let data_keys = parts.data_keys.changes();
+        Self { timer, data_keys }
+    }
+
+    /// Waits for the timer, or for a data key that may open a Secret.
+    async fn due(&mut self) {
+        tokio::select! {
+            _ = self.timer.tick() => {}
+            Ok(()) = self.data_keys.changed() => {}
         }
     }
 }
@@ -118,11 +148,11 @@ async fn skip_history(
 }
 
 /// Waits for the store, however long it takes to open. Listeners do not wait for it.
-async fn opened(parts: &Arc<Parts>) -> Store {
+async fn opened(parts: &Arc<Parts>, retry: &mut Retry) -> Store {
     loop {
         tokio::select! {
             store = parts.opened() => return store,
-            () = tokio::time::sleep(RETRY_LISTENERS), if some_failed(parts) => retry_listeners(parts).await,
+            () = retry.due(), if some_failed(parts) => retry_listeners(parts).await,
         }
     }
 }
@@ -181,6 +211,7 @@ async fn bring_into_force(parts: &Arc<Parts>, image: Image) -> Result<(), Broke>
     let mesh_id = parts.data.mesh();
     let in_force = InForce {
         compiled,
+        never_opened: previous.never_opened.after(&previous.listeners, &listeners),
         listeners,
         mesh_id,
         from_disk: false,
@@ -210,6 +241,7 @@ fn keep_previous(parts: &Parts, previous: &InForce, revision: ConfigRevision) {
     let from_disk = previous.from_disk;
     parts.in_force.send_replace(Arc::new(InForce {
         compiled,
+        never_opened: previous.never_opened.clone(),
         listeners,
         mesh_id,
         from_disk,
@@ -284,6 +316,7 @@ async fn retry_listeners(parts: &Arc<Parts>) {
     let from_disk = in_force.from_disk;
     parts.in_force.send_replace(Arc::new(InForce {
         compiled,
+        never_opened: in_force.never_opened.after(&in_force.listeners, &listeners),
         listeners,
         mesh_id,
         from_disk,

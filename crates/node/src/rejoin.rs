@@ -35,9 +35,7 @@ pub(crate) async fn can_begin_anew(parts: &Parts, fault: &str) {
     let (tls, me) = (parts.certificates.dialer(), parts.own_member());
     loop {
         let peers = parts.mesh.peers().borrow().clone();
-        let through = peers
-            .alive()
-            .filter_map(|peer| peer.facts.identity.peer_addr);
+        let through = peers.alive().filter_map(|peer| peer.facts.identity.peer());
         let through: Vec<String> = through.map(|address| address.to_string()).collect();
         match store_server::request_record(tls.as_ref(), &through, &me, mesh).await {
             Ok(_) => match prepare(parts).await {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use lifecycle::{Shutdown, ShutdownTrigger, Tasks, terminate_signal};
+use lifecycle::{Executor, Shutdown, ShutdownTrigger, Tasks, supervisor, terminate_signal};
 use mesh_gossip::{GOSSIP_INTERVAL, GossipConfig, KeyError, KeyRing, Mesh, WrongKey};
 use mesh_health::HealthView;
 use proxy_server::ProxyServer;
@@ -26,16 +26,16 @@ use crate::committed::Committed;
 use crate::data_keys;
 use crate::last_known_good::DiskCopy;
 use crate::options::NodeOptions;
-use crate::parts::{GossipLiveness, Parts, first_facts, generation};
-use crate::scheduled::{self, Tally};
-use crate::serve::{self, Ports, Serving, Sockets};
+use crate::parts::{GossipLiveness, Parts, first_facts};
+use crate::scheduled::Tally;
+use crate::serve::{self, Ports, Serving};
+use crate::sockets::{AddressError, Sockets};
 use crate::store_state::StoreState;
 use crate::traffic::Traffic;
-use crate::{
-    form, health, known_peers, load, names, process, reconcile, registrations, rejoin, telling,
-};
+use crate::{generation, known_peers, process, reconcile, rejoin};
 
 mod lives;
+mod tasks;
 
 use lives::{Earlier, End};
 
@@ -78,10 +78,7 @@ pub enum RunError {
     WrongKey(WrongKey),
     /// An address cannot be bound.
     #[error("{0}")]
-    Bind(#[from] serve::BindError),
-    /// The admin address cannot be bound.
-    #[error("{0}")]
-    Admin(#[from] admin::StartError),
+    Address(#[from] AddressError),
     /// The store cannot start.
     #[error("{0}")]
     Store(#[from] store_raft::StartError),
@@ -96,20 +93,24 @@ pub enum RunError {
     System(#[from] std::io::Error),
 }
 
-/// Runs a node until SIGTERM or SIGINT; returns when everything is drained.
+/// Runs a node until SIGTERM, SIGINT or SIGQUIT; returns when everything is drained.
 ///
 /// # Errors
 /// [`RunError`], when it cannot start, or must not go on.
 pub fn run(options: NodeOptions) -> Result<(), RunError> {
     process::raise_file_limit();
     let runtime = control_runtime(options.control_threads)?;
-    let result = runtime.block_on(lives::live(options));
+    runtime.spawn(supervisor::feed_watchdog());
+    let result = runtime.block_on(async {
+        lifecycle::ignore_reload_signals()?;
+        lives::live(options).await
+    });
     // Whatever still blocks (a slow disk) must not hold up the exit for long.
     runtime.shutdown_timeout(Duration::from_secs(2));
     result
 }
 
-/// Where all but the traffic runs, which has threads of its own.
+/// Where Raft and the store's ports run.
 fn control_runtime(threads: usize) -> std::io::Result<Runtime> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
@@ -134,7 +135,7 @@ async fn assemble(options: NodeOptions, earlier: Option<Earlier>) -> Result<Asse
     let certificates = Certificates::load(&options)?;
     let mut registry = Registry::default();
     // A port that is taken must be said before any traffic is taken.
-    let sockets = Sockets::bind(&options).await?;
+    let sockets = Sockets::bind(&options.addresses).await?;
     let applied_before = earlier.as_ref().map(|it| it.applied);
     let traffic = match earlier {
         Some(earlier) => earlier.traffic,
@@ -142,16 +143,21 @@ async fn assemble(options: NodeOptions, earlier: Option<Earlier>) -> Result<Asse
     };
     traffic.proxy.metrics().register(&mut registry);
     let started = SystemTime::now();
-    let generation = generation(started);
+    let generation = generation::next(&options.data_dir, started);
     let known_peers = known_peers::load(&options.data_dir);
     let knew_peers = !known_peers.is_empty();
-    let mesh = Arc::new(start_mesh(
-        &options,
-        traffic.gossip_keys.clone(),
-        known_peers,
-        &data,
+    let mut facts = first_facts(&options, &data);
+    facts.identity.gossip_addr = Some(sockets.gossip_advertise);
+    let gossip = GossipConfig {
         generation,
-    )?);
+        bind: sockets.gossip_bind,
+        seeds: [options.join.clone(), known_peers].concat(),
+        keys: traffic.gossip_keys.clone(),
+        interval: GOSSIP_INTERVAL,
+        facts,
+    };
+    let mesh_executor = Executor::start("mesh")?;
+    let mesh = Arc::new(mesh_executor.host(|| Mesh::start(gossip))?);
     mesh.counters().register(&mut registry);
     certificates.register(&mut registry);
     let prober = Prober::with_keys(Arc::new(traffic.data_keys.clone()));
@@ -179,6 +185,8 @@ async fn assemble(options: NodeOptions, earlier: Option<Earlier>) -> Result<Asse
         board: crate::status::StatusBoard::default(),
         snapshots: Tally::default(),
         tasks: Tasks::default(),
+        mesh_executor,
+        health_executor: Executor::start_low_priority("health")?,
         reports: prober.reports(),
         load_percent: AtomicU8::new(0),
         load_told: AtomicU8::new(0),
@@ -206,7 +214,8 @@ async fn live(
     } = assembled;
     let (stop, shutdown) = ShutdownTrigger::new();
     let (ports, serving) = serve::start(&parts, sockets, registry, &shutdown);
-    start_tasks(&parts, prober);
+    tasks::start(&parts, prober);
+    supervisor::ready();
 
     let result = tokio::select! {
         signal = noticed(&parts, &mut signal) => told_to_stop(&parts, signal),
@@ -247,6 +256,7 @@ async fn noticed(
     signal: impl Future<Output = std::io::Result<&'static str>>,
 ) -> std::io::Result<&'static str> {
     let signal = signal.await?;
+    supervisor::stopping();
     let delay = parts.options.drain_delay;
     if !delay.is_zero() {
         parts.leaving.store(true, Ordering::Relaxed);
@@ -286,6 +296,7 @@ async fn keep_store(
         config = config.with_log_files_of(bytes);
     }
     config.peer_tls = parts.certificates.dialer();
+    config.timings = parts.options.timings;
     config.compare_every = parts.options.compare_every;
     let begun = Instant::now();
     match Store::start(config.clone()).await {
@@ -294,7 +305,16 @@ async fn keep_store(
             let server = serve_store(parts, &store, shutdown);
             ports.open_to_peers(&store, &server);
             let name = &parts.options.name;
-            tracing::info!(%name, id = %parts.node_id, data_dir = %parts.options.data_dir.display(), "node started");
+            let addresses = &parts.options.addresses;
+            tracing::info!(
+                %name,
+                id = %parts.node_id,
+                data_dir = %parts.options.data_dir.display(),
+                client_addr = %addresses.client.advertise,
+                peer_addr = %addresses.peer.advertise,
+                gossip_addr = %parts.mesh.address(),
+                "node started"
+            );
             tokio::select! {
                 () = store.ran_out_of_room() => {}
                 () = serve_clients(parts, ports, &store, &server) => {}
@@ -387,58 +407,6 @@ fn gossip_keys(options: &NodeOptions) -> Result<KeyRing, KeyError> {
     }
 }
 
-fn start_mesh(
-    options: &NodeOptions,
-    keys: KeyRing,
-    known_peers: Vec<String>,
-    data: &DataDir,
-    generation: u64,
-) -> Result<Mesh, RunError> {
-    let mut seeds = options.join.clone();
-    seeds.extend(known_peers);
-    Ok(Mesh::start(GossipConfig {
-        generation,
-        bind: options.gossip_addr,
-        seeds,
-        keys,
-        interval: GOSSIP_INTERVAL,
-        facts: first_facts(options, data),
-    })?)
-}
-
-fn start_tasks(parts: &Arc<Parts>, prober: Prober) {
-    let tasks = &parts.tasks;
-    let mesh = Arc::clone(parts);
-    tasks.spawn("watch over gossip", async move {
-        mesh.tasks.record(mesh.mesh.ended().await);
-        std::future::pending().await
-    });
-    parts.certificates.follow(tasks);
-    tasks.spawn("last-known-good", reconcile::save(Arc::clone(parts)));
-    tasks.spawn("reconcile", reconcile::follow(Arc::clone(parts)));
-    tasks.spawn("data keys", data_keys::share(Arc::clone(parts)));
-    tasks.spawn("endpoints", registrations::follow(Arc::clone(parts)));
-    tasks.spawn(
-        "last-known endpoints",
-        registrations::save(Arc::clone(parts)),
-    );
-    let asking = Arc::clone(parts);
-    tasks.spawn("names", async move { asking.names.run().await });
-    tasks.spawn("last-known names", names::save(Arc::clone(parts)));
-    tasks.spawn("names that fail", names::tell(Arc::clone(parts)));
-    tasks.spawn("health", health::share(Arc::clone(parts), prober));
-    tasks.spawn("load", load::measure(Arc::clone(parts)));
-    tasks.spawn("scheduled snapshots", scheduled::save(Arc::clone(parts)));
-    tasks.spawn("known peers", known_peers::remember(Arc::clone(parts)));
-    let (forming, facts) = (Arc::clone(parts), Arc::clone(parts));
-    tasks.spawn("forming", async move {
-        form::be_member(&forming).await;
-        std::future::pending().await
-    });
-    tasks.spawn("facts", telling::tell_facts(facts));
-    tasks.spawn("revisions", telling::note_revisions(Arc::clone(parts)));
-}
-
 /// A wrong key stops a node that never was in a mesh; one that was may be right against its seeds.
 async fn wrong_key(parts: &Parts) -> WrongKey {
     let wrong = parts.mesh.wrong_key().await;
@@ -460,7 +428,8 @@ async fn hand_over(parts: &Parts) -> bool {
     let Some(store) = parts.store().filter(leads_others) else {
         return false;
     };
-    let handed = tokio::time::timeout(HAND_OVER, store.transfer_leadership(None)).await;
+    let limit = HAND_OVER.max(parts.options.timings.election_min);
+    let handed = tokio::time::timeout(limit, store.transfer_leadership(None)).await;
     if !matches!(handed, Ok(Ok(()))) {
         tracing::warn!("leadership was not handed over; the others elect");
     }
@@ -478,7 +447,8 @@ async fn end_ports(parts: &Parts, stop: &ShutdownTrigger, mut serving: Serving, 
             // Other nodes still send a leader what their clients write.
             let mut status = store.status_watch();
             let succeeded = status.wait_for(|now| now.role != Role::Leader && now.leader.is_some());
-            if tokio::time::timeout(SUCCESSION, succeeded).await.is_err() {
+            let limit = SUCCESSION.max(2 * parts.options.timings.election_min);
+            if tokio::time::timeout(limit, succeeded).await.is_err() {
                 tracing::warn!("no other node leads yet");
             }
         }

@@ -1,12 +1,9 @@
 //! The node's ports: client, peer, admin.
 //!
-//! Owns their sockets and the services on each. Binds everything before anything is served, so that
-//! a port that is taken is one clear line at the start. Then all are served at once: what needs the
-//! store is refused until it is open.
+//! Owns the services on each. All are served at once: what needs the store is refused until it is open.
 
 mod port;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +11,7 @@ use admin::{AdminServer, Answers};
 use control_api::MESSAGE_BYTES_MAX;
 use control_api::v1::config_server::ConfigServer;
 use control_api::v1::mesh_server::MeshServer;
+use futures_util::future::join_all;
 use lifecycle::{Shutdown, ShutdownTrigger, Tasks};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -28,8 +26,8 @@ use tokio::time::timeout;
 use crate::answers::NodeAnswers;
 use crate::control::config::ConfigService;
 use crate::control::mesh::MeshService;
-use crate::options::NodeOptions;
 use crate::parts::Parts;
+use crate::sockets::Sockets;
 
 use port::Port;
 
@@ -48,41 +46,6 @@ const PEER_CALLS_MAX: u32 = 200;
 const CLOSE: Duration = Duration::from_secs(1);
 /// The same for those of other nodes: enough for answers under way.
 const CLOSE_PEERS: Duration = Duration::from_millis(500);
-
-/// An address cannot be bound.
-#[derive(Debug, thiserror::Error)]
-#[error("--{flag} {address}: {source}; stop what uses it (`ss -ltnp`) or give another address")]
-pub struct BindError {
-    flag: &'static str,
-    address: SocketAddr,
-    source: std::io::Error,
-}
-
-/// The bound sockets of one node.
-pub(crate) struct Sockets {
-    client: TcpListener,
-    peer: TcpListener,
-    admin: AdminServer,
-}
-
-impl Sockets {
-    /// Binds all three.
-    pub(crate) async fn bind(options: &NodeOptions) -> Result<Self, crate::RunError> {
-        let bind = async |flag, address| {
-            let listener = TcpListener::bind(address).await;
-            listener.map_err(|source| BindError {
-                flag,
-                address,
-                source,
-            })
-        };
-        Ok(Self {
-            client: bind("client-addr", options.client_addr).await?,
-            peer: bind("peer-addr", options.peer_addr).await?,
-            admin: AdminServer::bind(options.admin_addr).await?,
-        })
-    }
-}
 
 /// The servers, which end one after the other: each receiver hears when its server has.
 pub(crate) struct Serving {
@@ -181,15 +144,20 @@ pub(crate) fn start(
 ) -> (Ports, Serving) {
     let [at_client, at_peer, at_admin] = strangers(&mut registry);
     let answers = Arc::new(NodeAnswers::new(parts, registry));
-    let admin = sockets.admin.serve(answers.clone(), at_admin);
-    parts.tasks.spawn("admin", admin);
+    let admin = AdminServer {
+        node: answers.clone(),
+        tls: parts.certificates.admin.clone(),
+        trusts_remote_clients: parts.options.trusts_remote_admin_clients(),
+        strangers: at_admin,
+    };
+    serve_admin(parts, &admin, sockets.admin);
     let ports = Ports {
         parts: Arc::clone(parts),
         answers,
         client: Port::for_clients(Arc::clone(parts), Services::default().with(mesh(parts))),
         peer: Port::for_peers(Arc::clone(parts)),
     };
-    let client = rpc::serve(
+    let client = serve_all(
         sockets.client,
         rpc::Port {
             // hyper tells JSON's HTTP/1.1 from gRPC by the first bytes of a connection.
@@ -200,10 +168,10 @@ pub(crate) fn start(
             ..rpc::Port::plain(Speaks::Http2)
         },
         Arc::new(ports.client.clone()),
-        shutdown.clone(),
+        shutdown,
     );
     let (stop_peer, peer_shutdown) = ShutdownTrigger::new();
-    let peer = rpc::serve(
+    let peer = serve_all(
         sockets.peer,
         rpc::Port {
             speaks: Speaks::Http2,
@@ -213,7 +181,7 @@ pub(crate) fn start(
             ..rpc::Port::plain(Speaks::Http2)
         },
         Arc::new(ports.peer.clone()),
-        peer_shutdown,
+        &peer_shutdown,
     );
     let serving = Serving {
         client: spawn(&parts.tasks, "client port", client),
@@ -221,6 +189,33 @@ pub(crate) fn start(
         stop_peer,
     };
     (ports, serving)
+}
+
+fn serve_admin(parts: &Parts, admin: &AdminServer, listeners: Vec<TcpListener>) {
+    for listener in listeners {
+        let admin = admin.clone();
+        let serving = async move {
+            // Moves the socket to this runtime, so that `/ready` does not depend on the store's threads.
+            match listener.into_std().and_then(TcpListener::from_std) {
+                Ok(listener) => admin.serve(listener).await,
+                Err(error) => tracing::error!(%error, "cannot serve the admin port"),
+            }
+        };
+        let start = || parts.tasks.spawn("admin", serving);
+        parts.mesh_executor.host(start);
+    }
+}
+
+/// Serves one port on all its sockets.
+fn serve_all(
+    listeners: Vec<TcpListener>,
+    port: rpc::Port,
+    services: Arc<dyn rpc::Answer>,
+    shutdown: &Shutdown,
+) -> impl Future<Output = ()> + use<> {
+    let serve = |listener| rpc::serve(listener, port.clone(), services.clone(), shutdown.clone());
+    let all = join_all(listeners.into_iter().map(serve));
+    async move { drop(all.await) }
 }
 
 fn spawn(

@@ -43,7 +43,8 @@ pub(crate) async fn keep(parts: &Parts, store: &Store) {
                 }
             }
             let heard = status.wait_for(|now| now.leader.is_some());
-            if tokio::time::timeout(SILENCE, heard).await.is_ok() {
+            let silence = SILENCE.max(2 * parts.options.timings.election_max);
+            if tokio::time::timeout(silence, heard).await.is_ok() {
                 continue;
             }
         }
@@ -74,9 +75,7 @@ async fn ask(parts: &Parts, store: &Store, me: &Member, mesh: MeshId) -> Result<
     // Its own store first: it may lead, alone perhaps, or know who does.
     let mut through = vec![me.peer_addr.clone()];
     let peers = parts.mesh.peers().borrow().clone();
-    let told = peers
-        .alive()
-        .filter_map(|peer| peer.facts.identity.peer_addr);
+    let told = peers.alive().filter_map(|peer| peer.facts.identity.peer());
     through.extend(told.map(|address| address.to_string()));
     through.extend(
         store
@@ -100,7 +99,7 @@ pub(crate) async fn tell_addresses(parts: &Parts, store: &Store) {
             .alive()
             .filter_map(|peer| {
                 let identity = &peer.facts.identity;
-                Some((identity.node_id, identity.peer_addr?.to_string()))
+                Some((identity.node_id, identity.peer()?.to_string()))
             })
             .collect();
         store.tell_addresses(told);

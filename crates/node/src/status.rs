@@ -9,7 +9,7 @@ use std::time::{Instant, SystemTime};
 
 use control_api::v1;
 use mesh_gossip::{Facts, Liveness, Peers};
-use model::{ConfigRevision, NodeId};
+use model::{ConfigRevision, HostPort, NodeId};
 use store_mvcc::Image;
 use store_raft::{RaftStatus, Role};
 
@@ -61,7 +61,7 @@ impl StatusBoard {
             nodes.insert(id, node);
         }
         add_silent_members(from.raft, &mut nodes);
-        forget_replaced(from.raft, &mut nodes);
+        forget_removed(from.raft, &mut nodes);
         let stopped = without_store(from);
         for (id, node) in &mut nodes {
             node.set_role(match stopped.contains(id) {
@@ -96,6 +96,11 @@ impl StatusBoard {
         let told = told.map(|peer| peer.facts.state.config_revision);
         let newest = told.fold(image, ConfigRevision::max);
         self.clock().note(newest, now);
+    }
+
+    /// The newest config revision that the store or any peer is known to have.
+    pub(crate) fn newest(&self) -> ConfigRevision {
+        self.clock().newest()
     }
 
     fn clock(&self) -> MutexGuard<'_, RevisionClock> {
@@ -150,20 +155,16 @@ fn describe(facts: &Facts, since: SystemTime) -> v1::NodeStatus {
 
 /// The addresses that a node told, empty where it told none.
 pub(crate) fn addresses(facts: &Facts) -> v1::Addresses {
-    let text = |address: Option<std::net::SocketAddr>| {
-        address
-            .map(|address| address.to_string())
-            .unwrap_or_default()
-    };
+    let text = |address: Option<HostPort>| address.map(|it| it.to_string()).unwrap_or_default();
     let identity = &facts.identity;
     v1::Addresses {
         client: identity
-            .client_addr
-            .map(|address| client_address(address, identity.client_tls))
+            .client()
+            .map(|address| client_address(&address, identity.client_tls))
             .unwrap_or_default(),
-        peer: text(identity.peer_addr),
-        gossip: text(identity.gossip_addr),
-        admin: text(identity.admin_addr),
+        peer: text(identity.peer()),
+        gossip: text(identity.gossip_addr.map(HostPort::from)),
+        admin: text(identity.admin()),
     }
 }
 
@@ -216,8 +217,9 @@ fn add_silent_members(raft: &RaftStatus, nodes: &mut BTreeMap<NodeId, v1::NodeSt
     }
 }
 
-/// A dead node whose place a living one of the same name took is history, not a fault to show.
-fn forget_replaced(raft: &RaftStatus, nodes: &mut BTreeMap<NodeId, v1::NodeStatus>) {
+/// A dead node that is not a member was removed or replaced, and is no failure to show. While the
+/// members are not known, only one whose name a living node has taken is left out.
+fn forget_removed(raft: &RaftStatus, nodes: &mut BTreeMap<NodeId, v1::NodeStatus>) {
     let living: Vec<String> = nodes
         .values()
         .filter(|node| node.state() != v1::ConfigState::Down)
@@ -226,7 +228,7 @@ fn forget_replaced(raft: &RaftStatus, nodes: &mut BTreeMap<NodeId, v1::NodeStatu
     nodes.retain(|id, node| {
         node.state() != v1::ConfigState::Down
             || raft.member(*id).is_some()
-            || !living.contains(&node.name)
+            || (raft.voters.is_empty() && !living.contains(&node.name))
     });
 }
 
@@ -245,6 +247,12 @@ fn role(raft: &RaftStatus, id: NodeId, leader: Option<NodeId>) -> v1::Role {
     } else {
         v1::Role::None
     }
+}
+
+/// How many more voters may fail before the store loses its quorum; `None` while the members are not known.
+pub(crate) fn failure_tolerance(raft: &RaftStatus, status: &v1::StatusResponse) -> Option<usize> {
+    let voters: Vec<u64> = raft.voters.iter().map(|voter| voter.id.0).collect();
+    control_api::failure_tolerance(status, &voters)
 }
 
 /// Seconds since 1970, 0 for a clock before that.

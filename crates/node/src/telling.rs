@@ -21,6 +21,7 @@ pub(crate) async fn tell_facts(parts: Arc<Parts>) {
     let (mut status, mut soundness) = (None, None);
     let mut peers = parts.mesh.peers();
     let mut faults = parts.tasks.faults_watch();
+    let mut cluster_errors = parts.proxy.cluster_errors();
     let mut strangers = BTreeSet::new();
     loop {
         if status.is_none() {
@@ -46,6 +47,7 @@ pub(crate) async fn tell_facts(parts: Arc<Parts>) {
             Ok(()) = store.changed(), if status.is_none() => {}
             Ok(()) = peers.changed() => {}
             Ok(()) = faults.changed() => {}
+            Ok(()) = cluster_errors.changed() => {}
             else => return std::future::pending().await,
         }
         // The store's state changes with every write; the others need it a few times a second.

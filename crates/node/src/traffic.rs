@@ -10,6 +10,7 @@ use proxy_server::{ProxyOptions, ProxyServer};
 
 use crate::data_keys::DataKeys;
 use crate::options::NodeOptions;
+use crate::readiness::NeverOpened;
 use crate::reconcile::InForce;
 use crate::registrations::Registrations;
 use crate::{names, process, reconcile};
@@ -55,6 +56,7 @@ impl Traffic {
         let names = names::start(options, &proxy, &config, names::from_disk(options));
         if config.config_revision.0 > 0 {
             in_force.listeners = proxy.apply(Arc::clone(&config)).await;
+            in_force.never_opened = NeverOpened::default().after(&[], &in_force.listeners);
             reconcile::tell_failed(&in_force.listeners);
             let (revision, listeners) = (config.config_revision, in_force.listeners.len());
             tracing::info!(%revision, listeners, "serving the last-known-good config");

@@ -1,219 +1,32 @@
 //! `skein node`: the flags of a node, merged with its bootstrap file.
 //!
-//! Owns names, defaults and their order (flag, then file, then default). Never starts anything
+//! Owns the defaults and their order (flag, then file, then default). Never starts anything
 //! itself: that is the crate `node`.
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+mod addresses;
+mod flags;
+
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Args;
 use model::NodeName;
-use node::{HistoryLimits, Limits, NodeOptions, SnapshotSchedule, TlsFiles};
+use node::{
+    AddressFlags, Addresses, HistoryLimits, Limits, NodeOptions, SnapshotSchedule, TlsFiles,
+};
 use proxy_config::{Size, Time};
-use serde::Deserialize;
+use store_raft::Timings;
 use telemetry::LogFormat;
 
+pub(crate) use self::flags::Node;
 use crate::failure::Failure;
 use crate::memory;
 use crate::options::duration;
 use crate::output::Output;
 
-/// The heading of the store's limits in the help.
-const STORE_LIMITS: &str = "Limits of the store";
-/// The heading of the certificates in the help.
-const TLS: &str = "TLS (PEM files; looked at again while the node runs)";
-
-/// The heading of the scheduled snapshots in the help.
-const SNAPSHOTS: &str = "Scheduled snapshots";
-/// The time between two of them, and how many are kept, unless told otherwise.
+/// The default time between two scheduled snapshots, and how many are kept.
 const SNAPSHOT_EVERY: Duration = Duration::from_secs(3_600);
 const SNAPSHOT_KEEP: usize = 24;
-
-/// The flags of `skein node`. In the bootstrap file they have the same names.
-#[derive(Debug, Clone, Default, Args, Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
-pub(crate) struct Node {
-    /// Bootstrap file (YAML) with the same names as these flags; flags win
-    #[arg(long, value_name = "FILE")]
-    #[serde(skip)]
-    config: Option<PathBuf>,
-
-    /// What people call this node, unique in the mesh [default: the host name]
-    #[arg(long, value_name = "NAME")]
-    name: Option<NodeName>,
-
-    /// Where its identity, log, snapshots and last-known-good config live [default: ./skein-data]
-    #[arg(long, value_name = "DIR")]
-    data_dir: Option<PathBuf>,
-
-    /// Where clients reach the store [default: 127.0.0.1:2379]
-    #[arg(long, value_name = "IP:PORT")]
-    client_addr: Option<SocketAddr>,
-
-    /// Where the other members reach its Raft [default: 127.0.0.1:2380]
-    #[arg(long, value_name = "IP:PORT")]
-    peer_addr: Option<SocketAddr>,
-
-    /// Where the other nodes gossip with it, UDP [default: 127.0.0.1:7946]
-    #[arg(long, value_name = "IP:PORT")]
-    gossip_addr: Option<SocketAddr>,
-
-    /// Where metrics and status are served [default: 127.0.0.1:9901]
-    #[arg(long, value_name = "IP:PORT")]
-    admin_addr: Option<SocketAddr>,
-
-    /// How many nodes found the mesh together; the same for all that may, and more than half of them [default: 1]
-    #[arg(long, value_name = "N")]
-    bootstrap_expect: Option<usize>,
-
-    /// Gossip addresses of other nodes; one that lives is enough
-    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
-    join: Vec<String>,
-
-    /// File with the gossip key (`skein keygen`), the same on every node
-    #[arg(long, value_name = "FILE")]
-    gossip_key_file: Option<PathBuf>,
-
-    /// Accept plain text and the public gossip key off loopback
-    #[arg(long)]
-    insecure: bool,
-
-    /// The zone it is in
-    #[arg(long, value_name = "ZONE")]
-    zone: Option<String>,
-
-    /// A label that resources select nodes by; may be repeated
-    #[arg(long = "label", value_name = "K=V", value_parser = label)]
-    #[serde(skip)]
-    label: Vec<(String, String)>,
-
-    /// The labels in the bootstrap file: a map.
-    #[arg(skip)]
-    labels: BTreeMap<String, String>,
-
-    /// Proxy worker threads [default: one per core]
-    #[arg(long, value_name = "N")]
-    workers: Option<usize>,
-
-    /// Threads of store, mesh and admin together [default: half the cores, at most 4]
-    #[arg(long, value_name = "N")]
-    control_threads: Option<usize>,
-
-    /// Remove a member that has been dead for so long, while this node leads and three voters remain;
-    /// `never`: only by `skein member remove` [default: 72h]
-    #[arg(long, value_name = "DURATION|never")]
-    remove_dead_after: Option<String>,
-
-    /// How often the members compare their states while this node leads; `never`: not at all
-    /// [default: 10m]
-    #[arg(long, value_name = "DURATION|never")]
-    compare_every: Option<String>,
-
-    /// How long it serves on when it stops, while `/ready` of the admin port says no: as long as your load balancer
-    /// takes to notice [default: 0s]
-    #[arg(long, value_name = "DURATION")]
-    drain_delay: Option<Time>,
-
-    /// How long requests under way get when it stops; shorter than what kills it then [default: 8s]
-    #[arg(long, value_name = "DURATION")]
-    drain_time: Option<Time>,
-
-    /// The size of each file of the log. For tests: a small one makes snapshots and purges frequent.
-    #[arg(long, value_name = "SIZE", hide = true)]
-    log_file: Option<Size>,
-
-    /// Where a Listener with `bind: ":8080"` binds [default: 0.0.0.0]
-    #[arg(long, value_name = "IP")]
-    proxy_ip: Option<IpAddr>,
-
-    /// DNS servers to ask for the names of endpoints [default: those of /etc/resolv.conf]
-    #[arg(long, value_name = "IP:PORT,…", value_delimiter = ',')]
-    dns_servers: Vec<SocketAddr>,
-
-    /// Certificate of the client port, which then speaks TLS only; etcd's --cert-file
-    #[arg(long, alias = "cert-file", value_name = "FILE", help_heading = TLS)]
-    #[serde(alias = "cert-file")]
-    client_cert_file: Option<PathBuf>,
-
-    /// Private key of that certificate; etcd's --key-file
-    #[arg(long, alias = "key-file", value_name = "FILE", help_heading = TLS)]
-    #[serde(alias = "key-file")]
-    client_key_file: Option<PathBuf>,
-
-    /// Clients must show a certificate of this CA; etcd's --trusted-ca-file
-    #[arg(long, alias = "trusted-ca-file", value_name = "FILE", help_heading = TLS)]
-    #[serde(alias = "trusted-ca-file")]
-    client_trusted_ca_file: Option<PathBuf>,
-
-    /// Certificate of the peer port, valid for the IP of --peer-addr; nodes then speak TLS only
-    #[arg(long, value_name = "FILE", help_heading = TLS)]
-    peer_cert_file: Option<PathBuf>,
-
-    /// Private key of that certificate
-    #[arg(long, value_name = "FILE", help_heading = TLS)]
-    peer_key_file: Option<PathBuf>,
-
-    /// CA of all nodes: each shows its certificate, whoever calls
-    #[arg(long, value_name = "FILE", help_heading = TLS)]
-    peer_trusted_ca_file: Option<PathBuf>,
-
-    /// What the store may hold, current and past; 0B: the default [default: 2GiB]
-    ///
-    /// From there on, only what makes room is accepted. Give all nodes the same.
-    #[arg(long, value_name = "SIZE", help_heading = STORE_LIMITS)]
-    quota: Option<Size>,
-
-    /// How long the store's history is kept [default: 1h]
-    #[arg(long, value_name = "DURATION", help_heading = STORE_LIMITS)]
-    history_keep: Option<Time>,
-
-    /// At least so many revisions of history are kept, however old [default: 10000]
-    #[arg(long, value_name = "N", help_heading = STORE_LIMITS)]
-    history_min_revisions: Option<u64>,
-
-    /// At most so much history is kept, however young [default: 256MiB]
-    #[arg(long, value_name = "SIZE", help_heading = STORE_LIMITS)]
-    history_max_bytes: Option<Size>,
-
-    /// The largest request of a client [default: 1536KiB]
-    #[arg(long, value_name = "SIZE", help_heading = STORE_LIMITS)]
-    max_request_bytes: Option<Size>,
-
-    /// The most operations of a client's transaction, in each of its lists [default: 128]
-    #[arg(long, value_name = "N", help_heading = STORE_LIMITS)]
-    max_txn_ops: Option<usize>,
-
-    /// The shortest lease: those that ask for less get this much, in whole seconds [default: 2s]
-    #[arg(long, value_name = "DURATION", help_heading = STORE_LIMITS)]
-    min_lease_ttl: Option<Time>,
-
-    /// Save snapshots of the store to this folder, as `skein snapshot save` does; on each node that
-    /// is told to, of its own copy
-    #[arg(long, value_name = "DIR", help_heading = SNAPSHOTS)]
-    snapshot_dir: Option<PathBuf>,
-
-    /// The time between two of them [default: 1h]
-    #[arg(long, value_name = "DURATION", help_heading = SNAPSHOTS)]
-    snapshot_every: Option<Time>,
-
-    /// How many of this node's are kept, the newest [default: 24]
-    #[arg(long, value_name = "N", help_heading = SNAPSHOTS)]
-    snapshot_keep: Option<usize>,
-
-    /// What log lines look like: text or json [default: text]
-    #[arg(long, value_name = "FORMAT")]
-    log_format: Option<String>,
-}
-
-fn label(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err("expected KEY=VALUE".to_owned()),
-    }
-}
 
 /// A time; `None` stands for never.
 fn or_never(
@@ -223,7 +36,7 @@ fn or_never(
 ) -> Result<Option<Duration>, Failure> {
     match text {
         None => Ok(default),
-        Some("never") => Ok(None),
+        Some(text) if text.trim().eq_ignore_ascii_case("never") => Ok(None),
         Some(text) => match duration(text) {
             Ok(time) => Ok(Some(time)),
             Err(error) => Err(Failure::usage(format!(
@@ -231,6 +44,28 @@ fn or_never(
             ))),
         },
     }
+}
+
+/// The store's default limits, raised where they must outlast an election.
+fn default_limits(timings: &Timings) -> Limits {
+    let default = Limits::default();
+    let longer = timings.request.saturating_sub(Timings::default().request);
+    let election_seconds = timings.election_max.as_millis().div_ceil(1000) as i64;
+    Limits {
+        request_deadline: default.request_deadline + longer,
+        leader_wait: default.leader_wait + longer,
+        lease_ttl_min: default.lease_ttl_min.max(election_seconds),
+        ..default
+    }
+}
+
+/// A duration; a bare number counts milliseconds.
+fn millis(flag: &str, text: Option<&str>) -> Result<Option<Duration>, Failure> {
+    let parse = |text: &str| match text.parse() {
+        Ok(millis) => Ok(Duration::from_millis(millis)),
+        Err(_) => duration(text).map_err(|error| Failure::usage(format!("{flag} {text}: {error}"))),
+    };
+    text.map(parse).transpose()
 }
 
 impl Node {
@@ -244,6 +79,10 @@ impl Node {
                 .map_err(|error| Failure::usage(error.to_string()))?;
             node::run(options).map_err(|error| Failure::failed(error.to_string()))
         });
+        if !telemetry::flush_log() {
+            // Writing the error would block, too.
+            return result.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+        }
         output.finish(result)
     }
 
@@ -255,7 +94,8 @@ impl Node {
             .transpose()?
             .unwrap_or_default();
         let merged = self.over(file);
-        let limits = merged.limits(Limits::default())?;
+        let (addresses, timings) = (merged.addresses(), merged.timings()?);
+        let limits = merged.limits(default_limits(&timings))?;
         let snapshots = merged.schedule()?;
         let name = match merged.name {
             Some(name) => name,
@@ -263,6 +103,7 @@ impl Node {
         };
         let format = merged.log_format.as_deref().unwrap_or("text");
         let format = format
+            .to_ascii_lowercase()
             .parse()
             .map_err(|error: telemetry::LoggingError| Failure::usage(error.to_string()))?;
         let default = NodeOptions::new(name);
@@ -270,10 +111,8 @@ impl Node {
         let compare_every = or_never("--compare-every", compare_every, default.compare_every)?;
         let options = NodeOptions {
             data_dir: merged.data_dir.unwrap_or(default.data_dir),
-            client_addr: merged.client_addr.unwrap_or(default.client_addr),
-            peer_addr: merged.peer_addr.unwrap_or(default.peer_addr),
-            gossip_addr: merged.gossip_addr.unwrap_or(default.gossip_addr),
-            admin_addr: merged.admin_addr.unwrap_or(default.admin_addr),
+            addresses,
+            timings,
             bootstrap_expect: merged.bootstrap_expect.unwrap_or(default.bootstrap_expect),
             join: merged.join,
             gossip_key_file: merged.gossip_key_file,
@@ -302,12 +141,47 @@ impl Node {
                 key: merged.peer_key_file,
                 trusted_ca: merged.peer_trusted_ca_file,
             },
+            admin_tls: TlsFiles {
+                cert: merged.admin_cert_file,
+                key: merged.admin_key_file,
+                trusted_ca: merged.admin_trusted_ca_file,
+            },
             name: default.name,
         };
         options
             .check()
             .map_err(|error| Failure::usage(error.to_string()))?;
         Ok((options, format))
+    }
+
+    fn addresses(&self) -> Addresses {
+        use addresses::port;
+        let flags = AddressFlags {
+            client: port(
+                self.client_addr.as_ref(),
+                self.advertise_client_addr.as_ref(),
+            ),
+            peer: port(self.peer_addr.as_ref(), self.advertise_peer_addr.as_ref()),
+            gossip: port(
+                self.gossip_addr.as_ref(),
+                self.advertise_gossip_addr.as_ref(),
+            ),
+            admin: port(self.admin_addr.as_ref(), self.advertise_admin_addr.as_ref()),
+            advertise: self.advertise.clone(),
+        };
+        flags.complete(node::default_route_ip)
+    }
+
+    fn timings(&self) -> Result<Timings, Failure> {
+        let heartbeat = millis("--heartbeat-interval", self.heartbeat_interval.as_deref())?;
+        let election = millis("--election-timeout", self.election_timeout.as_deref())?;
+        let timings = Timings::new(
+            heartbeat.unwrap_or(Timings::HEARTBEAT_INTERVAL),
+            election.unwrap_or(Timings::ELECTION_TIMEOUT),
+        );
+        timings.map_err(|error| {
+            Failure::usage(format!("--heartbeat-interval, --election-timeout: {error}"))
+        })
     }
 
     fn schedule(&self) -> Result<Option<SnapshotSchedule>, Failure> {
@@ -350,73 +224,24 @@ impl Node {
                 max_bytes: self.history_max_bytes.map_or(history.max_bytes, |it| it.0),
             },
             remove_dead_after,
+            watch_progress_every: self
+                .watch_progress_notify_interval
+                .map_or(default.watch_progress_every, |time| time.0),
             ..default
         })
-    }
-
-    /// These flags where they were given, else what the file says.
-    fn over(self, file: Self) -> Self {
-        let mut labels = file.labels;
-        labels.extend(self.label);
-        Self {
-            config: None,
-            name: self.name.or(file.name),
-            data_dir: self.data_dir.or(file.data_dir),
-            client_addr: self.client_addr.or(file.client_addr),
-            peer_addr: self.peer_addr.or(file.peer_addr),
-            gossip_addr: self.gossip_addr.or(file.gossip_addr),
-            admin_addr: self.admin_addr.or(file.admin_addr),
-            bootstrap_expect: self.bootstrap_expect.or(file.bootstrap_expect),
-            join: if self.join.is_empty() {
-                file.join
-            } else {
-                self.join
-            },
-            gossip_key_file: self.gossip_key_file.or(file.gossip_key_file),
-            insecure: self.insecure || file.insecure,
-            zone: self.zone.or(file.zone),
-            label: Vec::new(),
-            labels,
-            workers: self.workers.or(file.workers),
-            control_threads: self.control_threads.or(file.control_threads),
-            remove_dead_after: self.remove_dead_after.or(file.remove_dead_after),
-            compare_every: self.compare_every.or(file.compare_every),
-            drain_delay: self.drain_delay.or(file.drain_delay),
-            drain_time: self.drain_time.or(file.drain_time),
-            log_file: self.log_file.or(file.log_file),
-            proxy_ip: self.proxy_ip.or(file.proxy_ip),
-            dns_servers: if self.dns_servers.is_empty() {
-                file.dns_servers
-            } else {
-                self.dns_servers
-            },
-            client_cert_file: self.client_cert_file.or(file.client_cert_file),
-            client_key_file: self.client_key_file.or(file.client_key_file),
-            client_trusted_ca_file: self.client_trusted_ca_file.or(file.client_trusted_ca_file),
-            peer_cert_file: self.peer_cert_file.or(file.peer_cert_file),
-            peer_key_file: self.peer_key_file.or(file.peer_key_file),
-            peer_trusted_ca_file: self.peer_trusted_ca_file.or(file.peer_trusted_ca_file),
-            quota: self.quota.or(file.quota),
-            history_keep: self.history_keep.or(file.history_keep),
-            history_min_revisions: self.history_min_revisions.or(file.history_min_revisions),
-            history_max_bytes: self.history_max_bytes.or(file.history_max_bytes),
-            max_request_bytes: self.max_request_bytes.or(file.max_request_bytes),
-            max_txn_ops: self.max_txn_ops.or(file.max_txn_ops),
-            min_lease_ttl: self.min_lease_ttl.or(file.min_lease_ttl),
-            snapshot_dir: self.snapshot_dir.or(file.snapshot_dir),
-            snapshot_every: self.snapshot_every.or(file.snapshot_every),
-            snapshot_keep: self.snapshot_keep.or(file.snapshot_keep),
-            log_format: self.log_format.or(file.log_format),
-        }
     }
 }
 
 fn read(path: &Path) -> Result<Node, Failure> {
-    let shown = path.display();
-    let text = std::fs::read_to_string(path)
+    let shown = path.display().to_string();
+    let bytes = std::fs::read(path)
         .map_err(|error| Failure::usage(format!("--config {shown}: {error}")))?;
-    serde_saphyr::from_str(&text)
-        .map_err(|error| Failure::usage(format!("--config {shown}: {error}")))
+    let text = proxy_config::decode_text(&shown, &bytes);
+    let settings = text.and_then(|text| proxy_config::parse_settings(&shown, &text));
+    settings.map_err(|errors| {
+        let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        Failure::usage(format!("--config {}", errors.join(" | ")))
+    })
 }
 
 fn host_name() -> Result<NodeName, Failure> {

@@ -4,8 +4,8 @@ use super::*;
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseError;
 
-fn address(id: u64) -> SocketAddr {
-    ([127, 0, 0, 1], 1000 + u16::try_from(id).unwrap()).into()
+fn address(id: u64) -> HostPort {
+    format!("n{id}.test:2380").parse().unwrap()
 }
 
 fn own(id: u64, expect: usize) -> Own {
@@ -70,7 +70,7 @@ fn founders_listen_first_however_many_they_are() {
     // Nor does one keep a promise before that: it may be old.
     let restarted = Own {
         promise: Some(set(&[1, 2, 3])),
-        ..node
+        ..node.clone()
     };
     let step = next_step(&restarted, &others);
     assert_eq!(step, Step::Wait(Waiting::Listening));

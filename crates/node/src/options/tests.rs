@@ -1,6 +1,7 @@
 //! The rules among the settings, each with the text of its refusal.
 
 use super::*;
+use crate::PortAddresses;
 
 fn options() -> NodeOptions {
     NodeOptions::new("n1".parse().unwrap())
@@ -14,10 +15,8 @@ fn the_defaults_stand() {
 #[test]
 fn plain_text_stays_on_loopback_unless_asked_for() {
     let lan: SocketAddr = "192.0.2.1:2379".parse().unwrap();
-    let mut node = NodeOptions {
-        client_addr: lan,
-        ..options()
-    };
+    let mut node = options();
+    node.addresses.client.listen.push(lan.into());
     let fault = node.check().unwrap_err().to_string();
     for part in [
         "--client-addr 192.0.2.1:2379",
@@ -66,11 +65,9 @@ fn half_of_tls_is_none() {
 #[test]
 fn the_published_gossip_key_stays_on_loopback() {
     let lan: SocketAddr = "192.0.2.1:7946".parse().unwrap();
-    let mut node = NodeOptions {
-        gossip_addr: lan,
-        ..options()
-    };
-    assert_eq!(node.check(), Err(OptionsError::NoGossipKey(lan)));
+    let mut node = options();
+    node.addresses.gossip = PortAddresses::at(lan);
+    assert_eq!(node.check(), Err(OptionsError::NoGossipKey(lan.into())));
     node.gossip_key_file = Some("gossip.key".into());
     assert_eq!(node.check(), Ok(()));
 }
@@ -78,18 +75,29 @@ fn the_published_gossip_key_stays_on_loopback() {
 #[test]
 fn an_address_that_others_are_told_is_no_wildcard() {
     let any: SocketAddr = "0.0.0.0:2380".parse().unwrap();
-    let node = NodeOptions {
-        peer_addr: any,
-        insecure: true,
-        ..options()
-    };
-    assert_eq!(
-        node.check(),
-        Err(OptionsError::Wildcard {
-            flag: "peer-addr",
-            address: any
-        })
+    let mut node = options();
+    node.insecure = true;
+    node.addresses.peer.listen = vec![any.into()];
+    assert_eq!(node.check(), Ok(()));
+    node.addresses.peer.advertise = any.into();
+    let (port, address) = ("peer", any.into());
+    assert_eq!(node.check(), Err(OptionsError::Wildcard { port, address }));
+}
+
+#[test]
+fn the_admin_port_may_be_exposed_without_its_config() {
+    let mut node = options();
+    node.addresses.admin = PortAddresses::at("192.0.2.1:9901".parse().unwrap());
+    assert_eq!(node.check(), Ok(()));
+    assert!(!node.trusts_remote_admin_clients());
+    node.admin_tls.cert = Some("a.pem".into());
+    node.admin_tls.key = Some("a.key".into());
+    assert!(
+        !node.trusts_remote_admin_clients(),
+        "TLS authenticates no client"
     );
+    node.admin_tls.trusted_ca = Some("ca.pem".into());
+    assert!(node.trusts_remote_admin_clients());
 }
 
 #[test]

@@ -6,11 +6,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lifecycle::terminate_signal;
+use lifecycle::{supervisor, terminate_signal};
 
 use super::{Assembled, RunError, assemble, drain, end_when_asked_again, gossip_keys};
 use crate::options::NodeOptions;
 use crate::rejoin;
+use crate::sockets::AddressError;
 use crate::traffic::Traffic;
 
 /// The pause after an attempt to begin again that failed.
@@ -83,11 +84,14 @@ pub(super) async fn live(options: NodeOptions) -> Result<(), RunError> {
                 fault = text,
                 "all but the traffic of this node waits until that is mended"
             );
+            supervisor::ready();
+            supervisor::status(&format!("only the proxy is running: {text}"));
             told = text;
         }
         tokio::select! {
             signal = signal.as_mut() => {
                 tracing::info!(signal = signal?, "stopping");
+                supervisor::stopping();
                 tokio::spawn(end_when_asked_again());
                 drain(&traffic.proxy, options.drain_time).await;
                 return Err(fault);
@@ -110,13 +114,15 @@ pub(super) async fn begin(
     begun
 }
 
-/// What this node ran last, if nothing but its disk, or the certificates of its own ports, keeps it from more than that:
+/// What this node ran last, if nothing but its disk, DNS, or the certificates of its own ports, keeps it from more than that:
 /// those expire, and a reboot must not cost the traffic then.
 async fn traffic_alone(options: &NodeOptions, fault: &RunError) -> Option<Earlier> {
     use store_disk::OpenError::{Io, NotWritable};
     let is_apart = matches!(
         fault,
-        RunError::DataDir(NotWritable { .. } | Io { .. }) | RunError::Tls(_)
+        RunError::DataDir(NotWritable { .. } | Io { .. })
+            | RunError::Tls(_)
+            | RunError::Address(AddressError::Resolve { .. })
     );
     if !is_apart {
         return None;

@@ -15,6 +15,7 @@ use tonic::codegen::http;
 
 use super::*;
 use crate::answers::NodeAnswers;
+use crate::{Addresses, PortAddresses};
 
 /// A node on ports of the system's choice, with a listener in its last-known-good config.
 fn options(folder: &std::path::Path) -> NodeOptions {
@@ -35,10 +36,12 @@ fn options(folder: &std::path::Path) -> NodeOptions {
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     NodeOptions {
         data_dir: folder.to_owned(),
-        client_addr: any,
-        peer_addr: any,
-        gossip_addr: any,
-        admin_addr: any,
+        addresses: Addresses {
+            client: PortAddresses::at(any),
+            peer: PortAddresses::at(any),
+            gossip: PortAddresses::at(any),
+            admin: PortAddresses::at(any),
+        },
         workers: 1,
         ..NodeOptions::new("n1".parse().unwrap())
     }
@@ -230,11 +233,9 @@ fn clients_are_answered_before_other_nodes_are_hung_up_on() {
     let folder = tempfile::tempdir().unwrap();
     let free = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let [client, peer] = [free(), free()].map(|free| free.local_addr().unwrap());
-    let options = NodeOptions {
-        client_addr: client,
-        peer_addr: peer,
-        ..options(folder.path())
-    };
+    let mut options = options(folder.path());
+    options.addresses.client = PortAddresses::at(client);
+    options.addresses.peer = PortAddresses::at(peer);
     control_runtime(1).unwrap().block_on(async {
         let assembled = assemble(options, None).await.unwrap();
         let parts = Arc::clone(&assembled.parts);

@@ -101,7 +101,13 @@ impl Answer for Port {
         match self.all.get() {
             Some(services) => services.answer(call),
             None if self.always.have(&call) => Box::pin(self.clone().answer_early(call)),
+            None if is_quorum_probe(&call) => Box::pin(std::future::ready(self.refuse(&call))),
             None => Box::pin(self.clone().wait(call)),
         }
     }
+}
+
+/// A health check that requires a leader: clients select an endpoint by it, so it must not wait.
+fn is_quorum_probe(call: &Call) -> bool {
+    call.uri().path() == "/grpc.health.v1.Health/Check" && call.headers().contains_key("hasleader")
 }

@@ -38,7 +38,7 @@ fn flags_win_over_the_file_and_the_file_over_the_defaults() {
     assert_eq!(options.join, ["a:1"]);
     assert_eq!(options.labels["tier"], "edge");
     assert_eq!(options.labels["rack"], "r2");
-    assert_eq!(options.client_addr.port(), 2379);
+    assert_eq!(options.addresses.client.advertise.port(), 2379);
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn a_misspelled_name_in_the_file_is_refused_with_its_place() {
     let fault = resolve(&["--config", file.to_str().unwrap()]).unwrap_err();
     assert_eq!(fault.kind.exit_code(), 2);
     assert!(fault.message.contains("worker"), "{}", fault.message);
-    assert!(fault.message.contains("line 2"), "{}", fault.message);
+    assert!(fault.message.contains("node.yaml:2:1"), "{}", fault.message);
 }
 
 #[test]
@@ -114,4 +114,42 @@ fn settings_that_cannot_be_meant_are_usage_errors() {
     let fault = resolve(&["--name", "n", "--client-addr", "192.0.2.7:2379"]).unwrap_err();
     assert_eq!(fault.kind.exit_code(), 2);
     assert!(fault.message.contains("--insecure"), "{}", fault.message);
+}
+
+#[test]
+fn addresses_are_lists_in_flags_and_in_the_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("node.yaml");
+    let text = "client-addr: [localhost:1, '127.0.0.2:2']\npeer-addr: 127.0.0.1:3, 127.0.0.2:4\n\
+                heartbeat-interval: 200\nelection-timeout: 3s\nwatch-progress-notify-interval: 5s\n";
+    std::fs::write(&file, text).unwrap();
+    let config = ["--name", "n", "--config", file.to_str().unwrap()];
+    let flags = ["--admin-addr", ":5", "--advertise", "n.test"];
+    let options = resolve(&[&config[..], &flags].concat()).unwrap();
+    let addresses = &options.addresses;
+    assert_eq!(addresses.client.listen.len(), 2);
+    assert_eq!(addresses.peer.listen[1].port(), 4);
+    assert_eq!(addresses.admin.listen[0].to_string(), "0.0.0.0:5");
+    assert_eq!(addresses.admin.advertise.to_string(), "n.test:5");
+    assert_eq!(options.timings.heartbeat, Duration::from_millis(200));
+    assert_eq!(
+        options.limits.lease_ttl_min, 5,
+        "a lease outlasts an election"
+    );
+    assert_eq!(options.limits.watch_progress_every, Duration::from_secs(5));
+}
+
+#[test]
+fn the_example_config_is_valid_with_every_setting_uncommented() {
+    let example = include_str!("../../../../packaging/node.yaml");
+    let uncomment = |line: &'static str| match line.strip_prefix('#') {
+        Some(setting) if setting.starts_with(char::is_alphabetic) => setting,
+        _ => line,
+    };
+    let text: Vec<&str> = example.lines().map(uncomment).collect();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, text.join("\n")).unwrap();
+    let options = resolve(&["--config", file.path().to_str().unwrap()]).unwrap();
+    let peer = options.addresses.peer.advertise;
+    assert_eq!(peer.to_string(), "node1.example.com:2380");
 }

@@ -1,0 +1,43 @@
+//! The number of this incarnation of the node, by which peers tell newer gossip from older.
+//!
+//! Owns its file in the data directory. The number grows with every start, even if the clock was set back.
+
+use std::path::Path;
+use std::time::SystemTime;
+
+const FILE: &str = "generation";
+/// Gossip adds one each time it restarts within a process; this leaves room for that.
+const MARGIN: u64 = 1_000_000;
+
+/// The generation of a node that started at `started`: microseconds since 1970, or more than the
+/// stored one. Blocks until it is stored.
+pub(crate) fn next(data_dir: &Path, started: SystemTime) -> u64 {
+    let since = started.duration_since(SystemTime::UNIX_EPOCH);
+    let by_clock = u64::try_from(since.unwrap_or_default().as_micros()).unwrap_or(u64::MAX);
+    let path = data_dir.join(FILE);
+    let text = std::fs::read_to_string(&path).unwrap_or_default();
+    let stored: u64 = text.trim().parse().unwrap_or(0);
+    let generation = by_clock.max(stored.saturating_add(MARGIN));
+    if let Err(error) = store_disk::replace_file(&path, format!("{generation}\n").as_bytes()) {
+        tracing::warn!(%error, "cannot save the gossip generation");
+    }
+    generation
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn it_grows_when_the_clock_is_set_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let now = SystemTime::now();
+        let first = next(dir.path(), now);
+        let second = next(dir.path(), now - Duration::from_secs(3_600));
+        assert!(second > first);
+        std::fs::write(dir.path().join(FILE), "garbage").unwrap();
+        assert_eq!(next(dir.path(), now), first);
+    }
+}

@@ -1,0 +1,85 @@
+//! Whether a load balancer should send traffic to this node.
+//!
+//! Owns the rule behind `/ready`. The store's health is no part of it: traffic needs no store.
+
+use std::collections::BTreeSet;
+
+use proxy_config::compiled::ResourceName;
+use proxy_server::ListenerOutcome;
+
+/// What the decision depends on.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Conditions<'a> {
+    pub(crate) is_stopping: bool,
+    pub(crate) is_member: bool,
+    /// This node serves some config revision.
+    pub(crate) has_config: bool,
+    /// The store or a peer has some config revision.
+    pub(crate) mesh_has_config: bool,
+    pub(crate) never_opened: &'a BTreeSet<ResourceName>,
+}
+
+impl Conditions<'_> {
+    /// Why the node is not ready; `None` if it is.
+    pub(crate) fn obstacle(self) -> Option<String> {
+        if self.is_stopping {
+            return Some("this node is stopping".to_owned());
+        }
+        if let Some(listener) = self.never_opened.first() {
+            return Some(format!(
+                "listener {listener} has never opened on this node; `skein status` shows the cause"
+            ));
+        }
+        match (self.has_config, self.is_member, self.mesh_has_config) {
+            (true, ..) | (false, true, false) => None,
+            (false, false, _) => Some("this node is in no mesh yet and has no config".to_owned()),
+            (false, true, true) => Some("this node has not applied the config yet".to_owned()),
+        }
+    }
+}
+
+/// The listeners of a config that have never been open in this process.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct NeverOpened(pub(crate) BTreeSet<ResourceName>);
+
+impl NeverOpened {
+    /// The set after `current` replaces `previous`. A listener that fails to change keeps serving its
+    /// previous version, so it still counts as opened.
+    pub(crate) fn after(&self, previous: &[ListenerOutcome], current: &[ListenerOutcome]) -> Self {
+        let was_open = |name: &ResourceName| {
+            previous.iter().any(|it| it.name == *name) && !self.0.contains(name)
+        };
+        let failed = current.iter().filter(|it| it.result.is_err());
+        let never = failed.map(|it| &it.name).filter(|name| !was_open(name));
+        Self(never.cloned().collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_waits_for_the_config_that_the_mesh_has() {
+        let never_opened = &BTreeSet::new();
+        let joined = Conditions {
+            is_stopping: false,
+            is_member: true,
+            has_config: false,
+            mesh_has_config: true,
+            never_opened,
+        };
+        assert!(joined.obstacle().unwrap().contains("not applied"));
+        let empty_mesh = Conditions {
+            mesh_has_config: false,
+            ..joined
+        };
+        assert_eq!(empty_mesh.obstacle(), None);
+        let without_store = Conditions {
+            has_config: true,
+            is_member: false,
+            ..joined
+        };
+        assert_eq!(without_store.obstacle(), None);
+    }
+}

@@ -1,0 +1,66 @@
+//! Lists of listen addresses, as the flags and the config file of `skein node` spell them.
+//!
+//! Owns their syntax. Their defaults are the crate `node`'s.
+
+use std::fmt;
+use std::str::FromStr;
+
+use model::{HostPort, ParseAddressError};
+use node::PortFlags;
+use serde::Deserialize;
+use serde::de::{self, Deserializer, SeqAccess, Visitor};
+
+/// One or more addresses: separated by commas, or in the config file also a list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct AddressList(Vec<HostPort>);
+
+/// The flags of one port.
+pub(super) fn port(listen: Option<&AddressList>, advertise: Option<&HostPort>) -> PortFlags {
+    PortFlags {
+        listen: listen.map(|list| list.0.clone()).unwrap_or_default(),
+        advertise: advertise.cloned(),
+    }
+}
+
+impl FromStr for AddressList {
+    type Err = ParseAddressError;
+
+    fn from_str(text: &str) -> Result<Self, ParseAddressError> {
+        let parse = |address: &str| match address.trim() {
+            port if port.starts_with(':') => format!("0.0.0.0{port}").parse(),
+            address => address.parse(),
+        };
+        text.split(',')
+            .map(parse)
+            .collect::<Result<_, _>>()
+            .map(Self)
+    }
+}
+
+impl<'de> Deserialize<'de> for AddressList {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        input.deserialize_any(ListVisitor)
+    }
+}
+
+struct ListVisitor;
+
+impl<'de> Visitor<'de> for ListVisitor {
+    type Value = AddressList;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("HOST:PORT, or a list of them")
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<AddressList, E> {
+        text.parse().map_err(E::custom)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<AddressList, A::Error> {
+        let mut all = Vec::new();
+        while let Some(AddressList(addresses)) = items.next_element()? {
+            all.extend(addresses);
+        }
+        Ok(AddressList(all))
+    }
+}

@@ -1,0 +1,82 @@
+//! A node under a service manager: signals, notifications, and a log that is not read.
+
+use std::os::unix::net::UnixDatagram;
+
+use rustix::process::Signal;
+
+use crate::harness::{Mesh, PATIENCE, until};
+
+#[test]
+fn reload_signals_are_ignored_and_sigquit_drains() {
+    let mut mesh = Mesh::start(1);
+    let node = &mut mesh.nodes[0];
+    for (signal, name) in [
+        (Signal::HUP, "SIGHUP"),
+        (Signal::USR1, "SIGUSR1"),
+        (Signal::USR2, "SIGUSR2"),
+    ] {
+        node.signal(signal);
+        until("the signal is logged", || node.log().contains(name));
+        node.skein(&["put", "after", name]).ok();
+    }
+    node.signal(Signal::QUIT);
+    assert!(node.wait().success());
+}
+
+#[test]
+fn the_service_manager_hears_ready_watchdog_status_and_stopping() {
+    let mut mesh = Mesh::prepare(1);
+    let path = mesh.dir.path().join("notify");
+    let socket = UnixDatagram::bind(&path).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    let expect = |wanted: &str| {
+        let deadline = std::time::Instant::now() + PATIENCE;
+        let mut message = [0; 512];
+        loop {
+            let length = socket.recv(&mut message).expect(wanted);
+            if message[..length].starts_with(wanted.as_bytes()) {
+                return;
+            }
+            assert!(std::time::Instant::now() < deadline, "no {wanted}");
+        }
+    };
+    let node = &mut mesh.nodes[0];
+    let path = path.display();
+    node.start_after(&format!(
+        "export NOTIFY_SOCKET={path} WATCHDOG_USEC=2000000"
+    ));
+    expect("READY=1");
+    assert!(node.admin("/").is_some(), "the ports are open by then");
+    expect("STATUS=quorum, leader n1");
+    expect("WATCHDOG=1");
+    expect("WATCHDOG=1");
+    node.signal(Signal::TERM);
+    expect("STOPPING=1");
+    assert!(node.wait().success());
+}
+
+#[test]
+fn a_log_that_is_not_read_stalls_nothing() {
+    let mut mesh = Mesh::prepare(1);
+    let pipe = mesh.dir.path().join("stderr");
+    // Opened for reading too, so that the pipe fills up instead of breaking.
+    let redirect = format!("mkfifo {0}; exec 2<>{0}", pipe.display());
+    mesh.nodes[0].start_after(&format!("{redirect}; export SKEIN_LOG=trace"));
+    mesh.wait_formed();
+    let node = &mut mesh.nodes[0];
+    until("log lines are dropped", || {
+        node.skein(&["put", "key", "value"]).ok();
+        node.metric("skein_log_lines_dropped_total") > 0.0
+    });
+    node.skein(&["put", "key", "still"]).ok();
+    assert_eq!(node.admin("/ready").unwrap().status, 200);
+    assert!(node.stop().success());
+}
+
+#[test]
+fn the_example_node_config_starts_a_node() {
+    let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../../packaging/node.yaml");
+    let mut mesh = Mesh::prepare(1).with(&["--config", example]);
+    mesh.nodes[0].start();
+    mesh.wait_formed();
+}

@@ -1,0 +1,101 @@
+//! What an operator sees when nodes come and go: readiness, the log, and `skein status`.
+
+use std::net::TcpListener;
+
+use rustix::process::Signal;
+
+use crate::harness::{Authority, Mesh, Node, Writers, until};
+
+fn logged(node: &Node, parts: &[&str]) -> bool {
+    let log = node.log();
+    let mut lines = log.lines();
+    lines.any(|line| parts.iter().all(|part| line.contains(part)))
+}
+
+fn ready(node: &Node) -> Option<u16> {
+    node.admin("/ready").map(|response| response.status)
+}
+
+#[test]
+fn a_listener_that_never_opened_fails_readiness_and_opens_while_the_store_is_busy() {
+    let mesh = Mesh::start(1);
+    let node = &mesh.nodes[0];
+    let writers = Writers::start(&mesh);
+    let taken = [8080, 8081].map(|port| TcpListener::bind(node.at(port)).unwrap());
+    let listener = |port| format!("{{kind: Listener, name: web, bind: ':{port}', protocol: http}}");
+    mesh.try_apply(&listener(8080), &[]).ok();
+    until("the listener is named", || {
+        node.admin("/ready").unwrap().body.contains("listener web")
+    });
+    assert_eq!(ready(node), Some(503));
+
+    let [first, _second] = taken;
+    drop(first);
+    until("the listener opens", || ready(node) == Some(200));
+
+    // It fails to move, and keeps serving where it is.
+    assert_ne!(mesh.try_apply(&listener(8081), &["--wait"]).code, 0);
+    assert_eq!(ready(node), Some(200));
+    writers.more(1);
+}
+
+#[test]
+fn a_node_that_joins_opens_a_listener_whose_secret_exists() {
+    let mut mesh = Mesh::start(1);
+    let pair = Authority::new(mesh.dir.path(), "ca").issue("site", &[mesh.nodes[0].ip]);
+    mesh.apply(&format!(
+        "{}\n---\n{{kind: Listener, name: web, bind: ':8443', protocol: http, tls: {{certificates: [site]}}}}",
+        pair.secret("site")
+    ));
+    let _writers = Writers::start(&mesh);
+    let key = mesh.dir.path().join("gossip.key");
+    let mut joiner = Node::new("n2", mesh.subnet.ip(2).into(), mesh.dir.path())
+        .with(&["--join", &format!("{}:7946", mesh.nodes[0].ip)])
+        .with(&["--gossip-key-file", key.to_str().unwrap()]);
+    joiner.start();
+    until("the new node is ready", || ready(&joiner) == Some(200));
+    std::net::TcpStream::connect(joiner.at(8443)).expect("ready means listening");
+    mesh.nodes.push(joiner);
+    mesh.wait_synced();
+}
+
+#[test]
+fn failures_are_logged_with_names_and_counted_in_the_status() {
+    let mut mesh = Mesh::start(3);
+    let tolerance = |node: &Node| node.status().map(|it| it["failure_tolerance"].clone());
+    let first = mesh.leader();
+    let (second, third) = ((first + 1) % 3, (first + 2) % 3);
+    let name = mesh.nodes[first].name.clone();
+    let (leader, peer) = (format!("leader={name}"), format!("peer={name}"));
+    let observer = &mesh.nodes[second];
+    until("one failure is tolerated", || {
+        tolerance(observer) == Some(1.into())
+    });
+    until("the election is logged", || {
+        logged(observer, &["leader elected", &leader])
+    });
+
+    mesh.nodes[first].signal(Signal::STOP);
+    until("the peer is down", || {
+        logged(observer, &["peer is down", &peer])
+    });
+    until("the quorum returns", || {
+        logged(observer, &["quorum regained"])
+    });
+    assert!(logged(observer, &["quorum lost", &leader]));
+    assert_eq!(tolerance(observer), Some(0.into()));
+    let status = observer.skein(&["status"]).ok().stdout;
+    assert!(status.contains("cannot tolerate"), "{status}");
+
+    mesh.nodes[first].kill();
+    let survivor = &mesh.nodes[third];
+    until("it is removed", || {
+        survivor.skein(&["member", "remove", &name]).code == 0
+    });
+    until("it is not listed", || {
+        let nodes = survivor
+            .status()
+            .map(|it| it["nodes"].as_array().unwrap().len());
+        nodes == Some(2)
+    });
+}
