@@ -54,6 +54,7 @@ impl Example {
                     }
                     let cluster = fields["name"].as_str().unwrap().to_owned();
                     if let Some(tls) = fields.get_mut("tls") {
+                        tls.as_object_mut().unwrap().remove("pinned_sha256");
                         tls["trusted_ca"] = json!(proof.ca.ca());
                     }
                     let ends_tls = fields.contains_key("tls") || passed_on.contains(&cluster);

@@ -195,7 +195,7 @@ async fn a_cluster_that_is_told_no_more_begins_anew() {
 
 #[tokio::test]
 async fn probes_speak_for_themselves() {
-    for (version, expected) in [("v1", "PROXY UNKNOWN"), ("v2", "LOCAL")] {
+    for version in ["v1", "v2"] {
         let headers = Headers::default();
         let backend = headers.serving().await;
         let cluster = format!("proxy_protocol: {version}\nprobe: {{ http: /, every: 50ms }}");
@@ -208,6 +208,18 @@ async fn probes_speak_for_themselves() {
         let mut prober = Prober::new();
         prober.assign([(key, cluster.probe.clone().unwrap())].into());
         eventually("a probe", || !backend.seen().is_empty()).await;
-        assert_eq!(headers.all()[0], expected);
+        let header = &headers.all()[0];
+        if version == "v2" {
+            assert_eq!(header, "LOCAL");
+            continue;
+        }
+        // Version 1 names the two ends of the probe's own connection.
+        let words: Vec<_> = header.split(' ').collect();
+        let ["PROXY", "TCP4", source, ip, source_port, port] = words[..] else {
+            panic!("{header}");
+        };
+        assert_eq!(format!("{ip}:{port}"), backend.address.to_string());
+        let source: SocketAddr = format!("{source}:{source_port}").parse().unwrap();
+        assert!(source.ip().is_loopback() && source != backend.address);
     }
 }
