@@ -373,4 +373,6 @@ impl<'a, M: Model> Search<'a, M> {
 }
 
 #[cfg(test)]
+mod logs;
+#[cfg(test)]
 pub(super) mod tests;

@@ -213,7 +213,7 @@ fn a_hundred_unknown_calls_take_no_time() {
 }
 
 /// A register that tells no versions.
-struct Plain;
+pub(super) struct Plain;
 
 impl Model for Plain {
     type Input = Ask;
@@ -328,72 +328,5 @@ proptest! {
         prop_assert_eq!(check::<Register>(&history).is_ok(), versioned);
         let plain = explained::<Plain>(&history, &None, &mut all());
         prop_assert_eq!(check::<Plain>(&history).is_ok(), plain);
-    }
-}
-
-/// One line of a log of Jepsen's test of etcd: who, begin or end, what, and its value.
-fn history(log: &str) -> Vec<Told> {
-    let number = |text: &str| text.parse::<u64>().ok();
-    let mut calls: Vec<Told> = Vec::new();
-    for (time, line) in log.lines().enumerate() {
-        let Some((_, line)) = line.split_once(" - ") else {
-            continue;
-        };
-        let words: Vec<_> = line
-            .split([' ', '\t', '[', ']'])
-            .filter(|word| !word.is_empty())
-            .collect();
-        let [process, kind, what, ref value @ ..] = words[..] else {
-            continue;
-        };
-        let Ok(process) = process.parse() else {
-            continue;
-        };
-        let at = ms(time as u64);
-        if kind == ":invoke" {
-            let value = |place: usize| number(value[place]).expect("a number");
-            let input = match what {
-                ":read" => Ask::Read,
-                ":write" => Ask::Write(value(0)),
-                _ => swap(value(0), value(1)),
-            };
-            calls.push(Call {
-                process,
-                invoked: at,
-                input,
-                end: End::Unknown,
-            });
-            continue;
-        }
-        let call = calls
-            .iter_mut()
-            .rfind(|call| call.process == process)
-            .expect("begun");
-        let output = match (kind, what) {
-            (":ok", ":read") => Answer::Found(number(value[0]).map(|value| (value, 0))),
-            (":ok", _) => WRITTEN,
-            (":fail", ":cas") => Answer::Differed,
-            _ => continue,
-        };
-        call.end = End::Done { at, output };
-    }
-    calls
-}
-
-macro_rules! etcd {
-    ($($number:literal: $good:literal),* $(,)?) => {
-        [$(($number, $good, include_str!(concat!("../../../histories/etcd/etcd_", $number, ".log")))),*]
-    };
-}
-
-#[test]
-fn etcds_histories_get_porcupines_verdicts() {
-    let logs = etcd! {
-        "000": false, "001": false, "002": true, "003": false, "005": true, "007": true,
-        "018": true, "025": true, "048": true, "050": false, "099": false, "102": true,
-    };
-    for (number, good, log) in logs {
-        let verdict = check::<Plain>(&history(log));
-        assert_eq!(verdict.is_ok(), good, "history {number}: {verdict:?}");
     }
 }
