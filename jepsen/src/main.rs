@@ -9,6 +9,7 @@ mod clock;
 mod crash_points;
 mod disk;
 mod edn;
+mod elections;
 mod failing_disk;
 mod faults;
 mod finished;
@@ -54,6 +55,7 @@ const ALL: &str = "all";
 #[command(after_help = "Examples:
   cargo run --release -p jepsen -- --time 10m --faults kill,partition --seed 7
   cargo run --release -p jepsen -- --faults none --workloads watch --nodes 5
+  cargo run --release -p jepsen -- --faults none --latency 350ms
   cargo run --release -p jepsen -- crash-points --points 500")]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Arguments {
@@ -65,6 +67,13 @@ pub(crate) struct Arguments {
     /// clock, disk-full, power, fsync, comeback, upgrade
     #[arg(long, default_value = ALL, value_name = "FAULT,…", value_parser = list::<Kind>)]
     faults: List<Kind>,
+
+    /// A steady round-trip time between the nodes, such as 150ms or 350ms
+    ///
+    /// It lasts for the whole run, and faults add to it. With `--faults none`, any election after the
+    /// start fails the run.
+    #[arg(long, value_name = "ROUND_TRIP", value_parser = duration)]
+    latency: Option<Duration>,
 
     /// What clients do: `all`, or some of register, append, set, watch, lease, lock, config,
     /// serializable
@@ -92,7 +101,7 @@ pub(crate) struct Arguments {
     ///
     /// Needs a program built with `--features planted-bugs`. Exits with 1 if one escapes.
     #[arg(long, value_name = "BUG,…", num_args = 0.., value_delimiter = ',')]
-    #[arg(value_parser = trial::bugs(), conflicts_with_all = ["faults", "workloads"])]
+    #[arg(value_parser = trial::bugs(), conflicts_with_all = ["faults", "workloads", "latency"])]
     planted: Option<Vec<Bug>>,
 
     /// Where histories, logs and the timeline go [default: jepsen-results/SECONDS-PROCESS, by the clock]
@@ -191,15 +200,10 @@ fn not_one_of<T: ValueEnum>(name: &str) -> String {
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
-    let units = [("s", 1), ("m", 60), ("h", 3_600)];
-    let seconds = units.iter().find_map(|(unit, seconds)| {
-        let count: u64 = text.strip_suffix(unit)?.parse().ok()?;
-        count.checked_mul(*seconds)
-    });
-    let seconds = seconds.filter(|seconds| *seconds > 0);
-    seconds
-        .map(Duration::from_secs)
-        .ok_or_else(|| "expected a whole number with its unit, such as 90s, 10m or 1h".to_owned())
+    match proxy_config::parse_duration(text) {
+        Ok(Duration::ZERO) => Err("expected a duration above zero, such as 90s".to_owned()),
+        parsed => parsed.map_err(|error| error.to_string()),
+    }
 }
 
 fn main() -> ExitCode {
@@ -285,6 +289,8 @@ mod tests {
         assert_eq!(some.time, Duration::from_secs(120));
         assert_eq!(some.faults.items, [Kind::Kill, Kind::DiskFull]);
         assert_eq!(some.workloads.items, [Workload::Set]);
+        let distant = parse("jepsen --latency 0.35s").unwrap();
+        assert_eq!(distant.latency, Some(Duration::from_millis(350)));
         let all = parse("jepsen").unwrap();
         assert_eq!(all.faults.items.len(), Kind::value_variants().len());
         assert!(

@@ -9,6 +9,7 @@ use std::io::{Read, Write};
 use std::net::Ipv4Addr;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
 use tun_rs::{DeviceBuilder, SyncDevice};
@@ -38,6 +39,15 @@ struct Side {
 impl Network {
     /// A network of so many nodes. Packets are lost and late by this seed.
     pub(crate) fn new(nodes: usize, seed: u64) -> anyhow::Result<Self> {
+        Self::with_latency(nodes, seed, Duration::ZERO)
+    }
+
+    /// The same, with a steady round-trip time between the nodes.
+    pub(crate) fn with_latency(
+        nodes: usize,
+        seed: u64,
+        round_trip: Duration,
+    ) -> anyhow::Result<Self> {
         let mut sides = Vec::new();
         let mut ports = Vec::new();
         for at in 0..nodes {
@@ -49,7 +59,7 @@ impl Network {
         let device = device(HOST)?;
         bring_up(&|| Command::new("ip"), HOST)?;
         ports.push((address(HOST), device));
-        let switch = Switch::start(ports, seed)?;
+        let switch = Switch::start(ports, seed, round_trip)?;
         Ok(Self { sides, switch })
     }
 

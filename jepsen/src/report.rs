@@ -51,6 +51,9 @@ pub(crate) fn write(
         arguments.seed,
         folder.display()
     ));
+    if let Some(latency) = arguments.latency {
+        say(&format!("round trip between nodes: {latency:?}"));
+    }
     say(&format!("tested: {builds}"));
     for one in happened {
         let (from, until) = (one.from.as_secs_f64(), one.until.as_secs_f64());
@@ -151,6 +154,7 @@ pub(crate) fn result(
         "seed": arguments.seed,
         "seconds": arguments.time.as_secs(),
         "nodes": arguments.nodes,
+        "latency_seconds": arguments.latency.unwrap_or_default().as_secs_f64(),
         "verdicts": verdicts.collect::<Vec<_>>(),
         "faults": told(true),
         "faults_that_never_were": told(false),

@@ -18,6 +18,7 @@ use crate::builds::Builds;
 use crate::check::{Violation, revisions};
 use crate::clock::Clock;
 use crate::disk::Library;
+use crate::elections;
 use crate::faults::{self, Happened};
 use crate::finished::{Finished, Verdict};
 use crate::mesh::{self, Damage, Mesh, Node, unnoticed};
@@ -41,23 +42,11 @@ const ALARMS: [&str; 2] = ["panicked at", "this member is damaged"];
 pub(crate) async fn run(arguments: &Arguments, folder: &Path) -> anyhow::Result<bool> {
     let nodes = usize::from(arguments.nodes);
     let kinds = kinds(arguments)?;
-    let faketime = mesh::faketime().filter(|_| kinds.contains(&Kind::Clock));
-    let spare = usize::from(kinds.contains(&Kind::Members));
-    let network = Network::new(nodes + spare, arguments.seed)?;
-    let watched = [Kind::Power, Kind::Fsync]
-        .iter()
-        .any(|kind| kinds.contains(kind));
-    let disks = watched.then(|| Library::build(folder)).transpose()?;
-    let builds = Builds::new(&arguments.program, next(arguments, &kinds))?;
-    let mut mesh = Mesh::new(builds, network, nodes, folder, faketime, disks.as_ref())?;
-    if kinds.contains(&Kind::DiskFull) {
-        mesh.give_rooms()?;
-    }
-    for at in 0..nodes {
-        mesh.start(at)?;
-    }
-    let founded = mesh.whole(FOUNDED_WITHIN).await;
-    founded.with_context(|| format!("see the logs in {}", folder.display()))?;
+    let mut mesh = bootstrap(arguments, &kinds, folder).await?;
+    let first_term = match arguments.latency {
+        Some(_) if kinds.is_empty() => Some(elections::term(&mesh).await?),
+        _ => None,
+    };
 
     let clock = Clock::start();
     let ledger = Arc::<Mutex<Ledger>>::default();
@@ -92,6 +81,10 @@ pub(crate) async fn run(arguments: &Arguments, folder: &Path) -> anyhow::Result<
     heal.send_replace(Some(whole.is_ok()));
 
     let (finished, mut undone) = ended(workloads).await;
+    let elections = match first_term {
+        Some(first) => Some(elections::verdict(first, elections::term(&mesh).await)),
+        None => None,
+    };
     undone.extend(finished.iter().filter_map(|one| told(one.write(folder))));
     undone.extend(told(lock(&ledger).write(folder)));
     undone.extend([played, revived, mesh.end()].into_iter().filter_map(told));
@@ -101,12 +94,37 @@ pub(crate) async fn run(arguments: &Arguments, folder: &Path) -> anyhow::Result<
         undone.extend(not_whole.take());
     }
     let mut verdicts = vec![healthy(&mesh, not_whole)];
+    verdicts.extend(elections);
     verdicts.extend(unsound(undone));
     verdicts.extend(missing(arguments, &kinds, &happened));
     verdicts.extend(judge(finished, &lock(&ledger)));
     let kept = verdicts.iter().all(|one| one.violation.is_none());
     report::write(arguments, &mesh.builds, folder, verdicts, &happened)?;
     Ok(kept)
+}
+
+/// Starts the nodes, equipped for these faults, and waits until they are one mesh.
+async fn bootstrap(arguments: &Arguments, kinds: &[Kind], folder: &Path) -> anyhow::Result<Mesh> {
+    let nodes = usize::from(arguments.nodes);
+    let faketime = mesh::faketime().filter(|_| kinds.contains(&Kind::Clock));
+    let spare = usize::from(kinds.contains(&Kind::Members));
+    let round_trip = arguments.latency.unwrap_or_default();
+    let network = Network::with_latency(nodes + spare, arguments.seed, round_trip)?;
+    let watched = [Kind::Power, Kind::Fsync]
+        .iter()
+        .any(|kind| kinds.contains(kind));
+    let disks = watched.then(|| Library::build(folder)).transpose()?;
+    let builds = Builds::new(&arguments.program, next(arguments, kinds))?;
+    let mut mesh = Mesh::new(builds, network, nodes, folder, faketime, disks.as_ref())?;
+    if kinds.contains(&Kind::DiskFull) {
+        mesh.give_rooms()?;
+    }
+    for at in 0..nodes {
+        mesh.start(at)?;
+    }
+    let founded = mesh.whole(FOUNDED_WITHIN).await;
+    founded.with_context(|| format!("see the logs in {}", folder.display()))?;
+    Ok(mesh)
 }
 
 /// Why something was not done, if so.

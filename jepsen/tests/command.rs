@@ -23,7 +23,7 @@ fn jepsen(arguments: &[&str]) -> Output {
 fn without_a_run_the_exit_code_is_two_and_the_fault_has_its_remedy() {
     let cases: [(&[&str], &str); 3] = [
         (&["--faults", "flood"], "disk-full"),
-        (&["--time", "5"], "90s, 10m or 1h"),
+        (&["--time", "5"], "write 5s for seconds"),
         (
             &["--planted", "--program", "/bin/sh"],
             "--features planted-bugs",

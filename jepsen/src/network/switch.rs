@@ -39,6 +39,8 @@ pub(super) struct Switch {
     ports: Vec<(Ipv4Addr, SyncDevice)>,
     /// By where a packet comes from, and where it goes.
     links: RwLock<Vec<Vec<Link>>>,
+    /// The one-way delay between any two nodes, whatever their link adds.
+    latency: Duration,
     late: Mutex<BinaryHeap<Reverse<Late>>>,
     more: Condvar,
 }
@@ -47,15 +49,17 @@ pub(super) struct Switch {
 type Late = (Instant, usize, Vec<u8>);
 
 impl Switch {
-    /// Starts the threads; they end with the process.
+    /// Starts the threads; they end with the process. The last port is the clients', which has no latency.
     pub(super) fn start(
         ports: Vec<(Ipv4Addr, SyncDevice)>,
         seed: u64,
+        round_trip: Duration,
     ) -> std::io::Result<Arc<Self>> {
         let count = ports.len();
         let switch = Arc::new(Self {
             ports,
             links: RwLock::new(vec![vec![Link::default(); count]; count]),
+            latency: round_trip / 2,
             late: Mutex::default(),
             more: Condvar::new(),
         });
@@ -109,8 +113,10 @@ impl Switch {
         if link.cut || rng.random_bool(link.loss) {
             return;
         }
+        let between_nodes = from.max(to) + 1 < self.ports.len();
+        let delay = link.delay + self.latency * u32::from(between_nodes);
         for _ in 0..1 + usize::from(rng.random_bool(link.twice)) {
-            let late = link.delay + link.jitter.mul_f64(rng.random());
+            let late = delay + link.jitter.mul_f64(rng.random());
             if late.is_zero() {
                 self.send(to, packet);
                 continue;

@@ -1,0 +1,55 @@
+//! Whether a mesh without faults keeps its leader.
+//!
+//! Owns the comparison of Raft terms before and after a run. Never decides when it applies.
+
+use anyhow::Context;
+use store_api::etcdserverpb::MemberListRequest;
+
+use crate::check::Violation;
+use crate::finished::Verdict;
+use crate::mesh::Mesh;
+
+/// The highest term that any node is in.
+pub(crate) async fn term(mesh: &Mesh) -> anyhow::Result<u64> {
+    let mut highest = 0;
+    for at in 0..mesh.nodes.len() {
+        let local = MemberListRequest {
+            linearizable: false,
+        };
+        let header = mesh.client(&[at])?.member_list(local).await?.header;
+        highest = highest.max(header.context("a response without a header")?.raft_term);
+    }
+    Ok(highest)
+}
+
+/// Judges the terms at the start and at the end of a run.
+pub(crate) fn verdict(start: u64, end: anyhow::Result<u64>) -> Verdict {
+    let violation = match end {
+        Ok(end) if end == start => None,
+        Ok(end) => Some(Violation {
+            what: format!("an election without a fault: the term went from {start} to {end}"),
+            evidence: Vec::new(),
+        }),
+        Err(error) => Some(Violation::undecided(&format!(
+            "cannot read the term at the end: {error:#}"
+        ))),
+    };
+    Verdict {
+        name: "elections",
+        violation,
+        ..Verdict::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_term_is_a_violation_and_an_unknown_one_is_no_pass() {
+        let undecided = |end| verdict(2, end).violation.map(|it| it.is_undecided());
+        assert_eq!(undecided(Ok(2)), None);
+        assert_eq!(undecided(Ok(3)), Some(false));
+        assert_eq!(undecided(Err(anyhow::anyhow!("no response"))), Some(true));
+    }
+}
