@@ -1,15 +1,16 @@
 //! Two builds of the product in one mesh: upgraded node by node, and taken back.
 //!
-//! Needs a second build that differs in its version only, which `tests/next-version` makes.
-//! `tests/two-versions` does both.
+//! Each test needs a second build. `tests/two-versions` makes one that differs in its version only;
+//! `tests/upgrade-from-0.1` builds the previous release.
 
 use std::path::{Path, PathBuf};
 
-use crate::harness::{Mesh, Node, Upstream, Writers, get, until};
+use crate::harness::{Authority, Mesh, Node, Traffic, Upstream, Writers, get, until};
 
-/// Our version, and the next build's.
-const NOW: &str = "0.1";
-const NEXT: &str = "0.2";
+/// The previous release's version, ours, and the next build's.
+const PREVIOUS: &str = "0.1";
+const NOW: &str = "0.2";
+const NEXT: &str = "0.3";
 
 /// The other build.
 fn next_build() -> PathBuf {
@@ -119,5 +120,76 @@ fn a_mesh_goes_to_the_next_version_and_back_unnoticed() {
     agreed(&mesh, NOW, true);
     replace_all(&mut mesh, &writers, Node::start, &upstream);
     agreed(&mesh, NOW, false);
+    writers.end(&mesh.nodes[0]);
+}
+
+/// A config with a Secret, and a cluster whose second endpoint fails its health checks.
+fn apply_probed(mesh: &Mesh, upstreams: &[Upstream; 2], round: usize) {
+    let pair = Authority::new(mesh.dir.path(), "ca").issue("site", &[mesh.nodes[0].ip]);
+    let (secret, [good, bad]) = (
+        pair.secret("site"),
+        upstreams.each_ref().map(|it| it.address),
+    );
+    mesh.apply(&format!(
+        "{secret}\n---\n\
+         {{kind: Listener, name: tls, bind: ':8443', protocol: http, tls: {{certificates: [site]}}}}\n---\n\
+         {{kind: Listener, name: web, bind: ':8080', protocol: http}}\n---\n\
+         {{kind: VirtualHost, name: all, domains: ['*'], routes: [\
+            {{match: {{path: /probed}}, to: probed-{round}}}, {{to: good}}]}}\n---\n\
+         {{kind: Cluster, name: good, endpoints: ['{good}']}}\n---\n\
+         {{kind: Cluster, name: probed-{round}, endpoints: ['{good}', '{bad}'], probe: {{tcp: true, every: 200ms}}}}"
+    ));
+    until("every node hears all three health reports", || {
+        mesh.running().all(|node| {
+            let explain = ["explain", "http://any:8080/probed", "-o", "json"];
+            let explained = node.skein(&explain).ok().json();
+            let endpoints = explained["chosen"]["targets"][0]["endpoints"].as_array();
+            let reports =
+                |it: &serde_json::Value| it["health"]["unhealthy_by"].as_array().map(Vec::len);
+            endpoints.unwrap().iter().any(|it| reports(it) == Some(3))
+        })
+    });
+}
+
+#[test]
+#[ignore = "needs the previous release: tests/upgrade-from-0.1 builds it and runs this"]
+fn a_mesh_of_the_previous_release_is_upgraded_and_downgraded_under_traffic() {
+    let previous = std::env::var_os("SKEIN_PREVIOUS").expect("SKEIN_PREVIOUS names a 0.1 binary");
+    let previous = PathBuf::from(previous);
+    let mut mesh = Mesh::prepare(3);
+    mesh.nodes.iter_mut().for_each(starts_as(&previous));
+    mesh.wait_formed();
+    agreed(&mesh, PREVIOUS, false);
+    let mut upstreams = ["good", "bad"].map(|name| Upstream::start(name, (mesh.subnet.ip(9), 0)));
+    upstreams[1].die();
+    apply_probed(&mesh, &upstreams, 0);
+    let writers = Writers::start(&mesh);
+
+    let mut round = 0;
+    let mut replace_each = |mesh: &mut Mesh, start: &dyn Fn(&mut Node)| {
+        let leader = mesh.leader();
+        for at in [leader + 1, leader + 2, leader].map(|at| at % 3) {
+            let others = [1, 2].map(|step| mesh.nodes[(at + step) % 3].at(8080));
+            let [http1, http2] = Traffic::start_at_one_that_goes(mesh.nodes[at].at(8080), "any");
+            let traffic = [http1, http2, Traffic::start(&others, "any")];
+            traffic.iter().for_each(|it| it.wait_for(10));
+            assert!(mesh.nodes[at].stop().success());
+            writers.more(100);
+            start(&mut mesh.nodes[at]);
+            mesh.wait_formed();
+            round += 1;
+            apply_probed(mesh, &upstreams, round);
+            for traffic in traffic {
+                traffic.wait_for(10);
+                traffic.stop_unharmed();
+            }
+        }
+    };
+    replace_each(&mut mesh, &Node::start);
+    agreed(&mesh, NOW, false);
+    mesh.skein(&["downgrade", "enable", PREVIOUS]).ok();
+    agreed(&mesh, PREVIOUS, true);
+    replace_each(&mut mesh, &starts_as(&previous));
+    agreed(&mesh, PREVIOUS, false);
     writers.end(&mesh.nodes[0]);
 }
