@@ -15,7 +15,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use mesh_gossip::{
-    Facts, GOSSIP_INTERVAL, GossipConfig, Identity, KeyRing, Liveness, Mesh, NodeState, Peers,
+    Facts, GOSSIP_INTERVAL, GossipConfig, Identity, KeyRing, Liveness, Mesh, NamedAddrs, NodeState,
+    Peers,
 };
 use model::{MeshId, NodeId};
 
@@ -34,6 +35,7 @@ fn facts(id: u64) -> Facts {
         peer_addr: None,
         admin_addr: None,
         gossip_addr: None,
+        named_addrs: NamedAddrs::default(),
         zone: None,
         labels: BTreeMap::new(),
         version: String::new(),

@@ -28,7 +28,7 @@ mod throttle;
 pub use addresses::SeedError;
 pub use counters::{Counters, DropReason};
 pub use facts::{
-    FACT_BYTES_MAX, Facts, Identity, LISTENERS_MAX, ListenerFact, NodeState, Promised,
+    FACT_BYTES_MAX, Facts, Identity, LISTENERS_MAX, ListenerFact, NamedAddrs, NodeState, Promised,
     PublishError, REFUSED_MAX, RefusedResource, Warning,
 };
 pub use heart::{HEARD_WITHIN_INTERVALS, SEED_CALLS_MAX};

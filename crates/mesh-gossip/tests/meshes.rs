@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use mesh_gossip::{
     DropReason, Facts, GOSSIP_INTERVAL, GossipConfig, HEARD_WITHIN_INTERVALS, Identity, KeyRing,
-    Liveness, Mesh, NodeState, Peer, Peers, SeedError, StartError,
+    Liveness, Mesh, NamedAddrs, NodeState, Peer, Peers, SeedError, StartError,
 };
 use mesh_health::{Report, Reports, Verdict};
 use model::{ConfigRevision, MeshId, NodeId};
@@ -36,6 +36,7 @@ fn facts(id: u64, name: &str) -> Facts {
         peer_addr: None,
         admin_addr: None,
         gossip_addr: None,
+        named_addrs: NamedAddrs::default(),
         zone: Some("z".to_owned()),
         labels: BTreeMap::from([("rack".to_owned(), "1".to_owned())]),
         version: "0.1.0".to_owned(),
