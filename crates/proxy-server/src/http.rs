@@ -8,6 +8,7 @@ mod answer;
 mod attempt;
 mod believed;
 mod connection;
+mod connection_auth;
 mod edits;
 mod ends;
 mod exchange;

@@ -12,7 +12,7 @@ mod trailers;
 
 pub(crate) use body::{BodyDecoder, BodyFault, Step, write_chunk_end, write_chunk_start};
 pub(crate) use framing::{
-    Framing, connection_tokens, is_length, request_framing, response_framing, unusual_tokens,
+    Framing, connection_tokens, is_length, keep_alive_timeout, request_framing, response_framing, unusual_tokens,
     wants_close, wants_keep_alive,
 };
 pub(crate) use head::{

@@ -297,7 +297,7 @@ async fn open(
             endpoint,
             Wanted::Fresh(Whose {
                 ends: Some(ends),
-                host: None,
+                ..Whose::default()
             }),
             timer,
             Limit(&|| None),

@@ -13,6 +13,7 @@ mod marks;
 mod members;
 mod pool;
 mod reach;
+mod session;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
@@ -35,6 +36,7 @@ pub(crate) use limits::{ClusterShared, Permit};
 pub(crate) use marks::{Bell, Marks, Seen};
 pub(crate) use members::{Members, eligible_since};
 pub(crate) use pool::{Connection, Endpoint};
+pub(crate) use session::{ClientSession, Owner};
 
 use crate::counters::ClusterCounters;
 

@@ -53,6 +53,8 @@ mod listeners;
 mod mirrors;
 #[path = "proxy/named.rs"]
 mod named;
+#[path = "proxy/ntlm.rs"]
+mod ntlm;
 #[path = "proxy/observability.rs"]
 mod observability;
 #[path = "proxy/outliers.rs"]

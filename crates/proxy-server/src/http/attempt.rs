@@ -174,9 +174,14 @@ async fn open(
     // By its own name an endpoint is called where nothing else is said.
     let host = upstream.called(job.additions.target.host);
     let host = host.filter(|_| own_host(job, &upstream.endpoints[endpoint]).is_none());
+    if job.authenticates_connection {
+        job.session.pin(&upstream.endpoints[endpoint]);
+    }
+    let owner = job.session.owner_at(&upstream.endpoints[endpoint]);
     let whose = Whose {
         ends: Some(&job.between),
         host: host.as_deref(),
+        owner: owner.as_ref(),
     };
     if job.additions.switches_to(Switch::Connect) {
         return connect(upstream, endpoint, Wanted::Fresh(whose), timer, limit)
@@ -239,7 +244,14 @@ async fn over_http1<C: ToClient, B: FromClient>(
         reused: connection.reused,
     };
     let is_clean = job.standing.delivered.get() && connection.reader.buffer.is_empty();
-    if end == End::Whole(ReuseUpstream::Yes) && is_clean {
+    if let End::Whole(ReuseUpstream::Yes { until }) = end
+        && is_clean
+    {
+        connection.reusable_until = until;
+        if connection.owner.is_none() {
+            // A challenge in the response has pinned the client.
+            connection.owner = job.session.owner_at(&upstream.endpoints[endpoint]);
+        }
         upstream.release(&upstream.endpoints[endpoint], connection, now);
     } else {
         drop(connection);

@@ -7,6 +7,7 @@ mod answers;
 mod ending;
 
 use std::future::{Future, poll_fn};
+use std::mem::take;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
@@ -36,6 +37,7 @@ use crate::http1::{
 };
 use crate::listener::Slot;
 use crate::proxy_protocol::Ends;
+use crate::upstream::ClientSession;
 use crate::wire::{Amount, Reader, Stream, Writer, whole};
 use crate::worker::{Room, Routing, Worker};
 
@@ -60,6 +62,7 @@ struct Downstream {
     peer_text: String,
     /// Who the client is by its certificate, if it showed one.
     identity: Option<String>,
+    session: ClientSession,
     /// Room for heads, used again for each request.
     head: RequestHead,
     answer: ResponseHead,
@@ -96,6 +99,7 @@ enum Arrival {
 /// A connection, and since when it waits for what comes next.
 struct Waiting {
     stream: Stream,
+    session: ClientSession,
     since: Instant,
     /// Whether there was a request before.
     served: bool,
@@ -114,6 +118,7 @@ pub(crate) fn serve(
     let accepted = Instant::now();
     let mut waiting = Waiting {
         stream,
+        session: ClientSession::default(),
         since: accepted,
         served: false,
         leaves: false,
@@ -156,6 +161,7 @@ async fn attend(
     (worker, slot, peer): (Rc<Worker>, Rc<Slot>, SocketAddr),
     Waiting {
         stream,
+        session,
         since,
         served,
         leaves,
@@ -175,6 +181,7 @@ async fn attend(
         peer,
         peer_text: peer.ip().to_canonical().to_string(),
         identity,
+        session,
         head: RequestHead::default(),
         answer: ResponseHead::default(),
     };
@@ -185,6 +192,7 @@ async fn attend(
     match last {
         Next::Rest(since) => Some(Waiting {
             stream: whole(downstream.reader, downstream.writer),
+            session: downstream.session,
             since,
             served: true,
             leaves: false,
@@ -343,7 +351,7 @@ impl Downstream {
 
         let checked = request_framing(&self.head);
         let framing = *checked.as_ref().unwrap_or(&Framing::Empty);
-        let standing = Standing::new(framing, started);
+        let standing = Standing::new(framing, started).in_session(take(&mut self.session));
         let mut upload = Upload::new(Received::new(&mut self.reader, framing), &standing);
         let mut client = Client {
             to: &mut self.writer,
@@ -370,6 +378,7 @@ impl Downstream {
         };
         let received = checked.is_ok() && upload.body.discard_rest();
         record.received = standing.received.get();
+        self.session = standing.session;
         if let Some((flag, details)) = flag_of(outcome) {
             record.blame(flag, details);
         }
@@ -380,7 +389,7 @@ impl Downstream {
             Outcome::Answer(reason) => self.answer(reason, received, &mut record).await,
             Outcome::Own => self.answer_own(received, &mut record).await,
         };
-        record.sent = std::mem::take(&mut self.writer.body_bytes);
+        record.sent = take(&mut self.writer.body_bytes);
         let ended = match (outcome, record.ended) {
             (Outcome::Answered, Some(ended)) => ended,
             _ => Instant::now(),
@@ -394,11 +403,15 @@ impl Downstream {
                 (&self.head, &record, ended),
             );
         }
-        // The heads share the bytes of the buffers that they came in; those can be used again now.
+        self.release_heads();
+        (next, ended)
+    }
+
+    /// The heads share the bytes of the buffers that they came in; those can be used again now.
+    fn release_heads(&mut self) {
         self.head.headers.clear();
         self.head.target = Bytes::new();
         self.answer.headers.clear();
         self.answer.reason = Bytes::new();
-        (next, ended)
     }
 }

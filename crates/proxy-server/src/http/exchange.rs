@@ -18,6 +18,7 @@ use super::affinity::Subject;
 use super::answer::Reason;
 use super::attempt::{Client, Tried, unless_gone};
 use super::believed::Believed;
+use super::connection_auth::has_credentials;
 use super::edits::Edits;
 use super::ends::{FromClient, ToClient};
 use super::flow::{OUTLIVED, is_outlived};
@@ -234,13 +235,36 @@ async fn follow<'l, C: ToClient, B: FromClient>(
     .await
 }
 
-/// Where this request goes, by the route's weights.
+/// Where this request goes: to the target that its client is pinned to, else by the route's weights.
 fn choose<'a>(scene: &Scene<'_>, to: &'a Split) -> &'a SplitTarget {
-    let draw = match &*to.targets {
-        [_] => 0,
-        _ => scene.worker.rng().random_range(0..to.total.max(1)),
+    if let [only] = &*to.targets {
+        return only;
+    }
+    let session = &scene.standing.session;
+    let pinned_endpoint = |target: &SplitTarget| {
+        let upstream = scene.routing.upstream(&target.cluster)?;
+        session.endpoint_in(&upstream, upstream.group(target.subset.as_ref())?)
     };
-    to.choose(draw)
+    if session.has_pins()
+        && let Some(pinned) = to.targets.iter().find(|it| pinned_endpoint(it).is_some())
+    {
+        return pinned;
+    }
+    to.choose(scene.worker.rng().random_range(0..to.total.max(1)))
+}
+
+/// The endpoint for the next attempt. A client stays where it authenticates its connection, unless
+/// the request failed there or a hash decides.
+fn pick(job: &Job<'_>, retries: &Retries<'_>, group: usize) -> Option<usize> {
+    let upstream = retries.upstream;
+    let ask = Ask {
+        key: job.affinity.key,
+        avoid: &retries.failed,
+    };
+    let pinned = job.session.endpoint_in(upstream, group);
+    pinned
+        .filter(|pinned| ask.key.is_none() && !ask.avoid.contains(pinned))
+        .or_else(|| upstream.pick(&mut job.worker.rng(), group, ask))
 }
 
 /// What all tries of a request have in common: the head and the target that are sent, if not those
@@ -281,6 +305,8 @@ pub(super) fn job<'a>(
             switching: None,
         },
         standing: scene.standing,
+        session: &scene.standing.session,
+        authenticates_connection: has_credentials(&edited.unwrap_or(head).headers),
         asked: asked_connection(head),
         expects_continue: scene.framing != Framing::Empty
             && head.version != Version::HTTP_10
@@ -364,12 +390,7 @@ pub(super) async fn run<C: ToClient, B: FromClient>(
     };
     let mut stale = 0;
     loop {
-        let ask = Ask {
-            key: job.affinity.key,
-            avoid: &retries.failed,
-        };
-        let picked = upstream.pick(&mut job.worker.rng(), group, ask);
-        let Some(endpoint) = picked else {
+        let Some(endpoint) = pick(job, retries, group) else {
             counters.none_healthy.increment();
             return Outcome::Answer(Reason::NoHealthyUpstream);
         };

@@ -7,6 +7,7 @@ use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use http::{StatusCode, Version};
@@ -15,6 +16,7 @@ use tokio::time::Instant;
 
 use super::answer::Reason;
 use super::attempt::Client;
+use super::connection_auth::has_challenge;
 use super::edits::Answered;
 use super::ends::{FromUpstream, HeadEnd, Sink, ToClient};
 use super::grpc;
@@ -26,8 +28,12 @@ use super::retries::Retries;
 use super::upload::UploadFault;
 use crate::deadline::Elapsed;
 use crate::flags::Flag;
-use crate::http1::{BodyFault, Framing, HeadFault, ResponseHead, wants_close};
+use crate::http1::{BodyFault, Framing, HeadFault, ResponseHead, keep_alive_timeout, wants_close};
 use crate::upstream::Upstream;
+
+/// A connection is retired this long before its announced keep-alive timeout, or halfway to a
+/// short one: the request needs time to get there.
+const KEEP_ALIVE_MARGIN: Duration = Duration::from_secs(1);
 
 /// How the flow between the connections ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,7 +61,10 @@ pub(super) enum End {
 /// Whether the upstream's connection can serve another request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReuseUpstream {
-    Yes,
+    Yes {
+        /// Shortly before the time at which the upstream announced to close it.
+        until: Option<Instant>,
+    },
     No,
 }
 
@@ -168,6 +177,10 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
             Err(end) => return end,
         };
         self.answered(began);
+        if has_challenge(&self.client.answer.headers) {
+            let endpoint = &self.upstream.endpoints[self.endpoint];
+            self.job.session.pin(endpoint);
+        }
         if self.retries.claim_answer(self.client.answer, self.job) {
             return End::Again;
         }
@@ -277,11 +290,7 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
         U: Future<Output = UploadFault>,
     {
         let job = self.job;
-        let answer = &*self.client.answer;
-        let reusable = answer.version == Version::HTTP_11
-            && incoming != Framing::UntilClose
-            && (matches!(incoming, Framing::Length(_)) || !is_doubtful(answer))
-            && !wants_close(&answer.headers);
+        let reuse = reuse_after(self.client.answer, incoming);
         let (framing, connection) = self.outgoing(incoming);
         let relayed = {
             let Client { to, timer, answer } = &mut *self.client;
@@ -318,8 +327,7 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
                 self.record.connection = ConnectionOption::Close;
                 End::Whole(ReuseUpstream::No)
             }
-            Ok(Ok(Ok(_))) if reusable => End::Whole(ReuseUpstream::Yes),
-            Ok(Ok(Ok(_))) => End::Whole(ReuseUpstream::No),
+            Ok(Ok(Ok(_))) => End::Whole(reuse),
             Ok(Ok(Err(fault @ (RelayFault::Upstream | RelayFault::Reset)))) => {
                 self.upstream.counters().resets_received.increment();
                 let flag = match fault {
@@ -435,6 +443,23 @@ fn end_call(job: &Job<'_>, client: &mut impl Sink) -> Option<u16> {
     let (trailers, code) = grpc::late_trailers(is_deadline, details);
     client.finish(Some(trailers)).now_or_never()?.ok()?;
     Some(code)
+}
+
+/// Whether the upstream's connection can be reused after a response whose head has just arrived.
+fn reuse_after(response: &ResponseHead, framing: Framing) -> ReuseUpstream {
+    let reusable = response.version == Version::HTTP_11
+        && framing != Framing::UntilClose
+        && (matches!(framing, Framing::Length(_)) || !is_doubtful(response))
+        && !wants_close(&response.headers);
+    if !reusable {
+        return ReuseUpstream::No;
+    }
+    // Counted from the head: the upstream's timer starts when it has written the response, which can
+    // be long before a slow client has read it.
+    let until = keep_alive_timeout(&response.headers).and_then(|timeout| {
+        Instant::now().checked_add(timeout - KEEP_ALIVE_MARGIN.min(timeout / 2))
+    });
+    ReuseUpstream::Yes { until }
 }
 
 /// Whether the upstream may think that the answer ends elsewhere, so that more of it would pass for the next one: it

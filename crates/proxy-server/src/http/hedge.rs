@@ -95,7 +95,12 @@ pub(super) async fn try_at<C: ToClient, B: FromClient>(
     retries: &mut Retries<'_>,
     record: &mut Record<'_>,
 ) -> Tried {
-    if retries.may_race(job) {
+    // Another endpoint would not know the client, and its quick 401 would win the race.
+    let is_pinned = || {
+        let endpoint = &upstream.endpoints[endpoint];
+        job.authenticates_connection || job.session.owner_at(endpoint).is_some()
+    };
+    if retries.may_race(job) && !is_pinned() {
         // Apart, so that other exchanges have no room for it.
         let target = (upstream, endpoint, group);
         return Box::pin(race(job, client, upload, target, retries, record)).await;
@@ -396,6 +401,8 @@ fn alone<'a>(job: &'a Job<'_>, standing: &'a Standing) -> Job<'a> {
             switching: None,
         },
         standing,
+        session: job.session,
+        authenticates_connection: job.authenticates_connection,
         between: job.between,
         asked: job.asked,
         expects_continue: false,

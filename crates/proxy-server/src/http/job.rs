@@ -17,7 +17,7 @@ use crate::deadline::earlier;
 use crate::http1::{Framing, RequestHead};
 use crate::listener::Slot;
 use crate::proxy_protocol::Ends;
-use crate::upstream::Seen;
+use crate::upstream::{ClientSession, Seen};
 use crate::worker::Worker;
 
 /// Whoever calls by gRPC and waits less than this learns nothing about the endpoint: else anybody could
@@ -48,6 +48,9 @@ pub(super) struct Job<'a> {
     pub(super) subset: Option<&'a Labels>,
     pub(super) additions: Additions<'a>,
     pub(super) standing: &'a Standing,
+    pub(super) session: &'a ClientSession,
+    /// The request has credentials that authenticate the connection that it is sent on.
+    pub(super) authenticates_connection: bool,
     /// Whose request it is, for upstreams that are told.
     pub(super) between: Ends,
     /// What the client asks for its connection.

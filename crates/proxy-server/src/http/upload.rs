@@ -14,6 +14,7 @@ use super::ends::{FromClient, Sink};
 use super::mirror::Kept;
 use crate::deadline::Progress;
 use crate::http1::{BodyFault, Framing, Step};
+use crate::upstream::ClientSession;
 
 /// So much of a body is kept for a retry; a longer one is sent once only.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
@@ -58,6 +59,9 @@ pub(super) struct Standing {
     pub(super) wanted: Cell<bool>,
     /// That copy, if the body was short enough to be kept.
     pub(super) copy: RefCell<Option<Kept>>,
+    /// The client connection that the request came on. Unless that is set, the request has a session
+    /// of its own, as a mirrored one must.
+    pub(super) session: ClientSession,
 }
 
 impl Standing {
@@ -95,7 +99,13 @@ impl Standing {
             invited: Cell::new(false),
             wanted: Cell::new(false),
             copy: RefCell::default(),
+            session: ClientSession::default(),
         }
+    }
+
+    /// The same for a request that belongs to `session`.
+    pub(super) fn in_session(self, session: ClientSession) -> Self {
+        Self { session, ..self }
     }
 }
 

@@ -3,8 +3,10 @@
 //! Owns the reading of Content-Length, Transfer-Encoding and Connection (RFC 9112, 6 and 9).
 //! Stricter than the RFC in requests: what two readers could understand differently is refused.
 
+use std::time::Duration;
+
 use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING};
-use http::{HeaderMap, HeaderValue, Method, Version};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Version};
 
 use super::head::{HeadFault, RequestHead, ResponseHead};
 
@@ -150,9 +152,23 @@ pub(crate) fn wants_keep_alive(headers: &HeaderMap) -> bool {
     connection_tokens(headers).any(|token| token.eq_ignore_ascii_case("keep-alive"))
 }
 
+/// How long the sender keeps an idle connection open, by `Keep-Alive: timeout=SECONDS`.
+pub(crate) fn keep_alive_timeout(headers: &HeaderMap) -> Option<Duration> {
+    static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
+    let parameters = headers.get_all(&KEEP_ALIVE).iter().flat_map(tokens);
+    let parameters = parameters.flat_map(|parameter| parameter.split(';'));
+    let timeouts = parameters.filter_map(|parameter| {
+        let (name, value) = parameter.split_once('=')?;
+        let seconds = value.trim().trim_matches('"').parse().ok()?;
+        let timeout = Duration::try_from_secs_f64(seconds).ok()?;
+        name.trim().eq_ignore_ascii_case("timeout").then_some(timeout)
+    });
+    timeouts.min()
+}
+
 #[cfg(test)]
 mod tests {
-    use http::{HeaderName, StatusCode};
+    use http::StatusCode;
 
     use super::*;
 
@@ -243,6 +259,22 @@ mod tests {
         assert_eq!(of(Method::GET, 200, &both), Ok(Framing::Chunked));
         let differing = [("content-length", "5"), ("content-length", "6")];
         assert!(of(Method::GET, 200, &differing).is_err());
+    }
+
+    #[test]
+    fn the_keep_alive_timeout_is_read_as_servers_write_it() {
+        for (value, millis) in [
+            ("timeout=5", Some(5000)),
+            ("max=100, Timeout = \"2\"", Some(2000)),
+            ("timeout=0.5; max=3", Some(500)),
+            ("timeout=9, timeout=0", Some(0)),
+            ("max=5", None),
+            ("timeout=-1", None),
+            ("timeout=inf", None),
+        ] {
+            let found = keep_alive_timeout(&map(&[("keep-alive", value)]));
+            assert_eq!(found, millis.map(Duration::from_millis), "{value}");
+        }
     }
 
     #[test]

@@ -18,8 +18,8 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
 use super::limits::Permit;
-use super::pool::{Life, OpenConnection};
-use super::{Connection, Endpoint, Upstream};
+use super::pool::{Life, OpenConnection, PoolKey};
+use super::{Connection, Endpoint, Owner, Upstream};
 use crate::deadline::{Timer, earlier};
 use crate::proxy_protocol::{Ends, introduction};
 use crate::wire::{Alpn, HandshakeFault, Stream, connect_unix};
@@ -69,6 +69,8 @@ pub(crate) struct Whose<'a> {
     pub(crate) ends: Option<&'a Ends>,
     /// The host that the endpoint is called by, where each request says that.
     pub(crate) host: Option<&'a str>,
+    /// The client that the connection is private to; `None`: it is shared.
+    pub(crate) owner: Option<&'a Owner>,
 }
 
 /// Whether a connection that was used before will do, and for whom it is.
@@ -91,8 +93,12 @@ impl<'a> Wanted<'a> {
     fn idle(self, upstream: &Upstream, endpoint: usize) -> Option<Connection> {
         let Self::Any(whose) = self else { return None };
         let introduced = upstream.cluster.proxy_protocol.and(whose.ends);
-        let introduced = introduced.map(|ends| ends.client);
-        upstream.endpoints[endpoint].take(introduced, whose.host)
+        let key = PoolKey {
+            introduced: introduced.map(|ends| ends.client),
+            called: whose.host,
+            owner: whose.owner,
+        };
+        upstream.endpoints[endpoint].take(key, upstream.cluster.idle_timeout)
     }
 }
 
@@ -291,6 +297,8 @@ async fn open(
             .proxy_protocol
             .and_then(|_| whose.ends.map(|ends| ends.client)),
         called: whose.host.map(Into::into),
+        owner: whose.owner.cloned(),
+        reusable_until: None,
         life: Life::new(&upstream.cluster.connections),
         _permit: permit,
         _active: OpenConnection::new(upstream.shared.clone(), upstream.worker),

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::http2::Streams;
 use super::limits::Permit;
 use super::reach::{PassedBy, Reach};
+use super::session::Owner;
 use crate::counters::Counter;
 use crate::wire::{Reader, Writer, reset};
 
@@ -57,6 +58,30 @@ struct Idle {
     since: Instant,
 }
 
+impl Idle {
+    /// Whether it can still take a request, if connections may be idle for `limit`.
+    fn is_usable(&self, now: Instant, limit: Duration) -> bool {
+        let connection = &self.connection;
+        let limit = match connection.introduced {
+            None => limit,
+            Some(_) => limit.min(INTRODUCED_IDLE),
+        };
+        now - self.since < limit
+            && connection.reusable_until.is_none_or(|until| now < until)
+            && !connection.life.is_old(now)
+            && !connection.is_orphan()
+            && connection.reader.is_quiet()
+    }
+}
+
+/// What an idle connection must have in common with a request to carry it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct PoolKey<'a> {
+    pub(super) introduced: Option<SocketAddr>,
+    pub(super) called: Option<&'a str>,
+    pub(super) owner: Option<&'a Owner>,
+}
+
 /// A connection to an endpoint.
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -68,6 +93,10 @@ pub(crate) struct Connection {
     pub(super) introduced: Option<SocketAddr>,
     /// The host that the endpoint was called by, if requests say that: it is for that host alone.
     pub(super) called: Option<Box<str>>,
+    /// The client that it is private to, because it may be authenticated as that client.
+    pub(crate) owner: Option<Owner>,
+    /// When the endpoint is about to close it, if its last response announced that.
+    pub(crate) reusable_until: Option<Instant>,
     pub(super) life: Life,
     /// Counts it for the node and for this worker until it is closed.
     pub(super) _permit: Permit,
@@ -75,6 +104,18 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
+    fn key(&self) -> PoolKey<'_> {
+        PoolKey {
+            introduced: self.introduced,
+            called: self.called.as_deref(),
+            owner: self.owner.as_ref(),
+        }
+    }
+
+    fn is_orphan(&self) -> bool {
+        self.owner.as_ref().is_some_and(Owner::is_gone)
+    }
+
     /// Closes it so that the other side sees that it broke.
     pub(crate) fn reset(self) {
         reset(self.reader, self.writer);
@@ -211,26 +252,17 @@ impl Endpoint {
         InUse(self.clone())
     }
 
-    /// The idle connection that was used last, if one is still good; one that was introduced as a
-    /// client, for that client, and one to a host for that host.
-    pub(crate) fn take(
-        &self,
-        introduced: Option<SocketAddr>,
-        called: Option<&str>,
-    ) -> Option<Connection> {
+    /// The most recently used idle connection for `key` that is still usable.
+    pub(super) fn take(&self, key: PoolKey<'_>, idle_limit: Duration) -> Option<Connection> {
         let mut idle = self.idle.borrow_mut();
-        let is_its = |one: &Idle| {
-            let one = &one.connection;
-            one.introduced == introduced && one.called.as_deref() == called
-        };
         loop {
-            let at = idle.iter().rposition(is_its)?;
-            let mut connection = idle.remove(at).connection;
-            if !connection.life.is_over() && connection.reader.is_quiet() {
-                connection.reused = true;
-                return Some(connection);
+            let at = idle.iter().rposition(|one| one.connection.key() == key)?;
+            let mut found = idle.remove(at);
+            if found.is_usable(Instant::now(), idle_limit) {
+                found.connection.reused = true;
+                return Some(found.connection);
             }
-            connection.give_up();
+            found.connection.give_up();
         }
     }
 
@@ -245,8 +277,8 @@ impl Endpoint {
     pub(super) fn put(&self, mut connection: Connection, now: Instant) {
         connection.reader.shrink();
         let mut idle = self.idle.borrow_mut();
-        let is_for_one = connection.introduced.is_some() || connection.called.is_some();
-        if is_for_one && idle.len() >= IDLE_MAX {
+        let is_for_one = |connection: &Connection| connection.key() != PoolKey::default();
+        if idle.len() >= IDLE_MAX && (is_for_one(&connection) || is_for_one(&idle[0].connection)) {
             // Who the oldest is for has most likely left.
             idle.remove(0).connection.give_up();
         }
@@ -262,22 +294,23 @@ impl Endpoint {
 
     /// Closes the idle connections that are unused for longer than `limit`, are too old, or were closed by the other side.
     pub(super) fn sweep(&self, now: Instant, limit: Duration) {
-        let mut idle = self.idle.borrow_mut();
-        if !idle.is_empty() {
-            idle.retain(|Idle { connection, since }| {
-                let limit = match connection.introduced {
-                    None => limit,
-                    Some(_) => limit.min(INTRODUCED_IDLE),
-                };
-                let young = now - *since < limit && !connection.life.is_old(now);
-                let stays = young && connection.reader.is_quiet();
-                if !stays {
-                    connection.say_end();
-                }
-                stays
-            });
-        }
+        self.keep_idle(|idle| idle.is_usable(now, limit));
         self.streams.sweep(now, limit);
+    }
+
+    /// Closes the idle private connections of clients that have disconnected.
+    pub(super) fn close_orphans(&self) {
+        self.keep_idle(|idle| !idle.connection.is_orphan());
+    }
+
+    fn keep_idle(&self, keeps: impl Fn(&Idle) -> bool) {
+        self.idle.borrow_mut().retain(|idle| {
+            let stays = keeps(idle);
+            if !stays {
+                idle.connection.say_end();
+            }
+            stays
+        });
     }
 
     /// Closes all idle connections.
@@ -354,13 +387,22 @@ mod tests {
                 reused: false,
                 introduced: None,
                 called: Some(host.to_string().into()),
+                owner: None,
+                reusable_until: None,
                 life: Life::new(&Connections::default()),
                 _permit: shared.connection(&limits).unwrap(),
                 _active: OpenConnection::new(shared.clone(), 0),
             };
             endpoint.put(connection, Instant::now());
         }
-        let is_kept = |host: usize| endpoint.take(None, Some(&host.to_string())).is_some();
+        let is_kept = |host: usize| {
+            let host = host.to_string();
+            let key = PoolKey {
+                called: Some(&host),
+                ..PoolKey::default()
+            };
+            endpoint.take(key, Duration::MAX).is_some()
+        };
         assert_eq!([0, 1, IDLE_MAX].map(is_kept), [false, true, true]);
     }
 }
