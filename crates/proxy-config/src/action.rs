@@ -7,10 +7,11 @@ use std::borrow::Cow;
 use std::fmt;
 
 use http::HeaderName;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use crate::compiled::Split;
 use crate::host::normalize_host;
-use crate::path::RequestPath;
+use crate::path::{RequestPath, Spelling};
 use crate::rewrite::{RewriteFault, Substitution, TemplateChange};
 
 /// What a route does.
@@ -187,7 +188,7 @@ impl Redirect {
             url.push('?');
             url.push_str(asked.query);
         }
-        Ok(visible(url))
+        Ok(visible(&url))
     }
 }
 
@@ -225,21 +226,27 @@ impl PathChange {
     /// # Errors
     /// What comes out is too long, or no path.
     pub fn apply<'a>(&'a self, path: &'a RequestPath<'_>) -> Result<Cow<'a, str>, RewriteFault> {
-        let whole = path.full();
-        let path = &*path.normal;
+        let normal = &*path.normal;
         Ok(match self {
-            Self::Keep => Cow::Borrowed(whole),
+            Self::Keep => Cow::Borrowed(path.full()),
             Self::Whole(whole) => Cow::Borrowed(whole),
-            Self::Prefix { from, to } => match path.strip_prefix(&**from) {
+            Self::Prefix { from, to } => match normal.strip_prefix(&**from) {
                 Some("") => Cow::Borrowed(to),
                 // On whole segments: neither `//` nor two names in one arise.
                 Some(rest) if rest.starts_with('/') => {
-                    Cow::Owned(format!("{}{rest}", to.trim_end_matches('/')))
+                    let spelled =
+                        Spelling::of(path).and_then(|it| it.part(from.len()..normal.len()));
+                    let rest = spelled.unwrap_or(rest);
+                    Cow::Owned(match to.trim_end_matches('/') {
+                        // A leading `//` would name a host.
+                        "" => format!("/{}", rest.trim_start_matches('/')),
+                        to => format!("{to}{rest}"),
+                    })
                 }
-                _ => Cow::Borrowed(path),
+                _ => Cow::Borrowed(path.full()),
             },
             // `OPTIONS *` asks for no path.
-            Self::Regex(_) | Self::Template(_) if path == "*" => Cow::Borrowed(path),
+            Self::Regex(_) | Self::Template(_) if normal == "*" => Cow::Borrowed(normal),
             Self::Regex(substitution) => substitution.apply(path)?,
             Self::Template(template) => Cow::Owned(template.apply(path)?),
         })
@@ -260,15 +267,9 @@ fn own_port(scheme: &str) -> &'static str {
 }
 
 /// Escapes what could not stand in a header.
-fn visible(url: String) -> String {
-    if url.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return url;
-    }
-    let escape = |byte: u8| match byte {
-        byte if byte.is_ascii_graphic() => char::from(byte).to_string(),
-        byte => format!("%{byte:02X}"),
-    };
-    url.bytes().map(escape).collect()
+fn visible(url: &str) -> String {
+    const INVISIBLE: &AsciiSet = &CONTROLS.add(b' ');
+    utf8_percent_encode(url, INVISIBLE).to_string()
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ mod connections;
 mod headers;
 mod matching;
 mod outlier;
+mod probe;
 mod retry;
 mod server_names;
 mod subset;
@@ -19,14 +20,14 @@ use std::time::Duration;
 use imbl::OrdMap;
 
 use crate::compiled::{
-    Cluster, ClusterTls, Defaults, Endpoint, GivenBy, HashOn, HashPolicy, HeaderChanges,
-    Introductions, Limits, Lookup, NewCookie, Origin, Probe, ProbeKind, ResourceName, RetryPolicy,
-    Rewrite, Route, RouteLimits, SlowStart, Source, Split, SplitTarget, Upgrades, UpstreamHttp,
+    Cluster, Defaults, Endpoint, GivenBy, HashOn, HashPolicy, HeaderChanges, Introductions, Limits,
+    Lookup, NewCookie, Origin, Probe, ResourceName, RetryPolicy, Rewrite, Route, RouteLimits,
+    SlowStart, Source, Split, SplitTarget, Upgrades,
 };
 use crate::link::Shared;
 use crate::resource::{
-    ClusterSpec, DefaultsSpec, EndpointSpec, HashSpec, HeadersSpec, LimitsSpec, ProbeSpec,
-    ProxyProtocolSpec, Resource, RouteSpec, SlowStartSpec, Targets, VirtualHostSpec,
+    ClusterSpec, DefaultsSpec, EndpointSpec, HashSpec, HeadersSpec, LimitsSpec, ProxyProtocolSpec,
+    Resource, RouteSpec, SlowStartSpec, Targets, VirtualHostSpec,
 };
 use crate::router::VirtualHost;
 use crate::set::ConfigSet;
@@ -56,17 +57,12 @@ const REQUESTS: u32 = 1024;
 const RETRIES: u32 = 3;
 /// Envoy has this budget only on request; without it, retries storm.
 const RETRY_BUDGET: u8 = 20;
-/// Envoy asks for it; with three probers and a merge this is quick and still a light load.
-const PROBE_EVERY: Duration = Duration::from_secs(2);
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Two, for the merge of three observers already outvotes one that is wrong.
-const UNHEALTHY_AFTER: u32 = 2;
-const HEALTHY_AFTER: u32 = 2;
 
 /// The settings that other resources take in when they are built.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Base {
     pub(crate) route_timeout: Option<Duration>,
+    pub(crate) is_route_timeout_set: bool,
     pub(crate) max_request_body: Option<u64>,
     pub(crate) retry: Arc<RetryPolicy>,
     pub(crate) connect_timeout: Duration,
@@ -79,6 +75,7 @@ impl Base {
         let given = spec.and_then(|spec| spec.retry.as_ref());
         Self {
             route_timeout: limit(route_timeout, ROUTE_TIMEOUT),
+            is_route_timeout_set: route_timeout.is_some(),
             max_request_body: spec
                 .and_then(|spec| spec.max_request_body)
                 .map(|size| size.0)
@@ -109,6 +106,7 @@ pub(crate) fn defaults(spec: &DefaultsSpec) -> Defaults {
         trusted_hops: spec.trusted_hops.unwrap_or(base.trusted_hops),
         access_log: spec.access_log.unwrap_or(base.access_log),
         escaped_slashes: spec.escaped_slashes.unwrap_or(base.escaped_slashes),
+        lenient_urls: spec.lenient_urls.unwrap_or(base.lenient_urls),
         max_head_bytes: size.unwrap_or(base.max_head_bytes),
         head_timeout: time(spec.head_timeout, base.head_timeout),
         idle_timeout: time(spec.idle_timeout, base.idle_timeout),
@@ -139,7 +137,7 @@ pub(crate) fn cluster(
     let probe = match &spec.probe {
         Some(given) => Some(Probe {
             is_shared: resource.metadata.nodes.is_none(),
-            ..probe_of(given, spec, tls.as_ref(), secrets)?
+            ..probe::probe_of(given, spec, tls.as_ref(), secrets)?
         }),
         None => None,
     };
@@ -151,11 +149,13 @@ pub(crate) fn cluster(
             .chain(spec.endpoints.iter().filter_map(lookup))
             .collect(),
         http: spec.http,
+        http_options: connections::http_options(spec),
         balance: spec.balance,
         probe,
         tls,
         proxy_protocol: spec.proxy_protocol,
         limits: limits(&spec.limits),
+        tunnels: connections::tunnels(&spec.limits),
         connect_timeout: time(spec.connect_timeout, base.connect_timeout),
         idle_timeout: time(spec.idle_timeout, IDLE_TIMEOUT),
         connections: connections::connections(&spec.connections),
@@ -196,68 +196,11 @@ fn lookup(spec: &EndpointSpec) -> Option<Lookup> {
     })
 }
 
-/// The probe of a cluster that is called with this TLS. Only a call of gRPC speaks something else than requests
-/// may.
-fn probe_of(
-    given: &ProbeSpec,
-    cluster: &ClusterSpec,
-    tls: Option<&Arc<ClusterTls>>,
-    secrets: Secrets<'_>,
-) -> Option<Probe> {
-    let probe = probe(given);
-    let spoken = match probe.kind {
-        ProbeKind::Grpc { .. } => UpstreamHttp::H2,
-        ProbeKind::Http { .. } | ProbeKind::Tcp => cluster.http,
-    };
-    let tls = match &cluster.tls {
-        Some(spec) if spoken != cluster.http => {
-            let mut spec = spec.clone();
-            spec.alpn = None;
-            Some(Arc::new(tls::cluster(&spec, spoken, secrets)?))
-        }
-        _ => tls.cloned(),
-    };
-    Some(Probe {
-        http: spoken,
-        tls,
-        proxy_protocol: cluster.proxy_protocol,
-        ..probe
-    })
-}
-
 fn slow_start(spec: &SlowStartSpec) -> SlowStart {
     SlowStart {
         window: spec.window.0,
         aggression: spec.aggression.unwrap_or(AGGRESSION),
         min_weight_percent: spec.min_weight_percent.unwrap_or(MIN_WEIGHT_PERCENT),
-    }
-}
-
-fn probe(spec: &ProbeSpec) -> Probe {
-    let host = spec.host.as_deref().map(Into::into);
-    let kind = match (&spec.http, &spec.grpc) {
-        (Some(path), _) => ProbeKind::Http {
-            path: path.as_str().into(),
-            host,
-        },
-        (None, Some(service)) => ProbeKind::Grpc {
-            service: service.as_str().into(),
-            host,
-        },
-        (None, None) => ProbeKind::Tcp,
-    };
-    Probe {
-        kind,
-        http: UpstreamHttp::H1,
-        tls: None,
-        socket: None,
-        hostname: None,
-        proxy_protocol: None,
-        is_shared: true,
-        every: time(spec.every, PROBE_EVERY),
-        timeout: time(spec.timeout, PROBE_TIMEOUT),
-        unhealthy_after: spec.unhealthy_after.unwrap_or(UNHEALTHY_AFTER),
-        healthy_after: spec.healthy_after.unwrap_or(HEALTHY_AFTER),
     }
 }
 
@@ -375,6 +318,7 @@ fn route_limits(route: &RouteSpec, base: &Base) -> RouteLimits {
             Some(_) => limit(route.timeout, ROUTE_TIMEOUT),
             None => base.route_timeout,
         },
+        timeout_ends_at_head: route.timeout.is_none() && !base.is_route_timeout_set,
         idle_timeout: route.idle_timeout.map(|time| time.0),
         max_stream_duration: route.max_stream_duration.map(|time| time.0),
         grpc_timeout_max: route.grpc_timeout_max.map(|time| time.0),

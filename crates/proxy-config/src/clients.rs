@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use crate::compiled::{ConnectionKeepalive, Defaults};
-use crate::path::EscapedSlashes;
+use crate::path::{EscapedSlashes, UrlRules};
 
 /// What a listener says of its clients.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -22,6 +22,8 @@ pub struct Clients {
     pub trusted_hops: Option<u32>,
     /// What to do with `%2F` and `%5C` in paths; `None`: as Defaults say.
     pub escaped_slashes: Option<EscapedSlashes>,
+    /// Whether raw UTF-8 and a bare `%` are accepted in URLs; `None`: as Defaults say.
+    pub lenient_urls: Option<bool>,
     /// Who speaks HTTP/2 is asked by PING; `None`: never.
     pub keepalive: Option<ConnectionKeepalive>,
 }
@@ -58,5 +60,13 @@ impl Clients {
     /// What becomes of escaped slashes at this listener.
     pub fn escaped_slashes(&self, defaults: &Defaults) -> EscapedSlashes {
         self.escaped_slashes.unwrap_or(defaults.escaped_slashes)
+    }
+
+    /// Which URLs this listener accepts.
+    pub fn url_rules(&self, defaults: &Defaults) -> UrlRules {
+        UrlRules {
+            escaped_slashes: self.escaped_slashes(defaults),
+            lenient: self.lenient_urls.unwrap_or(defaults.lenient_urls),
+        }
     }
 }

@@ -22,7 +22,7 @@ pub use crate::header::{HeaderChange, HeaderChanges, HeaderTemplate, Variable};
 pub use crate::mirror::Mirror;
 pub use crate::origin::{Lookup, Origin, Source};
 pub use crate::outlier::{FailurePercentage, Outlier, SuccessRate};
-pub use crate::path::EscapedSlashes;
+pub use crate::path::{EscapedSlashes, UrlRules};
 pub use crate::probe::{Probe, ProbeKind};
 pub use crate::proxy_protocol::{Introductions, ProxyProtocol, ProxyProtocolVersion};
 pub use crate::resource::Percent;
@@ -36,7 +36,7 @@ pub use crate::tls::{
     TlsVersion,
 };
 pub use crate::upgrade::Upgrades;
-pub use crate::upstream_http::UpstreamHttp;
+pub use crate::upstream_http::{HttpOptions, TunnelLimits, UpstreamHttp};
 
 /// A resource's name within its kind. Shown as `name` in namespace `default`, else
 /// `namespace/name`.
@@ -202,6 +202,8 @@ pub struct RouteLimits {
     /// The whole time for a request, retries included, from its last byte received to the end of
     /// the response. `None`: no limit.
     pub timeout: Option<Duration>,
+    /// `timeout` is the built-in one, which ends with the response head so that streams are not cut.
+    pub timeout_ends_at_head: bool,
     /// A request without progress for so long is ended; zero: never. `None`: as Defaults say.
     pub idle_timeout: Option<Duration>,
     /// The whole time of a request, from its head received. `None`: no limit.
@@ -301,6 +303,8 @@ pub struct Cluster {
     pub lookups: Box<[Lookup]>,
     /// Which HTTP its endpoints are spoken to.
     pub http: UpstreamHttp,
+    /// How messages to and from them are treated.
+    pub http_options: HttpOptions,
     /// How an endpoint is chosen.
     pub balance: Balance,
     /// The active health check, if any.
@@ -311,6 +315,8 @@ pub struct Cluster {
     pub proxy_protocol: Option<ProxyProtocolVersion>,
     /// What at most may be in flight, per node.
     pub limits: Limits,
+    /// How tunnels are limited.
+    pub tunnels: TunnelLimits,
     /// The time for making a connection.
     pub connect_timeout: Duration,
     /// A pooled connection without use for so long is closed.
@@ -394,6 +400,8 @@ pub struct Defaults {
     pub access_log: AccessLog,
     /// What to do with `%2F` and `%5C` in paths.
     pub escaped_slashes: EscapedSlashes,
+    /// Whether raw UTF-8 and a bare `%` are accepted in URLs.
+    pub lenient_urls: bool,
     /// The largest request head: more is answered 431.
     pub max_head_bytes: usize,
     /// The time for a request head to arrive whole.
@@ -426,6 +434,7 @@ impl Default for Defaults {
             trusted_hops: 0,
             access_log: AccessLog::default(),
             escaped_slashes: EscapedSlashes::default(),
+            lenient_urls: false,
             max_head_bytes: 60 * 1024,
             head_timeout: Duration::from_secs(10),
             idle_timeout: Duration::from_secs(3600),

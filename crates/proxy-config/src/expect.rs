@@ -3,11 +3,12 @@
 //! Owns the verdict. Never sends anything, and never looks at another virtual host: whether a test
 //! holds depends on this one alone.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use crate::compiled::{Action, Asked, Split};
 use crate::host::{Authority, Domain};
-use crate::path::{EscapedSlashes, RequestPath};
+use crate::path::{EscapedSlashes, RequestPath, normalize_path};
 use crate::resource::{Expectation, VirtualHostSpec};
 use crate::router::{HeaderList, RequestView, VirtualHost};
 
@@ -72,7 +73,9 @@ fn check(expectation: &Expectation, namespace: &Arc<str>, host: &VirtualHost) ->
         }
         (None, Some(url)) => {
             let holds = chosen.is_some_and(|route| match &route.action {
-                Action::Redirect(redirect) => redirect.location(&asked).as_ref() == Ok(url),
+                Action::Redirect(redirect) => redirect
+                    .location(&asked)
+                    .is_ok_and(|location| is_same_url(&location, url)),
                 Action::Forward(_) | Action::Respond(_) => false,
             });
             (holds, url.clone())
@@ -93,6 +96,22 @@ fn check(expectation: &Expectation, namespace: &Arc<str>, host: &VirtualHost) ->
         "{method} {written} should go to {wanted}, but {found}; correct the routes or the expectation"
     );
     (!holds).then_some(text)
+}
+
+/// Whether two URLs differ at most in the spelling of their paths. Stored expectations may name the
+/// normalised path where a redirect keeps the client's spelling.
+fn is_same_url(one: &str, other: &str) -> bool {
+    fn parts(url: &str) -> Option<(&str, Cow<'_, str>, &str)> {
+        let authority = url.find("://")? + "://".len();
+        let (origin, rest) = url.split_at(authority + url[authority..].find('/')?);
+        let (path, query) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
+        Some((
+            origin,
+            normalize_path(path, EscapedSlashes::Keep).ok()?,
+            query,
+        ))
+    }
+    one == other || parts(one).is_some_and(|one| Some(one) == parts(other))
 }
 
 /// A host of the virtual host; routes do not look at it.

@@ -18,10 +18,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::compiled::{
     Asked, Cluster, CompiledConfig, Endpoint, HashOn, HeaderChanges, HostChange, HttpListener,
-    Listener, Protocol, Rewrite, Route,
+    Listener, Protocol, Rewrite, Route, UrlRules,
 };
 use crate::host::normalize_host;
-use crate::path::RequestPath;
+use crate::path::{PathFault, RequestPath};
 use crate::router::{HeaderList, Headers as _, RequestView, VirtualHost, first_scheme};
 use crate::units::Time;
 
@@ -48,7 +48,7 @@ pub struct Explanation {
     pub method: String,
     /// The host as it was matched, or as it was given where it is none.
     pub host: String,
-    /// The path as it was matched and would be forwarded, or as it was given where it is refused.
+    /// The path as it was matched, or as it was given where it is refused.
     pub path: String,
     /// The listener that takes it.
     pub listener: Option<ExplainedListener>,
@@ -91,6 +91,9 @@ pub struct Chosen {
     pub route: Option<usize>,
     /// The route's timeout, or the connection's idle timeout; `None`: no limit.
     pub timeout: Option<Time>,
+    /// The timeout ends with the response head.
+    #[serde(default)]
+    pub timeout_ends_at_head: bool,
     /// It is ended when nothing moves for so long; `None`: as Defaults say, 5m unless given.
     #[serde(default)]
     pub idle_timeout: Option<Time>,
@@ -201,6 +204,18 @@ fn speaks_alike(listener: &Listener, ask: &Ask) -> Result<(), String> {
     }
 }
 
+/// The path of `ask` as a listener with these rules reads it, or its refusal.
+fn read_path<'a>(path: &'a str, ask: &Ask, rules: UrlRules) -> Result<RequestPath<'a>, String> {
+    let read = (rules.check_characters(&ask.path)).and_then(|()| RequestPath::new(path, rules));
+    read.map_err(|error| match error {
+        PathFault::EscapedSlash => format!("400: the path: {error}; see `escaped_slashes`"),
+        PathFault::BadEscape | PathFault::RawUtf8 => {
+            format!("400: the path: {error}; see `lenient_urls`")
+        }
+        _ => format!("400: the path: {error}"),
+    })
+}
+
 /// Whether this header of a request is changed on its way along this route.
 fn is_changed(http: &HttpListener, route: &Route, name: &str) -> bool {
     let [host, own] = &route.headers;
@@ -231,8 +246,7 @@ impl Explanation {
         let host = normalize_host(&ask.host).map_err(|fault| format!("400: the host: {fault}"))?;
         self.host = host.to_string();
         let (path, query) = ask.path.split_once('?').unwrap_or((&ask.path, ""));
-        let path = RequestPath::new(path, http.clients.escaped_slashes(&config.defaults))
-            .map_err(|fault| format!("400: the path: {fault}"))?;
+        let path = read_path(path, ask, http.clients.url_rules(&config.defaults))?;
         self.path = path.normal.to_string();
         // A Host header leaves out the usual port.
         let (scheme, usual_port) = if ask.https {
@@ -359,6 +373,7 @@ impl Chosen {
         Self {
             route: Some(route.index),
             timeout: to.and(route.limits.timeout).map(Time),
+            timeout_ends_at_head: to.is_some() && route.limits.timeout_ends_at_head,
             idle_timeout: to.and(route.limits.idle_timeout).map(Time),
             max_stream_duration: to.and(route.limits.max_stream_duration).map(Time),
             grpc_timeout_max: to.and(route.limits.grpc_timeout_max).map(Time),

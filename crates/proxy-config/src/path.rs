@@ -2,12 +2,17 @@
 //!
 //! Owns what two spellings have in common, so that none of those that RFC 3986 calls the same passes by a
 //! route. Other escapes (`%3A`) stay as they are: to a signed request, or to an upstream, they may mean
-//! something else than the character. Never sees a query.
+//! something else than the character. The client's own spelling is kept for forwarding (`spelling`).
+//! Never sees a query.
+
+mod spelling;
 
 use std::borrow::Cow;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+pub(crate) use spelling::{Rewritten, Spelling};
 
 /// What to do with `%2F` and `%5C`: slashes for some upstreams, none for others, and so a way past
 /// a route.
@@ -21,6 +26,37 @@ pub enum EscapedSlashes {
     Keep,
     /// Take them as slashes, for matching and forwarding alike.
     Decode,
+}
+
+/// Which URLs a listener accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct UrlRules {
+    /// What to do with `%2F` and `%5C`.
+    pub escaped_slashes: EscapedSlashes,
+    /// Raw UTF-8, and a `%` that starts no escape, are accepted.
+    pub lenient: bool,
+}
+
+impl From<EscapedSlashes> for UrlRules {
+    fn from(escaped_slashes: EscapedSlashes) -> Self {
+        Self {
+            escaped_slashes,
+            lenient: false,
+        }
+    }
+}
+
+impl UrlRules {
+    /// Checks the characters of a whole request target, query included.
+    ///
+    /// # Errors
+    /// It is not ASCII, and the rules are strict.
+    pub fn check_characters(self, target: &str) -> Result<(), PathFault> {
+        match self.lenient || target.is_ascii() {
+            true => Ok(()),
+            false => Err(PathFault::RawUtf8),
+        }
+    }
 }
 
 /// Why a path is refused (a 400).
@@ -46,6 +82,29 @@ pub enum PathFault {
     /// another segment.
     #[error("it has a `.` or `..` with a parameter")]
     DotParameter,
+    /// Unescaped UTF-8 under strict [`UrlRules`].
+    #[error("it has characters outside of ASCII")]
+    RawUtf8,
+    /// `%u002e`, which some servers decode as a character and others do not.
+    #[error("it has a `%u` escape")]
+    UnicodeEscape,
+}
+
+impl PathFault {
+    /// What the client is told, with the setting that would accept its request if there is one.
+    pub fn refusal(self) -> &'static str {
+        match self {
+            Self::EscapedSlash => {
+                "the path has an escaped slash or backslash (see escaped_slashes)"
+            }
+            Self::BadEscape => "the path has a % that starts no escape (see lenient_urls)",
+            Self::RawUtf8 => "the URL has unescaped characters outside of ASCII (see lenient_urls)",
+            Self::UnicodeEscape => "the path has a %u escape, which servers decode differently",
+            Self::NotAbsolute | Self::BadCharacter | Self::OutOfRoot | Self::DotParameter => {
+                "the path is malformed"
+            }
+        }
+    }
 }
 
 /// The path of a request, in both forms that there are of it.
@@ -53,6 +112,7 @@ pub enum PathFault {
 pub struct RequestPath<'a> {
     /// As [`normalize_path`] returns it: what routes are found by.
     pub normal: Cow<'a, str>,
+    /// As it is forwarded; `None` where that is the same.
     full: Option<Box<str>>,
 }
 
@@ -61,12 +121,24 @@ impl<'a> RequestPath<'a> {
     ///
     /// # Errors
     /// It is none, or one that two readers could understand differently.
-    pub fn new(path: &'a str, escaped: EscapedSlashes) -> Result<Self, PathFault> {
-        let normal = normalize_path(path, escaped)?;
+    pub fn new(path: &'a str, rules: impl Into<UrlRules>) -> Result<Self, PathFault> {
+        let rules = rules.into();
+        let escaped = rules.escaped_slashes;
+        let normal = match rules
+            .lenient
+            .then(|| spelling::escape_raw(path))
+            .transpose()?
+        {
+            Some(Cow::Owned(strict)) => Cow::Owned(normalize_path(&strict, escaped)?.into_owned()),
+            _ => normalize_path(path, escaped)?,
+        };
         let full = match &normal {
             Cow::Borrowed(_) => None,
-            Cow::Owned(_) => with_empty_segments(&unescape(path, escaped)?),
+            Cow::Owned(normal) => {
+                Some(spelling::forwarded(path, escaped)).filter(|it| it != normal)
+            }
         };
+        let full = full.map(Into::into);
         Ok(Self { normal, full })
     }
 
@@ -78,20 +150,12 @@ impl<'a> RequestPath<'a> {
         }
     }
 
-    /// The path with its empty segments: some names have them (`/fetch/https://x/`), and signatures are made
-    /// of all of a path. What stands beside dots, or first, is left out: where `/a//../b` leads, and whether
-    /// `//a/b` names a host (RFC 3986, 4.2), not all readers agree on.
+    /// The path as it is forwarded: with the client's escapes and empty segments, since signatures cover
+    /// them. Dot segments are resolved, and empty segments at the start or in a path with dot segments are
+    /// dropped: servers disagree on where `/a//../b` leads, and on whether `//a/b` names a host.
     pub fn full(&self) -> &str {
         self.full.as_deref().unwrap_or(&self.normal)
     }
-}
-
-/// `None`: there are none that can stay.
-fn with_empty_segments(path: &str) -> Option<Box<str>> {
-    let path = &path[path.len() - path.trim_start_matches('/').len() - 1..];
-    let mut segments = path.split('/');
-    let has_dots = segments.any(|segment| matches!(segment, "." | ".."));
-    (path.contains("//") && !has_dots).then(|| path.into())
 }
 
 /// `path` in the form that is matched: escapes of unreserved characters decoded,
@@ -231,7 +295,9 @@ mod tests {
                 "/fetch/https:/x/y/",
                 "/fetch/https://x//y/",
             ),
-            ("/%61//%2a", "/a/%2A", "/a//%2A"),
+            ("/%61//%2a", "/a/%2A", "/%61//%2a"),
+            ("/sig/a%7Eb.jpg", "/sig/a~b.jpg", "/sig/a%7Eb.jpg"),
+            ("/x/%2e%2E/caf%c3%a9/%2e", "/caf%C3%A9/", "/caf%c3%a9/"),
             ("/a//", "/a/", "/a//"),
             ("//host/a//b", "/host/a/b", "/host/a//b"),
             ("//host", "/host", "/host"),

@@ -1,15 +1,16 @@
 //! Paths that are made of others: by a regular expression, or from the variables of a template.
 //!
-//! Owns how large and how dear that may become, and that what comes out is a path in its one form.
+//! Owns how large and how dear that may become, and that what comes out is a valid path.
 //! Never sees a query.
 
 use std::borrow::Cow;
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 
 use regex::bytes::Regex;
 
-use crate::path::{EscapedSlashes, normalize_path};
+use crate::path::{EscapedSlashes, RequestPath, Rewritten, normalize_path};
 use crate::pattern::{PathTemplate, Segment, compile, split_segment};
 use crate::words::{WordFault, text_form};
 
@@ -133,27 +134,25 @@ impl Substitution {
     }
 
     /// The path with every place replaced.
-    pub(crate) fn apply<'a>(&self, path: &'a str) -> Result<Cow<'a, str>, RewriteFault> {
-        let mut made = Vec::new();
+    pub(crate) fn apply<'a>(
+        &self,
+        path: &'a RequestPath<'_>,
+    ) -> Result<Cow<'a, str>, RewriteFault> {
+        let mut made = Rewritten::new(path);
         let mut end = 0;
-        for (place, found) in self
-            .pattern
-            .regex
-            .captures_iter(path.as_bytes())
-            .enumerate()
-        {
+        let places = self.pattern.regex.captures_iter(path.normal.as_bytes());
+        for (place, found) in places.enumerate() {
             if place == PLACES_MAX {
                 return Err(RewriteFault::TooMany);
             }
             let whole = found.get(0).ok_or(RewriteFault::NoPath)?.range();
-            made.extend_from_slice(&path.as_bytes()[end..whole.start]);
+            made.push_part(end..whole.start);
             end = whole.end;
             for part in &self.parts {
                 match part {
-                    Piece::Text(text) => made.extend_from_slice(text.as_bytes()),
+                    Piece::Text(text) => made.push_text(text),
                     Piece::Group(group) => {
-                        let group = found.get(*group);
-                        made.extend_from_slice(group.map_or(b"", |group| group.as_bytes()));
+                        made.push_part(found.get(*group).map_or(0..0, |group| group.range()));
                     }
                 }
             }
@@ -161,12 +160,11 @@ impl Substitution {
                 return Err(RewriteFault::TooLong);
             }
         }
-        if end == 0 && made.is_empty() {
-            return Ok(Cow::Borrowed(path));
+        if end == 0 && made.len() == 0 {
+            return Ok(Cow::Borrowed(path.full()));
         }
-        made.extend_from_slice(&path.as_bytes()[end..]);
-        let made = String::from_utf8(made).map_err(|_| RewriteFault::NoPath)?;
-        in_one_form(made).map(Cow::Owned)
+        made.push_part(end..path.normal.len());
+        made.finish(in_one_form).map(Cow::Owned)
     }
 }
 
@@ -263,32 +261,33 @@ impl TemplateChange {
     }
 
     /// The path that it makes of one of the right form.
-    pub(crate) fn apply(&self, path: &str) -> Result<String, RewriteFault> {
-        let mut made = String::new();
+    pub(crate) fn apply(&self, path: &RequestPath<'_>) -> Result<String, RewriteFault> {
+        let mut made = Rewritten::new(path);
         for (text, place) in &self.parts {
-            made.push_str(text);
+            made.push_text(text);
             if let Some(place) = place {
-                made.push_str(place.of(path));
+                made.push_part(place.of(&path.normal));
             }
             if made.len() > PATH_BYTES_MAX {
                 return Err(RewriteFault::TooLong);
             }
         }
-        in_one_form(made)
+        made.finish(in_one_form)
     }
 }
 
 impl Place {
-    fn of(self, path: &str) -> &str {
+    fn of(self, path: &str) -> Range<usize> {
         let mut left = path.strip_prefix('/');
         for _ in 0..self.segment {
             left = left.and_then(|rest| split_segment(rest).1);
         }
         let left = left.unwrap_or_default();
+        let start = path.len() - left.len();
         if self.rest {
-            left
+            start..path.len()
         } else {
-            split_segment(left).0
+            start..start + split_segment(left).0.len()
         }
     }
 }
@@ -302,7 +301,8 @@ fn has_dots(path: &str) -> bool {
     segments.any(|segment| segment == "." || segment == "..")
 }
 
-fn in_one_form(made: String) -> Result<String, RewriteFault> {
+fn in_one_form(made: Vec<u8>) -> Result<String, RewriteFault> {
+    let made = String::from_utf8(made).map_err(|_| RewriteFault::NoPath)?;
     if made.len() > PATH_BYTES_MAX {
         return Err(RewriteFault::TooLong);
     }
@@ -325,7 +325,8 @@ mod tests {
     fn substituted(pattern: &str, text: &str, path: &str) -> Result<String, RewriteFault> {
         let pattern = pattern.parse().unwrap();
         let substitution = Substitution::new(&pattern, text).unwrap();
-        substitution.apply(path).map(Cow::into_owned)
+        let path = RequestPath::made(path.into());
+        substitution.apply(&path).map(Cow::into_owned)
     }
 
     #[test]
@@ -416,7 +417,7 @@ mod tests {
         ] {
             let text: TemplateText = text.parse().unwrap();
             let change = TemplateChange::new(&text, &from).unwrap();
-            let found = change.apply("/users/7/files/a/b.c/");
+            let found = change.apply(&RequestPath::made("/users/7/files/a/b.c/".into()));
             assert_eq!(found.as_deref(), Ok(made), "{text}");
         }
         let odd: TemplateText = "/{id}/{name}".parse().unwrap();

@@ -1,7 +1,11 @@
-//! Which HTTP a cluster's endpoints are spoken to.
+//! How HTTP is spoken with a cluster's endpoints: the version, message options and tunnels.
+
+use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::units::Size;
 
 /// Which HTTP a cluster's endpoints are spoken to, whatever their clients speak.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -25,5 +29,76 @@ impl UpstreamHttp {
             Self::H2 => "h2",
             Self::Auto => "auto",
         }
+    }
+}
+
+/// How messages to and from a cluster's endpoints are treated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HttpOptions {
+    /// Header names keep their case over HTTP/1.1.
+    pub preserve_header_case: bool,
+    /// The endpoint, not the proxy, responds to `Expect`.
+    pub forward_expect: bool,
+    /// The largest response head.
+    pub max_head_bytes: usize,
+    /// The most header fields in a response.
+    pub max_head_fields: usize,
+}
+
+impl Default for HttpOptions {
+    fn default() -> Self {
+        Self {
+            preserve_header_case: false,
+            forward_expect: false,
+            max_head_bytes: 64 * 1024,
+            max_head_fields: 100,
+        }
+    }
+}
+
+impl fmt::Display for HttpOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (size, fields) = (Size(self.max_head_bytes as u64), self.max_head_fields);
+        write!(f, "response heads of at most {size} and {fields} fields")?;
+        if self.preserve_header_case {
+            f.write_str("; header case is preserved")?;
+        }
+        if self.forward_expect {
+            f.write_str("; Expect is forwarded")?;
+        }
+        Ok(())
+    }
+}
+
+/// How upgraded connections and CONNECT tunnels count against a cluster's limits, per node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TunnelLimits {
+    /// The most tunnels, including those still being set up.
+    pub max: u32,
+    /// An established tunnel still counts against the connection limit.
+    pub count_as_connections: bool,
+    /// An established tunnel still counts against the request limit.
+    pub count_as_requests: bool,
+}
+
+impl Default for TunnelLimits {
+    fn default() -> Self {
+        Self {
+            max: 65_536,
+            count_as_connections: false,
+            count_as_requests: false,
+        }
+    }
+}
+
+impl fmt::Display for TunnelLimits {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "at most {} tunnels", self.max)?;
+        f.write_str(match (self.count_as_connections, self.count_as_requests) {
+            (true, true) => ", which count as connections and requests too",
+            (true, false) => ", which count as connections too",
+            (false, true) => ", which count as requests too",
+            (false, false) => "",
+        })
     }
 }

@@ -80,6 +80,8 @@ fn cluster(balance: Balance, weights: &[u32]) -> Cluster {
         outlier: None,
         prefer_zone: false,
         http: Default::default(),
+        http_options: Default::default(),
+        tunnels: Default::default(),
         overprovisioning_factor: 140,
         headers: proxy_config::HeaderChanges::default(),
     }
@@ -97,7 +99,7 @@ fn view(unhealthy: &[usize], known: usize) -> HealthView {
         .collect();
     HealthView {
         version: 1,
-        clusters: BTreeMap::from([(Arc::from("default/web"), verdicts)]),
+        clusters: [(Arc::from("default/web"), verdicts)].into(),
     }
 }
 

@@ -1,7 +1,12 @@
 //! What connections to endpoints, and of clients, are like, as written to as compiled.
 
-use crate::compiled::{Clients, ConnectionKeepalive, Connections, TcpKeepalive};
-use crate::resource::{ConnectionKeepaliveSpec, ConnectionsSpec, ListenerSpec, TcpKeepaliveSpec};
+use crate::compiled::{
+    Clients, ConnectionKeepalive, Connections, HttpOptions, TcpKeepalive, TunnelLimits,
+};
+use crate::resource::{
+    ClusterSpec, ConnectionKeepaliveSpec, ConnectionsSpec, LimitsSpec, ListenerSpec,
+    TcpKeepaliveSpec,
+};
 use crate::units::Time;
 
 pub(super) fn connections(spec: &ConnectionsSpec) -> Connections {
@@ -15,6 +20,30 @@ pub(super) fn connections(spec: &ConnectionsSpec) -> Connections {
         max_duration: spec.max_connection_duration.map(|time| time.0),
         tcp_keepalive: spec.tcp_keepalive.as_ref().map(keepalive),
         keepalive: spec.connection_keepalive.as_ref().map(pings),
+    }
+}
+
+pub(super) fn http_options(spec: &ClusterSpec) -> HttpOptions {
+    let default = HttpOptions::default();
+    let (size, fields) = (spec.max_response_head_size, spec.max_response_headers);
+    HttpOptions {
+        preserve_header_case: spec.preserve_header_case,
+        forward_expect: spec.forward_expect,
+        max_head_bytes: size.map_or(default.max_head_bytes, |size| size.0 as usize),
+        max_head_fields: fields.map_or(default.max_head_fields, |fields| fields as usize),
+    }
+}
+
+/// A limit that is set protects the endpoints from everything, unless tunnels are given their own.
+pub(super) fn tunnels(spec: &LimitsSpec) -> TunnelLimits {
+    let default = TunnelLimits::default();
+    match spec.tunnels {
+        Some(max) => TunnelLimits { max, ..default },
+        None => TunnelLimits {
+            max: (default.max).max(spec.connections.max(spec.requests).unwrap_or(0)),
+            count_as_connections: spec.connections.is_some(),
+            count_as_requests: spec.requests.is_some(),
+        },
     }
 }
 
@@ -35,6 +64,7 @@ pub(crate) fn clients(spec: &ListenerSpec) -> Clients {
         request_timeout: time(spec.request_timeout),
         trusted_hops: spec.trusted_hops,
         escaped_slashes: spec.escaped_slashes,
+        lenient_urls: spec.lenient_urls,
         keepalive: spec.connection_keepalive.as_deref().map(pings),
     }
 }

@@ -81,6 +81,7 @@ fn chosen(
     Chosen {
         route,
         timeout: idle_timeout.map(Time),
+        timeout_ends_at_head: false,
         idle_timeout: None,
         grpc_timeout_max: None,
         max_request_body: None,

@@ -48,6 +48,9 @@ pub struct ExplainedClients {
     /// Hops of proxies in front whose `x-forwarded-for` is believed.
     #[serde(default)]
     pub trusted_hops: u32,
+    /// Raw UTF-8 and a bare `%` are accepted in URLs.
+    #[serde(default)]
+    pub lenient_urls: bool,
     /// Who speaks HTTP/2 is asked by PING so often whether it is still there, and has so long to answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection_keepalive: Option<(Time, Time)>,
@@ -75,6 +78,9 @@ impl fmt::Display for ExplainedListener {
                 let hops = clients.trusted_hops;
                 let s = if hops == 1 { "" } else { "s" };
                 write!(f, "; x-forwarded-for is believed over {hops} hop{s}")?;
+            }
+            if clients.lenient_urls {
+                write!(f, "; URLs may have raw UTF-8 and a bare %")?;
             }
             if let Some((interval, timeout)) = clients.connection_keepalive {
                 write!(f, "; a PING every {interval} is answered within {timeout}")?;
@@ -115,6 +121,7 @@ impl ExplainedListener {
                     stream_idle_timeout: Time(times.stream_idle),
                     request_timeout: Some(Time(times.request)).filter(|time| !time.0.is_zero()),
                     trusted_hops: clients.trusted_hops(defaults),
+                    lenient_urls: clients.url_rules(defaults).lenient,
                     connection_keepalive: keepalive.map(|it| (Time(it.interval), Time(it.timeout))),
                 }
             }),

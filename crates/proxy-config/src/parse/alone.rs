@@ -6,9 +6,11 @@ mod action;
 mod balance;
 mod connections;
 mod headers;
+mod ignored;
 mod listener;
 mod matching;
 mod outlier;
+mod probe;
 mod retry;
 mod secret;
 mod subset;
@@ -20,20 +22,18 @@ use std::hash::Hash;
 use crate::compiled::UpstreamHttp;
 use crate::decode::Finding;
 use crate::fault::suggest;
-use crate::host::{Authority, normalize_host, split_host};
+use crate::host::{Authority, split_host};
 use crate::path::{EscapedSlashes, normalize_path};
 use crate::resource::{
-    ClusterSpec, DefaultsSpec, Expectation, ProbeSpec, Resource, RouteSpec, Spec, VirtualHostSpec,
+    ClusterSpec, DefaultsSpec, Expectation, Resource, RouteSpec, Spec, VirtualHostSpec,
 };
 use crate::tree::Place;
 use crate::units::{Size, Time};
 use crate::words::{DEFAULT_NAMESPACE, DnsName};
 
-/// Probes closer together are a load, not a check.
-const PROBE_EVERY_MIN_MS: u128 = 50;
-/// A service to probe has a name of so many bytes at most.
-const SERVICE_BYTES_MAX: usize = 256;
-/// The bounds of a request head.
+/// The most that `max_response_headers` can be; a header map holds about 24,000 names.
+const RESPONSE_HEADERS_MAX: u32 = 10_000;
+/// The bounds of a request or response head.
 const HEAD_SIZE_MIN: Size = Size(1 << 10);
 const HEAD_SIZE_MAX: Size = Size(1 << 20);
 
@@ -134,11 +134,32 @@ fn check_defaults(spec: &DefaultsSpec, findings: &mut Findings) {
     findings.refuse_zero_time("head_timeout", spec.head_timeout);
     findings.refuse_zero_time("idle_timeout", spec.idle_timeout);
     findings.refuse_zero_time("stream_idle_timeout", spec.stream_idle_timeout);
+    check_head_size("max_head_size", spec.max_head_size, findings);
+}
+
+fn check_head_size(path: &str, size: Option<Size>, findings: &mut Findings) {
     let fits = |size: Size| (HEAD_SIZE_MIN..=HEAD_SIZE_MAX).contains(&size);
+    findings.refuse_if(size.is_some_and(|size| !fits(size)), path, || {
+        format!("out of bounds; give {HEAD_SIZE_MIN} to {HEAD_SIZE_MAX}")
+    });
+}
+
+fn check_http_options(spec: &ClusterSpec, findings: &mut Findings) {
+    check_head_size(
+        "max_response_head_size",
+        spec.max_response_head_size,
+        findings,
+    );
+    let fits = |count: u32| (1..=RESPONSE_HEADERS_MAX).contains(&count);
     findings.refuse_if(
-        spec.max_head_size.is_some_and(|size| !fits(size)),
-        "max_head_size",
-        || format!("out of bounds; give {HEAD_SIZE_MIN} to {HEAD_SIZE_MAX}"),
+        spec.max_response_headers.is_some_and(|count| !fits(count)),
+        "max_response_headers",
+        || format!("out of bounds; give 1 to {RESPONSE_HEADERS_MAX}"),
+    );
+    findings.refuse_if(
+        spec.preserve_header_case && spec.http == UpstreamHttp::H2,
+        "preserve_header_case",
+        || "HTTP/2 has lower-case header names only; remove it, or use `http: h1`".into(),
     );
 }
 
@@ -161,9 +182,11 @@ fn check_cluster(spec: &ClusterSpec, findings: &mut Findings) {
         );
     }
     if let Some(probe) = &spec.probe {
-        check_probe(probe, findings);
+        probe::check(probe, findings);
     }
+    check_http_options(spec, findings);
     findings.refuse_zero("limits.connections", spec.limits.connections);
+    findings.refuse_zero("limits.tunnels", spec.limits.tunnels);
     findings.refuse_percent("limits.retry_budget", spec.limits.retry_budget);
     findings.refuse_zero_time("connect_timeout", spec.connect_timeout);
     findings.refuse_zero_time("idle_timeout", spec.idle_timeout);
@@ -202,42 +225,6 @@ fn check_cluster(spec: &ClusterSpec, findings: &mut Findings) {
             "a Unix socket has no name that a certificate could be for; give one".into()
         });
     }
-}
-
-fn check_probe(probe: &ProbeSpec, findings: &mut Findings) {
-    let asked = [
-        probe.http.is_some(),
-        probe.grpc.is_some(),
-        probe.tcp.is_some(),
-    ];
-    let is_one = asked.iter().filter(|asked| **asked).count() == 1;
-    findings.refuse_if(!is_one || probe.tcp == Some(false), "probe", || {
-        "a probe asks one thing; give `http: /path`, `grpc: service` or `tcp: true`".into()
-    });
-    let no_service = |service: &String| {
-        service.len() > SERVICE_BYTES_MAX || !service.bytes().all(|byte| byte.is_ascii_graphic())
-    };
-    findings.refuse_if(
-        probe.grpc.as_ref().is_some_and(no_service),
-        "probe.grpc",
-        || "not the name of a service; give one like `package.Service`, or `\"\"`".into(),
-    );
-    let bad_host = |host: &String| probe.tcp.is_some() || normalize_host(host).is_err();
-    findings.refuse_if(
-        probe.host.as_ref().is_some_and(bad_host),
-        "probe.host",
-        || {
-            "not a host for a probe; give a host name along with `http` or `grpc`, or leave it out"
-                .into()
-        },
-    );
-    let hasty = |time: Time| time.0.as_millis() < PROBE_EVERY_MIN_MS;
-    findings.refuse_if(probe.every.is_some_and(hasty), "probe.every", || {
-        format!("too often; give at least {PROBE_EVERY_MIN_MS}ms")
-    });
-    findings.refuse_zero_time("probe.timeout", probe.timeout);
-    findings.refuse_zero("probe.unhealthy_after", probe.unhealthy_after);
-    findings.refuse_zero("probe.healthy_after", probe.healthy_after);
 }
 
 fn check_virtual_host(spec: &VirtualHostSpec, findings: &mut Findings) {

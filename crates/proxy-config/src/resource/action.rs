@@ -74,7 +74,7 @@ pub struct RewriteSpec {
 }
 
 /// Replaces every place of the path (without the query) where an expression matches, 32 at most.
-/// What comes out is normalised; if it is no path, has a segment `.` or `..`, or is longer than 16 KiB, the answer is 500.
+/// The expression sees the normalised path, and what it keeps is forwarded as the client spelled it. If the result is no path, has a segment `.` or `..`, or is longer than 16 KiB, the answer is 500.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RegexRewriteSpec {

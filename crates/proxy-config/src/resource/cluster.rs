@@ -8,10 +8,12 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{ClusterTlsSpec, ConnectionsSpec, HeadersSpec, OutlierSpec, SubsetsSpec, is_default};
+use super::{
+    ClusterTlsSpec, ConnectionsSpec, HeadersSpec, OutlierSpec, ProbeSpec, SubsetsSpec, is_default,
+};
 use crate::compiled::{Balance, ProxyProtocolVersion, UpstreamHttp};
-use crate::units::Time;
-use crate::words::{Address, Name, ProbePath, Reference};
+use crate::units::{Size, Time};
+use crate::words::{Address, Name, Reference};
 
 /// A group of upstream endpoints and how to use it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -32,6 +34,22 @@ pub struct ClusterSpec {
     /// Which HTTP the endpoints are spoken to, whatever the clients speak; left out: `h1`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub http: UpstreamHttp,
+    /// `true`: over HTTP/1.1, header names keep their case in both directions, for peers that compare them case by
+    /// case. Names that Skein adds, or that arrive over HTTP/2, are written `Like-This`. Trailers stay in lower
+    /// case. Left out: all names are sent in lower case.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub preserve_header_case: bool,
+    /// `true`: the `Expect` header is forwarded, and the client gets the endpoint's `100 Continue` or its refusal,
+    /// so that a rejected body is never uploaded. Left out: Skein sends `100 Continue` itself once it is connected.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub forward_expect: bool,
+    /// The largest response head, 1KiB to 1MiB. A larger one becomes a 502 and is not retried. Left out: 64KiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_response_head_size: Option<Size>,
+    /// The most header fields in a response, 1 to 10000. One with more becomes a 502 and is not retried. Left
+    /// out: 100.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_response_headers: Option<u32>,
     /// How an endpoint is chosen. Left out: `least_request`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub balance: Balance,
@@ -53,7 +71,8 @@ pub struct ClusterSpec {
     /// reached is passed by for a second, where there are others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connect_timeout: Option<Time>,
-    /// A pooled connection without use for so long is closed; left out: 1h.
+    /// A pooled connection that has been idle this long is not reused; nor is one that is about to reach the
+    /// timeout in the endpoint's `Keep-Alive` header. Left out: 1h.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_timeout: Option<Time>,
     /// How long connections to endpoints are used, and how they are kept.
@@ -238,38 +257,6 @@ impl<'de> Deserialize<'de> for EndpointSpec {
     }
 }
 
-/// An active health check: `http`, `grpc` or `tcp`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct ProbeSpec {
-    /// `GET` this path; any 2xx is healthy.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub http: Option<ProbePath>,
-    /// Ask gRPC's health service (`grpc.health.v1`) for this service, or for the whole server if it is
-    /// `""`; SERVING is healthy.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub grpc: Option<String>,
-    /// `true`: it is enough that a connection can be made: with TLS, unless only requests have a name for that (`auto_sni`).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tcp: Option<bool>,
-    /// For `http` and `grpc`: the `Host` header; left out: the endpoint's name, if it has one, or its
-    /// address.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub host: Option<String>,
-    /// The time between two probes; left out: 2s.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub every: Option<Time>,
-    /// The time for an answer; left out: 1s.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub timeout: Option<Time>,
-    /// So many failures in a row make an endpoint unhealthy; left out: 2.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unhealthy_after: Option<u32>,
-    /// So many successes in a row make it healthy again; left out: 2.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub healthy_after: Option<u32>,
-}
-
 /// What at most may be in flight to a cluster, per node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -284,6 +271,10 @@ pub struct LimitsSpec {
     /// Else each takes a connection, and `connections` limits them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests: Option<u32>,
+    /// WebSockets, other upgrades and CONNECT tunnels. An established tunnel does not count against the default
+    /// `connections` and `requests`. It does count against those that are set, unless this is set too. Left out: 65536.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tunnels: Option<u32>,
     /// Retries at one time that are always allowed; left out: 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retries: Option<u32>,

@@ -12,7 +12,8 @@ use crate::units::{Size, Time};
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DefaultsSpec {
-    /// For routes that give no `timeout`; `0s`: no limit. Left out: 15s.
+    /// The `timeout` of routes that set none, response body included; `0s`: no limit. Left out: 15s for the
+    /// response head only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route_timeout: Option<Time>,
     /// For routes that give no `max_request_body`; left out: no limit.
@@ -34,6 +35,10 @@ pub struct DefaultsSpec {
     /// What to do with `%2F` and `%5C` in paths; left out: refuse.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub escaped_slashes: Option<EscapedSlashes>,
+    /// `true`: URLs may contain raw UTF-8, and paths a `%` that starts no escape. Routes match them as if they were
+    /// escaped (`%C3%A9`, `%25`), and they are forwarded as sent. Left out: they get a 400.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lenient_urls: Option<bool>,
     /// The largest request head, 1KiB to 1MiB; left out: 60KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_head_size: Option<Size>,

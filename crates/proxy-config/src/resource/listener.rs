@@ -59,6 +59,10 @@ pub struct ListenerSpec {
     /// For `http`: what to do with `%2F` and `%5C` in paths. Left out: Defaults' `escaped_slashes`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub escaped_slashes: Option<EscapedSlashes>,
+    /// For `http`: whether URLs may contain raw UTF-8, and paths a `%` that starts no escape. Left out: Defaults'
+    /// `lenient_urls`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lenient_urls: Option<bool>,
     /// For `http`: a client that speaks HTTP/2 is asked by PING whether it is still there; left out: never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection_keepalive: Option<Box<ConnectionKeepaliveSpec>>,

@@ -58,7 +58,7 @@ pub struct RouteSpec {
     pub respond: Option<Box<RespondSpec>>,
     /// The whole time for a request, retries included, from its last byte. A body is read when there is a connection
     /// for it and the upstream takes it, and each wait for that may take as long. `0s`: no limit. Left out: Defaults'
-    /// `route_timeout`, 15s.
+    /// `route_timeout`, or else 15s for the response head only, after which `idle_timeout` applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<Time>,
     /// A request without a byte in either direction for so long is ended; `0s`: never. Left out: the
@@ -70,7 +70,7 @@ pub struct RouteSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_stream_duration: Option<Time>,
     /// For gRPC: a call's own `grpc-timeout` counts from its begin in place of `timeout`, up to this.
-    /// `0s`: however long it is. Left out: up to `timeout`.
+    /// `0s`: however long it is. Left out: up to `timeout` or `route_timeout`, if one is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grpc_timeout_max: Option<Time>,
     /// A longer body is refused with 413, as soon as that is known. What a stream of gRPC sends counts as one body,

@@ -5,6 +5,8 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use percent_encoding::percent_decode_str;
+
 use crate::pattern::Pattern;
 
 /// What a value must be.
@@ -131,37 +133,17 @@ pub(super) fn query_pairs(query: &str) -> impl Iterator<Item = (Cow<'_, str>, &s
 /// A text without percent-encoding and with `+` as a space, as forms write it. A `%` without two
 /// digits stays.
 pub(super) fn decoded(text: &str) -> Cow<'_, str> {
-    if !text.contains(['%', '+']) {
-        return Cow::Borrowed(text);
+    if !text.contains('+') {
+        return percent_decode_str(text).decode_utf8_lossy();
     }
-    let mut out = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((first, behind)) = rest.split_first() {
-        let digit = |at: usize| {
-            behind
-                .get(at)
-                .and_then(|byte| char::from(*byte).to_digit(16))
-        };
-        rest = behind;
-        match (first, digit(0), digit(1)) {
-            (b'%', Some(high), Some(low)) => {
-                out.extend(u8::try_from(high * 16 + low));
-                rest = &behind[2..];
-            }
-            (b'+', ..) => out.push(b' '),
-            (byte, ..) => out.push(*byte),
-        }
-    }
-    match String::from_utf8(out) {
-        Ok(text) => Cow::Owned(text),
-        Err(error) => Cow::Owned(String::from_utf8_lossy(error.as_bytes()).into_owned()),
-    }
+    let spaced = text.replace('+', " ");
+    Cow::Owned(percent_decode_str(&spaced).decode_utf8_lossy().into_owned())
 }
 
 /// A parameter that is read as this name and value.
 pub(super) fn encoded(name: &str, value: &str) -> String {
-    let hex = |text: &str| -> String { text.bytes().map(|byte| format!("%{byte:02X}")).collect() };
-    format!("{}={}", hex(name), hex(value))
+    let mut query = form_urlencoded::Serializer::new(String::new());
+    query.append_pair(name, value).finish()
 }
 
 impl fmt::Display for ValueCondition {

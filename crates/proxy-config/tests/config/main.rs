@@ -10,6 +10,7 @@ mod datagrams;
 mod examples;
 mod explaining;
 mod headers;
+mod http_options;
 mod linking;
 mod mirroring;
 mod names;

@@ -106,6 +106,7 @@ fn check_clients(spec: &ListenerSpec, word: &str, findings: &mut Findings) {
     for (field, is_given) in [
         ("trusted_hops", spec.trusted_hops.is_some()),
         ("escaped_slashes", spec.escaped_slashes.is_some()),
+        ("lenient_urls", spec.lenient_urls.is_some()),
     ] {
         findings.refuse_if(is_given, field, || {
             format!("a {word} listener sees no requests; leave it out")

@@ -1,0 +1,116 @@
+//! Settings for how HTTP messages pass, and fields that only stored config may still have.
+
+use proxy_config::{Ask, EndpointHealth, check, explain, parse_value};
+
+use super::*;
+
+fn errors(text: &str) -> Vec<String> {
+    texts(&parse_documents("in.yaml", text).unwrap_err())
+}
+
+fn stored_host(fields: &str) -> ConfigSet {
+    let value = format!(
+        r#"{{"schema":1,"kind":"VirtualHost","name":"old","domains":["old.test"],{fields}}}"#
+    );
+    ConfigSet::from_pairs([("/skein/config/default/VirtualHost/old", value, 1)])
+}
+
+#[test]
+fn an_ignored_field_is_reported_but_stored_config_with_it_still_applies() {
+    let stored = stored_host(
+        r#""routes":[
+            {"match":{"path":"/a"},"respond":{"status":200},"grpc_timeout_max":"1s"},
+            {"redirect":{"path":"/a"},"headers":{"request":{"remove":["x"]},"response":{"remove":["y"]}}}]"#,
+    );
+    let old = stored.resources().next().unwrap();
+    let remedy = "nothing is sent upstream; leave it out, or give `to`";
+    assert_eq!(
+        texts(&old.ignored_fields()),
+        [
+            format!("VirtualHost/old: routes[0].grpc_timeout_max: {remedy}"),
+            format!("VirtualHost/old: routes[1].headers.request: {remedy}"),
+        ]
+    );
+    parse_value(&old.key(), &old.canonical_json()).unwrap();
+    let next = with(&stored, BASE);
+    check(&stored).unwrap().next(&next).unwrap();
+    assert!(compiled(&next).refused.is_empty());
+    assert!(
+        set(BASE)
+            .resources()
+            .all(|it| it.ignored_fields().is_empty())
+    );
+}
+
+#[test]
+fn an_expected_redirect_holds_in_either_spelling_of_its_path() {
+    for (url, holds) in [
+        ("/a~b?q", true),
+        ("/a%7Eb?q", true),
+        ("/a~c?q", false),
+        ("/a~b", false),
+    ] {
+        let stored = stored_host(&format!(
+            r#""routes":[{{"redirect":{{"host":"new.test"}}}}],
+               "expect":[{{"get":"/a%7Eb?q","redirect":"http://new.test{url}"}}]"#
+        ));
+        assert_eq!(check(&stored).is_ok(), holds, "{url}");
+    }
+}
+
+#[test]
+fn options_that_cannot_work_are_refused() {
+    for (fields, path) in [
+        ("max_response_head_size: 2MiB", "max_response_head_size"),
+        ("max_response_headers: 0", "max_response_headers"),
+        ("max_response_headers: 10001", "max_response_headers"),
+        ("limits: {tunnels: 0}", "limits.tunnels"),
+        (
+            "http: h2, preserve_header_case: true",
+            "preserve_header_case",
+        ),
+    ] {
+        let found = errors(&format!(
+            "{{kind: Cluster, name: a, endpoints: [10.0.0.1:80], {fields}}}"
+        ));
+        assert!(
+            found[0].starts_with(&format!("Cluster/a: {path}: ")),
+            "{found:?}"
+        );
+    }
+    let found =
+        errors("{kind: Listener, name: l, bind: ':1', protocol: tcp, to: a, lenient_urls: true}");
+    assert!(
+        found[0].starts_with("Listener/l: lenient_urls: "),
+        "{found:?}"
+    );
+}
+
+#[test]
+fn explain_follows_the_url_rules_and_knows_where_the_timeout_ends() {
+    let explained = |defaults: &str, path: &str| {
+        let config = compiled(&with(
+            &set(BASE),
+            &format!("{{kind: Defaults, {defaults}}}"),
+        ))
+        .config;
+        let ask = Ask::get(&format!("http://shop.test{path}")).unwrap();
+        explain(&config, &ask, &|_, _| EndpointHealth::default())
+    };
+    assert!(
+        explained("", "/a?é")
+            .outcome
+            .ends_with("see `lenient_urls`")
+    );
+    assert!(
+        explained("", "/a%2fb")
+            .outcome
+            .ends_with("see `escaped_slashes`")
+    );
+    let lenient = explained("lenient_urls: true", "/a/é%");
+    assert_eq!(lenient.path, "/a/%C3%A9%25");
+    assert!(lenient.to_string().contains("URLs may have raw UTF-8"));
+    assert!(lenient.chosen.unwrap().timeout_ends_at_head);
+    let explicit = explained("route_timeout: 15s", "/").chosen;
+    assert!(!explicit.unwrap().timeout_ends_at_head);
+}
