@@ -51,7 +51,7 @@ impl Default for HttpOptions {
             preserve_header_case: false,
             forward_expect: false,
             max_head_bytes: 64 * 1024,
-            max_head_fields: 100,
+            max_head_fields: 1000,
         }
     }
 }

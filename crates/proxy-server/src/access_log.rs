@@ -52,7 +52,7 @@ impl Line {
             match c {
                 '"' => self.0.push_str("\\\""),
                 '\\' => self.0.push_str("\\\\"),
-                c if c.is_control() => {
+                c if c.is_control() || is_layout_control(c) => {
                     write!(self.0, "\\u{:04x}", u32::from(c)).expect("a String takes every write");
                 }
                 c => self.0.push(c),
@@ -81,6 +81,11 @@ impl Line {
         self.0.push_str(name);
         self.0.push_str("\":");
     }
+}
+
+/// Characters that break a line or reverse its text in a viewer.
+fn is_layout_control(c: char) -> bool {
+    matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// The way to the writer thread, shared by all workers.
@@ -200,7 +205,7 @@ mod tests {
         line.text("a", "q\"b\\s\n\u{1}é");
         line.number("n", 7);
         line.millis("d", Duration::from_micros(1050));
-        for odd in ["\"", "\\", "\n", "\u{7f}", "\u{85}"] {
+        for odd in ["\"", "\\", "\n", "\u{7f}", "\u{85}", "\u{2028}", "\u{202e}"] {
             let before = line.0.len();
             line.text("odd", odd);
             assert!(line.0[before..].starts_with(",\"odd\":\"\\"), "{odd:?}");

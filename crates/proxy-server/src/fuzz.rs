@@ -5,13 +5,14 @@
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, Method, Version};
 use proxy_config::EscapedSlashes;
+use proxy_config::compiled::UrlRules;
 
 use crate::client_hello::HelloReader;
 use crate::http::{answers, is_known_by, reads_again, requests};
 use crate::http1::{
-    BodyDecoder, BodyFault, Framing, HeadLimits, LineEnds, RequestHead, ResponseHead, Step,
-    parse_request, parse_response, request_framing, response_framing, take_head, write_chunk_end,
-    write_chunk_start, write_trailers,
+    BodyDecoder, BodyFault, FIELDS_MAX, Framing, HeadLimits, LineEnds, RequestHead, ResponseHead,
+    Step, parse_request, parse_response, request_framing, response_framing, take_head,
+    write_chunk_end, write_chunk_start, write_trailers,
 };
 use crate::probe::reads_status;
 use crate::proxy_protocol::{Beginning, beginning};
@@ -25,6 +26,7 @@ pub const TARGETS: &[(&str, Feed)] = &[
     ("http1_chunks", chunks),
     ("http2_frames", frames),
     ("http2_answers", answers),
+    ("http2_guard", crate::http2::fuzz::observe),
     ("proxy_protocol", introduction),
     ("client_hello", hello),
     ("client_identity", is_known_by),
@@ -60,12 +62,20 @@ fn request(bytes: &[u8]) {
     if parse_request(&bytes, &mut head).is_err() {
         return;
     }
-    for escaped in [
+    for escaped_slashes in [
         EscapedSlashes::Refuse,
         EscapedSlashes::Keep,
         EscapedSlashes::Decode,
     ] {
-        reads_again(&head, escaped);
+        for lenient in [false, true] {
+            reads_again(
+                &head,
+                UrlRules {
+                    escaped_slashes,
+                    lenient,
+                },
+            );
+        }
     }
     let again = read_again(&head, head.version);
     assert_eq!(request_framing(&head), request_framing(&again));
@@ -96,12 +106,13 @@ fn response(bytes: &[u8]) {
     assert_eq!(whole, head(bytes, 7, LineEnds::Lenient));
     let Some((bytes, _)) = whole else { return };
     let mut head = ResponseHead::default();
-    if parse_response(&bytes, &mut head).is_err() {
+    if parse_response(&bytes, FIELDS_MAX, &mut head).is_err() {
         return;
     }
     let first = format!("{:?} {}\r\n", head.version, head.status.as_str());
     let mut again = ResponseHead::default();
-    parse_response(&written(&first, &head.headers), &mut again).expect("it was understood before");
+    parse_response(&written(&first, &head.headers), FIELDS_MAX, &mut again)
+        .expect("it was understood before");
     assert_eq!(head.headers, again.headers);
     for method in [Method::GET, Method::HEAD] {
         let framings = [&head, &again].map(|head| response_framing(&method, head));
@@ -122,8 +133,8 @@ fn written(first: &str, headers: &HeaderMap) -> Bytes {
 /// What a chunked body says: its data, its trailers and how many bytes are behind it.
 type Said = (Vec<u8>, Option<HeaderMap>, usize);
 
-fn body(bytes: &[u8], piece: usize) -> Result<Said, BodyFault> {
-    let mut decoder = BodyDecoder::new(Framing::Chunked);
+fn body(bytes: &[u8], piece: usize, new: fn(Framing) -> BodyDecoder) -> Result<Said, BodyFault> {
+    let mut decoder = new(Framing::Chunked);
     let (mut buffer, mut data, mut arrived) = (BytesMut::new(), Vec::new(), 0);
     loop {
         match decoder.step(&mut buffer)? {
@@ -144,8 +155,13 @@ fn body(bytes: &[u8], piece: usize) -> Result<Said, BodyFault> {
 
 /// A body is the same however it is cut, and is read back as it was written.
 fn chunks(bytes: &[u8]) {
-    let whole = body(bytes, bytes.len().max(1));
-    let cut = body(bytes, 3);
+    chunks_by(bytes, BodyDecoder::new);
+    chunks_by(bytes, BodyDecoder::lenient);
+}
+
+fn chunks_by(bytes: &[u8], new: fn(Framing) -> BodyDecoder) {
+    let whole = body(bytes, bytes.len().max(1), new);
+    let cut = body(bytes, 3, new);
     assert_eq!(whole.is_ok(), cut.is_ok(), "{whole:?} {cut:?}");
     let (Ok(whole), Ok(cut)) = (whole, cut) else {
         return;
@@ -159,7 +175,7 @@ fn chunks(bytes: &[u8]) {
         write_chunk_end(&mut out);
     }
     write_trailers(&mut out, trailers.as_ref());
-    let (again, _, rest) = body(&out, out.len()).expect("it was written so");
+    let (again, _, rest) = body(&out, out.len(), BodyDecoder::new).expect("it was written so");
     assert_eq!((again, rest), (data, 0));
 }
 
@@ -171,7 +187,7 @@ fn introduction(bytes: &[u8]) {
         .find(|(_, told)| *told != Beginning::Partial);
     match first {
         Some((_, first)) => assert_eq!(first, beginning(bytes)),
-        None => assert!(bytes.len() < 5000, "it waits without end"),
+        None => assert!(bytes.len() < 16 + 65_535, "it waits without end"),
     }
 }
 

@@ -5,15 +5,17 @@
 //! ours. Never does I/O, never routes, never decides about retries.
 
 mod body;
+mod case;
 mod framing;
 mod head;
 mod lookalikes;
 mod trailers;
 
 pub(crate) use body::{BodyDecoder, BodyFault, Step, write_chunk_end, write_chunk_start};
+pub(crate) use case::restore_case;
 pub(crate) use framing::{
-    Framing, connection_tokens, is_length, keep_alive_timeout, request_framing, response_framing, unusual_tokens,
-    wants_close, wants_keep_alive,
+    Framing, connection_tokens, is_length, keep_alive_timeout, request_framing, response_framing,
+    unusual_tokens, wants_close, wants_keep_alive,
 };
 pub(crate) use head::{
     FIELDS_MAX, HeadFault, HeadLimits, LineEnds, RequestHead, ResponseHead, check_target,

@@ -177,6 +177,23 @@ impl Upstream {
         place.map(Some).ok_or(Full)
     }
 
+    /// A permit for one more tunnel; an overflow is counted.
+    pub(crate) fn tunnel_permit(&self) -> Result<Permit, Full> {
+        let permit = self.shared.tunnel(self.cluster.tunnels.max);
+        if permit.is_none() {
+            self.counters().request_overflows.increment();
+        }
+        permit.ok_or(Full)
+    }
+
+    /// The connection with this permit has become a tunnel, and may no longer count as a connection.
+    pub(crate) fn tunnel_established(&self, permit: &mut Permit) {
+        if !self.cluster.tunnels.count_as_connections {
+            permit.release();
+            self.wake_one();
+        }
+    }
+
     /// This worker's counters.
     pub(crate) fn counters(&self) -> &ClusterCounters {
         &self.shared.workers[self.worker]

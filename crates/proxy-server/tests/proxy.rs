@@ -49,6 +49,8 @@ mod introductions;
 mod limits;
 #[path = "proxy/listeners.rs"]
 mod listeners;
+#[path = "proxy/long_lived.rs"]
+mod long_lived;
 #[path = "proxy/mirrors.rs"]
 mod mirrors;
 #[path = "proxy/named.rs"]
@@ -73,6 +75,8 @@ mod retries;
 mod rig;
 #[path = "proxy/routing.rs"]
 mod routing;
+#[path = "proxy/sloppy_upstreams.rs"]
+mod sloppy_upstreams;
 #[path = "proxy/streams.rs"]
 mod streams;
 #[path = "proxy/subsets.rs"]
@@ -87,6 +91,8 @@ mod tls;
 mod tls_missing;
 #[path = "proxy/tls_optional.rs"]
 mod tls_optional;
+#[path = "proxy/transparency.rs"]
+mod transparency;
 #[path = "proxy/udp.rs"]
 mod udp;
 #[path = "proxy/unix_sockets.rs"]

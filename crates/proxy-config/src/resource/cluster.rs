@@ -47,7 +47,7 @@ pub struct ClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_response_head_size: Option<Size>,
     /// The most header fields in a response, 1 to 10000. One with more becomes a 502 and is not retried. Left
-    /// out: 100.
+    /// out: 1000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_response_headers: Option<u32>,
     /// How an endpoint is chosen. Left out: `least_request`.

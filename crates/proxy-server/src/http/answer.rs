@@ -46,6 +46,8 @@ pub(super) enum Reason {
     NoHealthyUpstream,
     /// The cluster's limits are reached.
     Overflow,
+    /// The cluster has as many tunnels as it may have.
+    TunnelOverflow,
     /// No connection could be made.
     ConnectFailed,
     /// A connection was made, but no TLS came of it.
@@ -60,6 +62,8 @@ pub(super) enum Reason {
     UpstreamReset,
     /// The upstream's answer is no HTTP.
     UpstreamProtocol,
+    /// The response head has more bytes or fields than the cluster allows.
+    ResponseHeadTooLarge,
     /// The upstream did not answer in time.
     ResponseTimeout,
     /// Its listener closed, or its cluster is gone, and it is none of those that ended in time.
@@ -114,37 +118,39 @@ impl Reason {
         let (status, flag, error, details) = match self {
             Self::Head(fault) => return Wording::of_refusal(fault),
             Self::ConnectTls(class) => return Wording::of_tls(class),
-            Self::UpstreamReset => return Wording::of_reset(),
+            Self::UpstreamReset | Self::TunnelOverflow | Self::ResponseHeadTooLarge => {
+                return self.wording_derived();
+            }
             Self::Body(details) => return Wording::of_refusal(HeadFault::Malformed(details)),
             Self::BodyTooLarge => (
                 StatusCode::PAYLOAD_TOO_LARGE,
                 Flag::DownstreamProtocolError,
                 "http_request_error",
-                "the body is larger than this route takes",
+                "the body is larger than this route takes (see max_request_body)",
             ),
             Self::ConnectOff => (
                 StatusCode::METHOD_NOT_ALLOWED,
                 Flag::DownstreamProtocolError,
                 "http_request_error",
-                "CONNECT is not served",
+                "CONNECT is not served (see upgrades)",
             ),
             Self::UpgradeOff => (
                 StatusCode::FORBIDDEN,
                 Flag::DownstreamProtocolError,
                 "http_upgrade_failed",
-                "this route does not take such upgrades",
+                "this route does not take such upgrades (see upgrades)",
             ),
             Self::RequestTimeout => (
                 StatusCode::REQUEST_TIMEOUT,
                 Flag::RequestTimeout,
                 "http_request_error",
-                "the request did not arrive in time",
+                "the request did not arrive in time (see head_timeout and request_timeout)",
             ),
             Self::BodyTimeout => (
                 StatusCode::REQUEST_TIMEOUT,
                 Flag::StreamIdleTimeout,
                 "http_request_error",
-                "the request's body stood still",
+                "the request's body stalled (see stream_idle_timeout and idle_timeout)",
             ),
             Self::Overload => (
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -180,6 +186,23 @@ impl Reason {
         }
     }
 
+    /// Those that are a special case of another reason.
+    fn wording_derived(self) -> Wording {
+        match self {
+            Self::TunnelOverflow => Wording {
+                details: "the upstream has as many tunnels as it may have (see limits.tunnels)",
+                ..Self::Overflow.wording()
+            },
+            Self::ResponseHeadTooLarge => Wording {
+                error: "http_response_header_section_size",
+                details: "the upstream's response head is too large \
+                          (see max_response_head_size and max_response_headers)",
+                ..Self::UpstreamProtocol.wording()
+            },
+            _ => Wording::of_reset(),
+        }
+    }
+
     /// Those that the upstream is to blame for.
     fn wording_upstream(self) -> Wording {
         use Flag as F;
@@ -195,7 +218,7 @@ impl Reason {
                 S::SERVICE_UNAVAILABLE,
                 F::UpstreamOverflow,
                 "connection_limit_reached",
-                "the upstream has as many requests as it may have",
+                "the upstream has as many requests as it may have (see the cluster's limits)",
             ),
             Self::ConnectFailed => (
                 S::SERVICE_UNAVAILABLE,
@@ -207,7 +230,7 @@ impl Reason {
                 S::SERVICE_UNAVAILABLE,
                 F::UpstreamConnectFailure,
                 "connection_timeout",
-                "the upstream did not accept a connection in time",
+                "the upstream did not accept a connection in time (see connect_timeout)",
             ),
             Self::UpstreamRefused => (
                 S::SERVICE_UNAVAILABLE,
@@ -237,7 +260,7 @@ impl Reason {
                 S::GATEWAY_TIMEOUT,
                 F::UpstreamTimeout,
                 "http_response_timeout",
-                "the upstream did not answer in time",
+                "the upstream did not answer in time (see timeout)",
             ),
             _ => (
                 S::SERVICE_UNAVAILABLE,
@@ -275,11 +298,11 @@ impl Wording {
             ),
             Some(Class::CertificateUntrusted) => (
                 "tls_certificate_error",
-                "the upstream's certificate is of no trusted CA",
+                "the upstream's certificate is of no trusted CA (see tls.trusted_ca)",
             ),
             Some(Class::CertificateName) => (
                 "tls_certificate_error",
-                "the upstream's certificate has another name",
+                "the upstream's certificate has another name (see tls.sni and tls.subject_alt_names)",
             ),
             Some(Class::CertificateBad | Class::NoCertificate) => (
                 "tls_certificate_error",
@@ -291,7 +314,7 @@ impl Wording {
             ),
             Some(Class::Alpn) => (
                 "tls_protocol_error",
-                "the upstream does not speak the HTTP that it should",
+                "the upstream does not speak the HTTP that it should (see the cluster's http)",
             ),
             _ => (
                 "tls_protocol_error",
@@ -312,11 +335,12 @@ impl Wording {
             HeadFault::Malformed(details) => (StatusCode::BAD_REQUEST, details),
             HeadFault::TooLarge => (
                 StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
-                "the header section is too large",
+                "the header section is too large (see max_head_size; at most 100 fields)",
             ),
-            HeadFault::TargetTooLong => {
-                (StatusCode::URI_TOO_LONG, "the request target is too long")
-            }
+            HeadFault::TargetTooLong => (
+                StatusCode::URI_TOO_LONG,
+                "the request target is too long (see max_head_size; at most 16 KiB of path)",
+            ),
             HeadFault::Version => (
                 StatusCode::HTTP_VERSION_NOT_SUPPORTED,
                 "the HTTP version is not supported on this port",

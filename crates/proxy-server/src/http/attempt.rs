@@ -3,32 +3,33 @@
 //! Owns the connection of the try and what its end means for the request. Whether there is another
 //! try is `exchange`'s.
 
+mod http2_request;
+mod open;
+
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use http::{Method, Request, Uri, Version};
-use proxy_config::compiled::{Cluster, UpstreamHttp};
+use http::Method;
 use tokio::time::Instant;
 
 use super::answer::Reason;
-use super::ends::{Asked, FromClient, HeadEnd, Sent, ToClient};
+use super::ends::{Asked, FromClient, HeadEnd, Responses, Sent, ToClient};
 use super::flow::{End, Flow, Late, ReuseUpstream, Sending};
-use super::headers::{ConnectionOption, request_map, write_request};
+use super::headers::{ConnectionOption, write_request};
 use super::job::Job;
 use super::record::Record;
 use super::retries::Retries;
 use super::retry::Failure;
-use super::routed::{own_host, told_host};
-use super::upgrade::Switch;
+use super::routed::told_host;
 use super::upload::Upload;
 use crate::deadline::Timer;
-use crate::http1::{Framing, ResponseHead};
-use crate::upstream::{
-    Agreed, ConnectFault, Connection, Limit, Place, Seen, Upstream, Wanted, Whose, connect, place,
-};
+use crate::http1::{Framing, HeadFault, ResponseHead, restore_case};
+use crate::upstream::{ConnectFault, Connection, Place, Seen, Upstream};
+use http2_request::request;
+use open::{Opened, open};
 
 /// The client's side of a try.
 #[derive(Debug)]
@@ -83,7 +84,8 @@ pub(super) async fn attempt<C: ToClient, B: FromClient>(
             return connect_failed(job, &fault);
         }
     };
-    if job.expects_continue && !job.standing.invited.replace(true) && upload.is_untouched() {
+    let invites = job.expects_continue && !job.additions.forwards_expect;
+    if invites && !job.standing.invited.replace(true) && upload.is_untouched() {
         let go_on = client.to.go_on();
         let told = client.timer.until(|| job.relay_limit(), go_on).await;
         if !matches!(told, Ok(Ok(()))) {
@@ -154,58 +156,6 @@ pub(super) async fn unless_gone<W: Future>(
     .await
 }
 
-/// Where a try can send its request.
-#[derive(Debug)]
-enum Opened {
-    Http1(Connection),
-    Http2(Place),
-    /// No HTTP is spoken there.
-    Bytes(Connection),
-}
-
-/// `is_wary`: no idle connection will do.
-async fn open(
-    job: &Job<'_>,
-    timer: &mut Timer,
-    (upstream, endpoint): (&Upstream, usize),
-    is_wary: bool,
-) -> Result<Opened, ConnectFault> {
-    let limit = Limit(&|| job.wait_limit());
-    // By its own name an endpoint is called where nothing else is said.
-    let host = upstream.called(job.additions.target.host);
-    let host = host.filter(|_| own_host(job, &upstream.endpoints[endpoint]).is_none());
-    if job.authenticates_connection {
-        job.session.pin(&upstream.endpoints[endpoint]);
-    }
-    let owner = job.session.owner_at(&upstream.endpoints[endpoint]);
-    let whose = Whose {
-        ends: Some(&job.between),
-        host: host.as_deref(),
-        owner: owner.as_ref(),
-    };
-    if job.additions.switches_to(Switch::Connect) {
-        return connect(upstream, endpoint, Wanted::Fresh(whose), timer, limit)
-            .await
-            .map(Opened::Bytes);
-    }
-    let wanted = match is_wary {
-        true => Wanted::Fresh(whose),
-        false => Wanted::Any(whose),
-    };
-    match upstream.cluster.http {
-        UpstreamHttp::H1 => connect(upstream, endpoint, wanted, timer, limit)
-            .await
-            .map(Opened::Http1),
-        UpstreamHttp::H2 | UpstreamHttp::Auto => {
-            let place = Box::pin(place(upstream, (endpoint, wanted), timer, limit)).await?;
-            Ok(match place {
-                Agreed::Http1(connection) => Opened::Http1(connection),
-                Agreed::Http2(place) => Opened::Http2(place),
-            })
-        }
-    }
-}
-
 /// What there was of a try's connection before its end.
 #[derive(Debug, Clone, Copy)]
 struct Before {
@@ -226,9 +176,14 @@ async fn over_http1<C: ToClient, B: FromClient>(
     let host = told_host(job, &upstream.endpoints[endpoint]);
     let pending = &mut connection.writer.pending;
     write_request(pending, job.head, host, &job.additions);
-    let Connection { reader, writer, .. } = &mut connection;
+    let options = &upstream.cluster.http_options;
+    if options.preserve_header_case {
+        restore_case(pending, &job.head.raw);
+    }
+    let (reader, writer) = (&mut connection.reader, &mut connection.writer);
     let mut sent = Sent::new(writer, job.additions.framing);
-    let mut flow = flow.with(reader);
+    let mut responses = Responses { reader, options };
+    let mut flow = flow.with(&mut responses);
     let (mut end, now) = {
         let upload = pin!(upload.run(&mut sent));
         flow.run(&mut Sending::new(upload), began).await
@@ -236,6 +191,7 @@ async fn over_http1<C: ToClient, B: FromClient>(
     if end == End::Switch
         && let Some(switching) = &job.additions.switching
     {
+        upstream.tunnel_established(&mut connection._permit);
         // Apart, so that other exchanges have no room for it.
         end = Box::pin(flow.switched(switching, &mut upload.body, &mut sent)).await;
     }
@@ -328,11 +284,14 @@ async fn over_bytes<C: ToClient, B: FromClient>(
 ) -> (End, Before) {
     let (job, upstream) = (flow.job, flow.upstream);
     upstream.answered(flow.endpoint, 200, began);
+    upstream.tunnel_established(&mut connection._permit);
     let Connection { reader, writer, .. } = &mut connection;
     let end = match &job.additions.switching {
         Some(switching) => {
             let mut sent = Sent::new(writer, Framing::UntilClose);
-            let mut flow = flow.with(reader);
+            let options = &upstream.cluster.http_options;
+            let mut responses = Responses { reader, options };
+            let mut flow = flow.with(&mut responses);
             flow.switched(switching, &mut upload.body, &mut sent).await
         }
         None => End::Declined,
@@ -344,44 +303,6 @@ async fn over_bytes<C: ToClient, B: FromClient>(
         reused: false,
     };
     (end, before)
-}
-
-/// The request as an upstream gets it that speaks HTTP/2. Its scheme is that of the connection.
-fn request(job: &Job<'_>, cluster: &Cluster, host: &str) -> Option<Request<()>> {
-    let target = job.additions.target;
-    let path = in_uri([target.path.full(), target.query].concat());
-    let uri = Uri::builder()
-        .scheme(if cluster.tls.is_some() {
-            "https"
-        } else {
-            "http"
-        })
-        .authority(host)
-        .path_and_query(path);
-    let mut request = Request::new(());
-    *request.method_mut() = job.head.method.clone();
-    *request.uri_mut() = uri.build().ok()?;
-    *request.version_mut() = Version::HTTP_2;
-    if let Some(switching) = &job.additions.switching {
-        // RFC 8441, 4.
-        *request.method_mut() = Method::CONNECT;
-        request.extensions_mut().insert(switching.protocol()?);
-    }
-    *request.headers_mut() = request_map(job.head, &job.additions);
-    Some(request)
-}
-
-/// With the signs escaped that many clients send as they are, and no URI has (RFC 3986, 2): HTTP/2 wants one.
-fn in_uri(path: String) -> String {
-    let is_odd = |sign| matches!(sign, '"' | '<' | '>' | '`');
-    if !path.contains(is_odd) {
-        return path;
-    }
-    let escaped = path.chars().map(|sign| match is_odd(sign) {
-        true => format!("%{:02X}", u32::from(sign)),
-        false => sign.into(),
-    });
-    escaped.collect()
 }
 
 /// What a try without an answer says about its endpoint.
@@ -469,6 +390,10 @@ fn judge(
         End::NoHead(HeadEnd::StreamReset) => {
             counters.resets_received.increment();
             Tried::Failed(Failure::Reset, Reason::UpstreamReset)
+        }
+        // Another attempt would get the same response, and the endpoint is not at fault.
+        End::NoHead(HeadEnd::Malformed(HeadFault::TooLarge)) => {
+            Tried::Refused(Reason::ResponseHeadTooLarge)
         }
         End::NoHead(HeadEnd::Malformed(fault)) => {
             tracing::debug!(%fault, "an upstream's answer is malformed");

@@ -255,7 +255,7 @@ impl Downstream {
                 Speaks::Http2 => return Arrival::Preface,
             };
             match taken {
-                Ok(Some(bytes)) => return self.parsed(&bytes),
+                Ok(Some(bytes)) => return self.parsed(bytes),
                 Ok(None) if first_byte.is_none() && !self.reader.buffer.is_empty() => {
                     first_byte = Some(Instant::now());
                 }
@@ -296,9 +296,10 @@ impl Downstream {
         }
     }
 
-    fn parsed(&mut self, bytes: &Bytes) -> Arrival {
-        match parse_request(bytes, &mut self.head) {
+    fn parsed(&mut self, bytes: Bytes) -> Arrival {
+        match parse_request(&bytes, &mut self.head) {
             Ok(()) => {
+                self.head.raw = bytes;
                 remove_lookalikes(&mut self.head.headers, is_ours);
                 let is_old = self.head.version == Version::HTTP_10;
                 if is_old && !self.head.headers.contains_key(header::HOST) {
@@ -411,6 +412,8 @@ impl Downstream {
     fn release_heads(&mut self) {
         self.head.headers.clear();
         self.head.target = Bytes::new();
+        self.head.raw = Bytes::new();
+        self.answer.raw = None;
         self.answer.headers.clear();
         self.answer.reason = Bytes::new();
     }

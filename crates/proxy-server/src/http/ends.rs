@@ -18,7 +18,7 @@ use super::headers::Closing;
 use super::upgrade::Switch;
 use crate::http1::{BodyFault, Framing, HeadFault, RequestHead, ResponseHead, Step};
 
-pub(super) use http1::{Received, Sent};
+pub(super) use http1::{Received, Responses, Sent};
 pub(super) use http2::{Asked, Responding, Streamed};
 
 /// A body that is received.

@@ -98,7 +98,7 @@ pub(super) async fn exchange<'l, C: ToClient, B: FromClient>(
         None => new_request_id(worker.rng().random()),
     };
     let defaults = &scene.routing.config.defaults;
-    let target = match Target::of(head, http.clients.escaped_slashes(defaults), scene.is_tls) {
+    let target = match Target::of(head, http.clients.url_rules(defaults), scene.is_tls) {
         Ok(target) => target,
         Err(fault) => return Outcome::Answer(Reason::Head(fault)),
     };
@@ -290,20 +290,7 @@ pub(super) fn job<'a>(
         affinity: edits.affinity(rng),
         subset: None,
         edits: *edits,
-        additions: Additions {
-            target: sent,
-            original: (route.rewrite.path != PathChange::Keep).then_some(edits.target),
-            framing: scene.framing,
-            peer: scene.peer,
-            scheme: scene.scheme(),
-            trusted: edits.subject.trusted_hops > 0,
-            vouched: Vouched {
-                came: scene.vouched.came || edited.is_some(),
-                ..scene.vouched
-            },
-            request_id: edits.request_id,
-            switching: None,
-        },
+        additions: additions(scene, edits, sent, edited.is_some()),
         standing: scene.standing,
         session: &scene.standing.session,
         authenticates_connection: has_credentials(&edited.unwrap_or(head).headers),
@@ -312,7 +299,11 @@ pub(super) fn job<'a>(
             && head.version != Version::HTTP_10
             && expects()
                 .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue")),
-        timeout: route.limits.timeout.filter(|_| deadline.is_none()),
+        timeout: route
+            .limits
+            .timeout
+            .filter(|_| deadline.is_none_or(|it| it.keeps_timeout)),
+        timeout_ends_at_head: route.limits.timeout_ends_at_head,
         per_try_timeout: route.retry.per_try_timeout,
         hedges: route.retry.hedge,
         stream_idle_timeout: Some(route.limits.idle_timeout.unwrap_or(times.stream_idle))
@@ -333,12 +324,42 @@ pub(super) fn job<'a>(
     }
 }
 
+/// What the proxy adds to the request that it sends to `target`.
+fn additions<'a>(
+    scene: &Scene<'a>,
+    edits: &Edits<'a>,
+    target: &'a Target<'a>,
+    is_edited: bool,
+) -> Additions<'a> {
+    Additions {
+        target,
+        original: (edits.route.rewrite.path != PathChange::Keep).then_some(edits.target),
+        framing: scene.framing,
+        peer: scene.peer,
+        scheme: scene.scheme(),
+        trusted: edits.subject.trusted_hops > 0,
+        vouched: Vouched {
+            came: scene.vouched.came || is_edited,
+            ..scene.vouched
+        },
+        request_id: edits.request_id,
+        // An HTTP/1.0 request's expectation must be ignored (RFC 9110, 10.1.1).
+        forwards_expect: edits
+            .cluster
+            .is_some_and(|it| it.http_options.forward_expect)
+            && scene.head.version != Version::HTTP_10,
+        switching: None,
+    }
+}
+
 /// Until when a caller of gRPC waits.
 #[derive(Debug, Clone, Copy)]
 struct Deadline {
     at: Instant,
     /// It chose that itself; the route would let it wait longer.
     is_callers: bool,
+    /// The route sets no limit, so the built-in one for the response head still applies.
+    keeps_timeout: bool,
 }
 
 /// When the caller of gRPC does not wait any longer, if it says so: no later than the route lets it.
@@ -347,11 +368,17 @@ fn deadline(head: &RequestHead, route: &Route, started: Instant) -> Option<Deadl
         return None;
     }
     let asked = grpc::timeout(&head.headers)?;
-    let most = route.limits.grpc_timeout_max.or(route.limits.timeout);
+    let limits = &route.limits;
+    let keeps_timeout = limits.timeout_ends_at_head && limits.grpc_timeout_max.is_none();
+    let most = limits
+        .grpc_timeout_max
+        .or(limits.timeout)
+        .filter(|_| !keeps_timeout);
     let allowed = most.filter(|most| !most.is_zero());
     Some(Deadline {
         at: started.checked_add(allowed.map_or(asked, |most| asked.min(most)))?,
         is_callers: allowed.is_none_or(|most| asked < most),
+        keeps_timeout,
     })
 }
 
@@ -381,9 +408,14 @@ pub(super) async fn run<C: ToClient, B: FromClient>(
     let upstream = retries.upstream;
     let counters = upstream.counters();
     let _active = Active::count(&counters.requests_active);
-    let Ok(_place) = upstream.room() else {
+    let is_tunnel = job.additions.switching.is_some();
+    let Ok(_tunnel) = is_tunnel.then(|| upstream.tunnel_permit()).transpose() else {
+        return Outcome::Answer(Reason::TunnelOverflow);
+    };
+    let Ok(permit) = upstream.room() else {
         return Outcome::Answer(Reason::Overflow);
     };
+    retries.request_permit = permit;
     let Some(group) = upstream.group(job.subset) else {
         counters.none_healthy.increment();
         return Outcome::Answer(Reason::NoHealthyUpstream);

@@ -250,8 +250,12 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
                 let unasked = HeadFault::Malformed("an upgrade nobody asked for");
                 return Err(End::NoHead(HeadEnd::Malformed(unasked)));
             }
-            // Ours was sent already, if the client waits for it.
-            if answer.status != StatusCode::CONTINUE && job.head.version != Version::HTTP_10 {
+            // Unless `Expect` is forwarded, a client that waits for 100 Continue has had ours.
+            let is_due = answer.status != StatusCode::CONTINUE
+                || (job.additions.forwards_expect
+                    && job.expects_continue
+                    && !job.standing.invited.replace(true));
+            if is_due && job.head.version != Version::HTTP_10 {
                 let Client { to, timer, answer } = &mut *self.client;
                 let sent = to.interim(answer);
                 match timer.until(|| job.relay_limit(), sent).await {
@@ -306,7 +310,7 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
             let relayed = {
                 let relaying = pin!(relay(&mut body, &mut client, &job.standing.progress));
                 let work = pin!(sending.beside(relaying, |_| Poll::Pending));
-                match timer.until(|| job.relay_limit(), work).await {
+                match timer.until(|| job.body_limit(), work).await {
                     Ok(Ok(Err(RelayFault::Reset))) if job.has_ended() => Err(Elapsed),
                     relayed => relayed,
                 }
@@ -426,7 +430,7 @@ fn late_answer(job: &Job<'_>) -> (Flag, &'static str) {
             Flag::UpstreamTimeout,
             "the caller's time was over mid-answer",
         )
-    } else if passed(job.route_limit()) {
+    } else if passed(job.route_body_limit()) {
         (
             Flag::UpstreamTimeout,
             "the route's time was over mid-answer",
@@ -448,6 +452,7 @@ fn end_call(job: &Job<'_>, client: &mut impl Sink) -> Option<u16> {
 /// Whether the upstream's connection can be reused after a response whose head has just arrived.
 fn reuse_after(response: &ResponseHead, framing: Framing) -> ReuseUpstream {
     let reusable = response.version == Version::HTTP_11
+        && !response.is_repaired
         && framing != Framing::UntilClose
         && (matches!(framing, Framing::Length(_)) || !is_doubtful(response))
         && !wants_close(&response.headers);

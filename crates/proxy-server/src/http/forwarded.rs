@@ -3,7 +3,7 @@
 //! Owns how far X-Forwarded-For (Envoy's `xff_num_trusted_hops` with `use_remote_address`) and
 //! X-Forwarded-Client-Cert are believed. Never writes a header.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use http::{HeaderMap, HeaderName};
 use proxy_config::compiled::{ForwardedClientCert, Listener};
@@ -25,11 +25,25 @@ pub(super) fn client_address(headers: &HeaderMap, peer: IpAddr, trusted_hops: u3
     // From the end: the last one is what the hop nearest to us saw. What stands before the trusted ones is the
     // client's own, and must make no difference, not even by being no text.
     let lists = headers.get_all(X_FORWARDED_FOR).iter().rev();
-    let mut claimed = lists.flat_map(|list| list.as_bytes().rsplit(|byte| *byte == b','));
-    claimed
+    let is_separator = |byte: &u8| matches!(byte, b',' | b' ' | b'\t');
+    lists
+        .flat_map(|list| list.as_bytes().rsplit(is_separator))
+        .filter(|entry| !entry.is_empty())
         .nth(trusted_hops as usize - 1)
-        .and_then(|claimed| str::from_utf8(claimed.trim_ascii()).ok()?.parse().ok())
+        .and_then(|entry| parse_address(str::from_utf8(entry).ok()?))
         .unwrap_or(peer)
+}
+
+/// An address as load balancers write it: alone, with a port (Azure's Application Gateway, AWS's
+/// ALB), or in brackets.
+fn parse_address(entry: &str) -> Option<IpAddr> {
+    let with_port = || entry.parse().ok().map(|it: SocketAddr| it.ip());
+    let in_brackets = || {
+        let inside = entry.strip_prefix('[')?.strip_suffix(']')?;
+        inside.parse::<Ipv6Addr>().ok().map(IpAddr::V6)
+    };
+    let address = entry.parse().ok().or_else(with_port).or_else(in_brackets);
+    address.map(|address| address.to_canonical())
 }
 
 /// What an upstream is told of the client's certificate.
@@ -112,6 +126,28 @@ mod tests {
         assert_eq!(of(&["é, 2.2.2.2"], 1), "2.2.2.2");
         assert_eq!(of(&["é", "2.2.2.2"], 1), "2.2.2.2");
         assert_eq!(of(&[], 1), "9.9.9.9");
+    }
+
+    #[test]
+    fn addresses_are_read_as_load_balancers_write_them() {
+        for (list, hops, client) in [
+            ("1.1.1.1:54321", 1, "1.1.1.1"),
+            ("[2001:db8::1]:8080", 1, "2001:db8::1"),
+            ("[2001:DB8::1]", 1, "2001:db8::1"),
+            ("2001:db8::1:8080", 1, "2001:db8::1:8080"),
+            ("::ffff:1.1.1.1", 1, "1.1.1.1"),
+            ("1.1.1.1:1,2.2.2.2:2", 2, "1.1.1.1"),
+            ("1.1.1.1 2.2.2.2", 2, "1.1.1.1"),
+            ("1.1.1.1,, 2.2.2.2,", 2, "1.1.1.1"),
+            ("1.1.1.1, unknown", 1, "9.9.9.9"),
+            ("1.1.1.1:99999", 1, "9.9.9.9"),
+            ("[1.1.1.1]", 1, "9.9.9.9"),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(X_FORWARDED_FOR, list.parse().unwrap());
+            let found = client_address(&headers, [9, 9, 9, 9].into(), hops);
+            assert_eq!(found.to_string(), client, "{list}");
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, StatusCode, Version, header};
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 
 use super::answer::Reason;
 use super::fields::Fields;
@@ -14,6 +15,8 @@ use crate::http1::RequestHead;
 
 /// So much of a text is told as a message: callers take only some KiB of fields.
 const MESSAGE_BYTES_MAX: usize = 1024;
+/// What `grpc-message` escapes, besides everything outside of ASCII.
+const ESCAPED_IN_MESSAGES: &AsciiSet = &CONTROLS.add(b'%');
 /// The code of a server that cannot serve now.
 const UNAVAILABLE: u16 = 14;
 /// The code of a deadline that passed.
@@ -114,20 +117,9 @@ fn say(out: &mut HeaderMap, code: u16, message: &[u8]) {
 fn tell(out: &mut HeaderMap, code: u16, message: &[u8]) {
     out.add("grpc-status", code.to_string().as_bytes());
     if !message.is_empty() {
-        out.add("grpc-message", &encoded(message));
+        let encoded = percent_encode(message, ESCAPED_IN_MESSAGES).to_string();
+        out.add("grpc-message", encoded.as_bytes());
     }
-}
-
-/// As gRPC wants messages: what is no printable ASCII, and `%`, is escaped.
-fn encoded(message: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(message.len());
-    for byte in message {
-        match byte {
-            b' '..=b'~' if *byte != b'%' => out.push(*byte),
-            _ => out.extend_from_slice(format!("%{byte:02X}").as_bytes()),
-        }
-    }
-    out
 }
 
 fn code_of(status: StatusCode) -> u16 {

@@ -36,6 +36,8 @@ pub(super) struct Additions<'a> {
     /// What is told of the client's certificate.
     pub(super) vouched: Vouched<'a>,
     pub(super) request_id: &'a str,
+    /// `Expect` is for the upstream to respond to.
+    pub(super) forwards_expect: bool,
     /// What the client goes over to, if it asks for that and may.
     pub(super) switching: Option<Switching<'a>>,
 }
@@ -73,9 +75,12 @@ pub(super) fn write_request(
         out.extend_from_slice(b"te: trailers\r\nconnection: te\r\n");
     }
     match add.framing {
-        // Methods that usually have a body say that they have none (RFC 9110, 8.6).
+        // Methods that usually have a body say that they have none (RFC 9110, 8.6). For the others
+        // a length of 0 is forwarded, since a signature may cover it.
         Framing::Empty => {
-            if matches!(head.method, Method::POST | Method::PUT | Method::PATCH) {
+            if matches!(head.method, Method::POST | Method::PUT | Method::PATCH)
+                || head.headers.contains_key(header::CONTENT_LENGTH)
+            {
                 out.extend_from_slice(b"content-length: 0\r\n");
             }
         }
@@ -91,6 +96,11 @@ pub(super) fn request_map(head: &RequestHead, add: &Additions<'_>) -> HeaderMap 
         map.add("te", b"trailers");
     }
     map.framing(add.framing);
+    // On an extended CONNECT a length would limit the tunnel.
+    let is_empty = add.framing == Framing::Empty && add.switching.is_none();
+    if is_empty && head.headers.contains_key(header::CONTENT_LENGTH) {
+        map.framing(Framing::Length(0));
+    }
     map
 }
 
@@ -118,10 +128,8 @@ fn request_fields(
             trailers = Trailers::Taken;
         }
         if stays_here(name, &named)
-            || matches!(
-                *name,
-                header::HOST | header::EXPECT | header::CONTENT_LENGTH
-            )
+            || matches!(*name, header::HOST | header::CONTENT_LENGTH)
+            || (*name == header::EXPECT && !add.forwards_expect)
             || (*name == header::SEC_WEBSOCKET_KEY && hides_key)
         {
             continue;
@@ -185,11 +193,8 @@ pub(super) fn write_response(
     write_status(out, head);
     let (framing, connection) = (closing.framing, closing.connection);
     response_fields(out, method, head, closing);
-    if framing == Framing::Empty {
-        let bodyless = method == Method::HEAD || matches!(head.status.as_u16(), 204 | 304);
-        if !bodyless {
-            out.extend_from_slice(b"content-length: 0\r\n");
-        }
+    if is_empty_body(method, head, framing) && !head.headers.contains_key(header::CONTENT_LENGTH) {
+        out.framing(Framing::Length(0));
     }
     out.extend_from_slice(match connection {
         ConnectionOption::Kept => b"\r\n",
@@ -237,6 +242,18 @@ pub(super) fn response_fields(
         out.add("date", closing.clock.date().as_bytes());
     }
     out.framing(closing.framing);
+    if is_empty_body(method, head, closing.framing)
+        && head.headers.contains_key(header::CONTENT_LENGTH)
+    {
+        out.framing(Framing::Length(0));
+    }
+}
+
+/// Whether a response could have a body, and has none.
+fn is_empty_body(method: &Method, head: &ResponseHead, framing: Framing) -> bool {
+    framing == Framing::Empty
+        && method != Method::HEAD
+        && !matches!(head.status.as_u16(), 204 | 304)
 }
 
 /// Writes the head of an answer that goes over to something else, for HTTP/1.

@@ -36,6 +36,7 @@ use crate::keepalive::{Listened, Signs, silence};
 use crate::listener::Slot;
 use crate::proxy_protocol::Ends;
 use crate::refusal::Refusal;
+use crate::upstream::ClientSession;
 use crate::wire::Stream;
 use crate::worker::{Rest, Worker};
 
@@ -96,6 +97,7 @@ pub(super) struct Peer {
     pub(super) is_tls: bool,
     /// Who it is by its certificate, if it showed one.
     pub(super) identity: Option<String>,
+    pub(super) session: ClientSession,
     /// When it could send its first request.
     accepted: Instant,
     standing: Standing,
@@ -131,6 +133,7 @@ impl Peer {
             text,
             is_tls,
             identity,
+            session: ClientSession::default(),
             accepted,
             standing: Standing {
                 idle_since: Cell::new(Some(accepted)),

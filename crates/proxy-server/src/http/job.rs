@@ -59,6 +59,8 @@ pub(super) struct Job<'a> {
     pub(super) expects_continue: bool,
     /// The route's time.
     pub(super) timeout: Option<Duration>,
+    /// `timeout` does not limit the response body.
+    pub(super) timeout_ends_at_head: bool,
     pub(super) per_try_timeout: Option<Duration>,
     /// `None`: as long as it likes.
     pub(super) stream_idle_timeout: Option<Duration>,
@@ -209,7 +211,20 @@ impl Job<'_> {
         earlier(hard, self.slow_limit())
     }
 
-    /// Until when a response may flow.
+    /// When the route's time is over for a response whose head has arrived.
+    pub(super) fn route_body_limit(&self) -> Option<Instant> {
+        match self.timeout_ends_at_head {
+            true => earlier(self.ends, self.cut_at()),
+            false => self.route_limit(),
+        }
+    }
+
+    /// Until when a response body may flow.
+    pub(super) fn body_limit(&self) -> Option<Instant> {
+        earlier(self.route_body_limit(), self.slow_limit())
+    }
+
+    /// Until when anything before the final response head may flow.
     pub(super) fn relay_limit(&self) -> Option<Instant> {
         earlier(self.route_limit(), self.slow_limit())
     }

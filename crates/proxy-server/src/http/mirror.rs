@@ -211,6 +211,8 @@ impl Copy {
         job.additions.original = original.as_ref();
         job.expects_continue = false;
         job.timeout = Some(self.route.limits.timeout.unwrap_or(TIME_MAX));
+        // Nobody is there to end a copy that streams.
+        job.timeout_ends_at_head = false;
         let mut timer = Timer::new(now);
         let mut answer = ResponseHead::default();
         let mut client = Client {

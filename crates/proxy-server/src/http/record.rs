@@ -2,6 +2,7 @@
 //!
 //! Owns the log line. Never decides anything.
 
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::SystemTime;
@@ -134,7 +135,7 @@ impl Record<'_> {
         let mut line = Line::new(&timestamp(wall.checked_sub(took).unwrap_or(wall)));
         line.text("listener", from.listener);
         line.text("method", head.method.as_str());
-        line.text("host", header(head, "host"));
+        line.text("host", &header(head, "host"));
         line.text("path", head.target());
         line.text(
             "protocol",
@@ -172,7 +173,7 @@ impl Record<'_> {
             line.text("upstream", &endpoint.label);
             line.number("tries", u64::from(self.tries));
         }
-        line.text("user_agent", header(head, "user-agent"));
+        line.text("user_agent", &header(head, "user-agent"));
         line.text("request_id", &self.request_id);
         line
     }
@@ -212,7 +213,8 @@ pub(super) fn class_of(status: u16) -> Option<usize> {
         .then(|| usize::from(status / 100) - 1)
 }
 
-fn header<'a>(head: &'a RequestHead, name: &str) -> &'a str {
-    let value = head.headers.get(name).and_then(|value| value.to_str().ok());
-    value.unwrap_or("")
+/// Bytes that are not UTF-8 become U+FFFD.
+fn header<'a>(head: &'a RequestHead, name: &str) -> Cow<'a, str> {
+    let value = head.headers.get(name).map(|value| value.as_bytes());
+    String::from_utf8_lossy(value.unwrap_or_default())
 }

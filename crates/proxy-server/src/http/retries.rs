@@ -35,6 +35,8 @@ pub(super) struct Retries<'a> {
     after: Option<Duration>,
     /// A place in the cluster's budget, from the decision to the end of the try.
     permit: Option<Permit>,
+    /// Counts the request, over all its attempts, against the cluster's `limits.requests`.
+    pub(super) request_permit: Option<Permit>,
     /// Where there is another try at the same time: what they know of each other, and this one's number.
     race: Option<(Rc<Race>, usize)>,
 }
@@ -55,6 +57,7 @@ impl<'a> Retries<'a> {
             failed: SmallVec::new(),
             after: None,
             permit: None,
+            request_permit: None,
             race: None,
         }
     }
@@ -81,6 +84,7 @@ impl<'a> Retries<'a> {
             failed: SmallVec::new(),
             after: None,
             permit: self.permit.take(),
+            request_permit: None,
             race: Some((race.clone(), number)),
         }
     }

@@ -3,7 +3,8 @@
 //! Owns the precedence between the target and the Host header (RFC 9112, 3.2). Never routes.
 
 use http::{HeaderValue, Method, Version, header};
-use proxy_config::{EscapedSlashes, RequestPath, normalize_host};
+use proxy_config::compiled::UrlRules;
+use proxy_config::{PathFault, RequestPath, normalize_host};
 
 use crate::http1::{HeadFault, RequestHead};
 
@@ -22,11 +23,13 @@ impl<'a> Target<'a> {
     /// all the same. `is_tls`: the client came by TLS.
     pub(super) fn of(
         head: &'a RequestHead,
-        escaped: EscapedSlashes,
+        rules: impl Into<UrlRules>,
         is_tls: bool,
     ) -> Result<Self, HeadFault> {
         let named = host_header(head)?;
-        let target = head.target();
+        let (rules, target) = (rules.into(), head.target());
+        let refused = |error: PathFault| HeadFault::Malformed(error.refusal());
+        rules.check_characters(target).map_err(refused)?;
         if head.method == Method::CONNECT {
             return Self::of_connect(match head.version {
                 Version::HTTP_2 => named,
@@ -50,8 +53,7 @@ impl<'a> Target<'a> {
         let path = match path {
             "" => RequestPath::made("/".into()),
             "*" => RequestPath::made(path.into()),
-            path => RequestPath::new(path, escaped)
-                .map_err(|_| HeadFault::Malformed("the path is malformed"))?,
+            path => RequestPath::new(path, rules).map_err(refused)?,
         };
         Ok(Self { host, path, query })
     }
@@ -75,9 +77,9 @@ impl<'a> Target<'a> {
 
 /// What is passed on is read by the next one as it was here, and a time limit is one or none: claims for `fuzz/`.
 #[cfg(any(test, fuzzing))]
-pub(crate) fn reads_again(head: &RequestHead, escaped: EscapedSlashes) {
+pub(crate) fn reads_again(head: &RequestHead, rules: UrlRules) {
     let _ = super::grpc::timeout(&head.headers);
-    let Ok(read) = Target::of(head, escaped, false) else {
+    let Ok(read) = Target::of(head, rules, false) else {
         return;
     };
     if head.method == Method::CONNECT || read.path.normal == "*" {
@@ -87,7 +89,7 @@ pub(crate) fn reads_again(head: &RequestHead, escaped: EscapedSlashes) {
     passed.target = format!("{}{}", read.path.full(), read.query).into();
     let host = HeaderValue::from_str(read.host).expect("it came in a header or a target");
     passed.headers.insert(header::HOST, host);
-    assert_eq!(Target::of(&passed, escaped, false).as_ref(), Ok(&read));
+    assert_eq!(Target::of(&passed, rules, false).as_ref(), Ok(&read));
 }
 
 /// The one Host header. Missing, twice or not text: refused, whatever the version.
@@ -115,6 +117,7 @@ fn strip_scheme(target: &str, is_tls: bool) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use proxy_config::EscapedSlashes;
 
     use super::*;
 
@@ -176,6 +179,8 @@ mod tests {
             ("http://a/x", &[]),
             ("/../a", &["a"]),
             ("/a%00", &["a"]),
+            ("/é", &["a"]),
+            ("/?é", &["a"]),
             ("/a%2fb", &["a"]),
         ] {
             let refused = head(Method::GET, target, hosts);

@@ -1,12 +1,13 @@
 //! Bodies: finds the data in what arrived, for every framing, and frames data as chunks.
 //!
-//! Owns the chunk grammar (RFC 9112, 7.1), strict: CR LF only, hex digits only. Never copies data:
-//! a step tells how many bytes at the front of the buffer are data.
+//! Owns the chunk grammar (RFC 9112, 7.1), strict for requests: CR LF only, hex digits only.
+//! Responses may be sloppy, since they are framed again. Never copies data: a step tells how many bytes at the front of the buffer are data.
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::HeaderMap;
 
 use super::framing::Framing;
+use super::head::LineEnds;
 use super::trailers::{TRAILER_BYTES_MAX, parse_trailers};
 
 /// A chunk's size line with its extensions may have so many bytes.
@@ -58,6 +59,8 @@ enum ChunkPosition {
     Size,
     Data(u64),
     DataEnd,
+    /// Nothing has followed the last chunk yet.
+    Last,
     Trailers,
 }
 
@@ -65,6 +68,7 @@ enum ChunkPosition {
 #[derive(Debug)]
 pub(crate) struct BodyDecoder {
     position: Position,
+    is_lenient: bool,
     extension_bytes: usize,
     trailers: Option<HeaderMap>,
 }
@@ -78,8 +82,18 @@ impl BodyDecoder {
                 Framing::Chunked => Position::Chunk(ChunkPosition::Size),
                 Framing::UntilClose => Position::UntilClose,
             },
+            is_lenient: false,
             extension_bytes: 0,
             trailers: None,
+        }
+    }
+
+    /// A decoder for responses. It also accepts padded sizes, bare line feeds, extensions on any
+    /// number of chunks, and a connection that closes right after the last chunk.
+    pub(crate) fn lenient(framing: Framing) -> Self {
+        Self {
+            is_lenient: true,
+            ..Self::new(framing)
         }
     }
 
@@ -148,6 +162,10 @@ impl BodyDecoder {
                 self.position = Position::End;
                 Ok(())
             }
+            Position::Chunk(ChunkPosition::Last) if self.is_lenient => {
+                self.position = Position::End;
+                Ok(())
+            }
             Position::End => Ok(()),
             Position::Sized(_) | Position::Chunk(_) => Err(BodyFault::Truncated),
         }
@@ -167,9 +185,13 @@ impl BodyDecoder {
         let next = match position {
             ChunkPosition::Size => match self.size_line(buffer)? {
                 None => return Ok(false),
-                Some(0) => ChunkPosition::Trailers,
+                Some(0) => ChunkPosition::Last,
                 Some(size) => ChunkPosition::Data(size),
             },
+            ChunkPosition::DataEnd if self.is_lenient && buffer.starts_with(b"\n") => {
+                buffer.advance(1);
+                ChunkPosition::Size
+            }
             ChunkPosition::DataEnd => {
                 if !b"\r\n".starts_with(&buffer[..buffer.len().min(2)]) {
                     return Err(BodyFault::Malformed("a chunk is longer than its size"));
@@ -180,8 +202,13 @@ impl BodyDecoder {
                 buffer.advance(2);
                 ChunkPosition::Size
             }
+            ChunkPosition::Last => ChunkPosition::Trailers,
             ChunkPosition::Trailers => {
-                let Some(trailers) = parse_trailers(buffer)? else {
+                let line_ends = match self.is_lenient {
+                    true => LineEnds::Lenient,
+                    false => LineEnds::Strict,
+                };
+                let Some(trailers) = parse_trailers(buffer, line_ends)? else {
                     return Ok(false);
                 };
                 self.trailers = trailers;
@@ -201,22 +228,24 @@ impl BodyDecoder {
             }
             return Ok(None);
         };
-        let line = buffer[..end]
-            .strip_suffix(b"\r")
-            .ok_or(BodyFault::Malformed("a chunk size line is malformed"))?;
+        let line = match self.is_lenient {
+            true => Some(unpadded(&buffer[..end])),
+            false => buffer[..end].strip_suffix(b"\r"),
+        };
+        let line = line.ok_or(BodyFault::Malformed("a chunk size line is malformed"))?;
         let digits = line.iter().take_while(|b| b.is_ascii_hexdigit()).count();
         let extension = &line[digits..];
         let blank = extension.iter().take_while(|b| matches!(b, b' ' | b'\t'));
         let blank = blank.count();
         let well_formed = (1..=SIZE_DIGITS_MAX).contains(&digits)
-            && line.len() <= SIZE_LINE_BYTES_MAX
+            && end <= SIZE_LINE_BYTES_MAX
             && (extension.is_empty() || extension.get(blank) == Some(&b';'))
             && !extension.contains(&b'\r');
         if !well_formed {
             return Err(BodyFault::Malformed("a chunk size line is malformed"));
         }
         self.extension_bytes += extension.len();
-        if self.extension_bytes > EXTENSION_BYTES_MAX {
+        if !self.is_lenient && self.extension_bytes > EXTENSION_BYTES_MAX {
             return Err(BodyFault::Malformed("chunk extensions are too long"));
         }
         let size = line[..digits].iter().fold(0_u64, |size, digit| {
@@ -225,6 +254,15 @@ impl BodyDecoder {
         buffer.advance(end + 1);
         Ok(Some(size))
     }
+}
+
+/// A size line without the white space around it and without leading zeros.
+fn unpadded(line: &[u8]) -> &[u8] {
+    let mut line = line.trim_ascii();
+    while matches!(line, [b'0', next, ..] if next.is_ascii_hexdigit()) {
+        line = &line[1..];
+    }
+    line
 }
 
 /// Writes the size line of a chunk of `size` bytes; after the data comes [`write_chunk_end`].

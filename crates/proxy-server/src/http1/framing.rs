@@ -67,21 +67,39 @@ pub(crate) fn response_framing(method: &Method, head: &ResponseHead) -> Result<F
         return Ok(Framing::Empty);
     }
     let headers = &head.headers;
-    if headers.contains_key(TRANSFER_ENCODING) {
-        if head.version == Version::HTTP_10 {
-            return Err(HeadFault::Malformed("transfer-encoding needs HTTP/1.1"));
-        }
-        return coding(headers).map(|()| Framing::Chunked);
+    if is_chunked(headers)? {
+        return Ok(Framing::Chunked);
     }
-    let mut values = headers.get_all(CONTENT_LENGTH).iter();
-    let Some(first) = values.next() else {
-        return Ok(Framing::UntilClose);
-    };
+    let mut lengths = list(headers, &CONTENT_LENGTH).map(length);
     // Servers repeat the field by mistake; the same value twice leaves no doubt (RFC 9112, 6.3).
-    match length(first.as_bytes()) {
-        Some(length) if values.all(|value| value == first) => Ok(Framing::of_length(length)),
-        _ => Err(HeadFault::Malformed("content-length is malformed")),
+    match lengths.next() {
+        None => Ok(Framing::UntilClose),
+        Some(Some(first)) if lengths.all(|other| other == Some(first)) => {
+            Ok(Framing::of_length(first))
+        }
+        Some(_) => Err(HeadFault::Malformed("content-length is malformed")),
     }
+}
+
+/// Whether a response is chunked. Gateways repeat the header without chunking twice, and old servers
+/// say `identity`; browsers accept both.
+fn is_chunked(headers: &HeaderMap) -> Result<bool, HeadFault> {
+    let mut chunked = false;
+    for coding in list(headers, &TRANSFER_ENCODING) {
+        if coding.eq_ignore_ascii_case(b"chunked") {
+            chunked = true;
+        } else if !coding.eq_ignore_ascii_case(b"identity") {
+            return Err(HeadFault::TransferCoding);
+        }
+    }
+    Ok(chunked)
+}
+
+/// The comma-separated elements of all fields of this name.
+fn list<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    let values = headers.get_all(name).into_iter();
+    let elements = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    elements.map(<[u8]>::trim_ascii)
 }
 
 /// `chunked`, once and alone.
@@ -161,7 +179,9 @@ pub(crate) fn keep_alive_timeout(headers: &HeaderMap) -> Option<Duration> {
         let (name, value) = parameter.split_once('=')?;
         let seconds = value.trim().trim_matches('"').parse().ok()?;
         let timeout = Duration::try_from_secs_f64(seconds).ok()?;
-        name.trim().eq_ignore_ascii_case("timeout").then_some(timeout)
+        name.trim()
+            .eq_ignore_ascii_case("timeout")
+            .then_some(timeout)
     });
     timeouts.min()
 }

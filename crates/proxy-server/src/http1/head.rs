@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
 
 use super::connection_tokens;
 
-/// A head with more fields is refused.
+/// A request head with more fields is refused.
 pub(crate) const FIELDS_MAX: usize = 100;
 /// Connection names so many options and fields at most.
 const OPTIONS_MAX: usize = 32;
@@ -71,11 +71,13 @@ pub(crate) enum LineEnds {
 #[derive(Debug, Clone)]
 pub(crate) struct RequestHead {
     pub(crate) method: Method,
-    /// As received: visible ASCII without `#` and `\`.
+    /// As received: UTF-8 without white space, ASCII control characters and `#`.
     pub(crate) target: Bytes,
     /// HTTP/1.0 or HTTP/1.1.
     pub(crate) version: Version,
     pub(crate) headers: HeaderMap,
+    /// The whole head as received, for the case of its names. Empty for HTTP/2.
+    pub(crate) raw: Bytes,
 }
 
 impl Default for RequestHead {
@@ -85,6 +87,7 @@ impl Default for RequestHead {
             target: Bytes::new(),
             version: Version::HTTP_11,
             headers: HeaderMap::new(),
+            raw: Bytes::new(),
         }
     }
 }
@@ -92,7 +95,7 @@ impl Default for RequestHead {
 impl RequestHead {
     /// The target as text.
     pub(crate) fn target(&self) -> &str {
-        std::str::from_utf8(&self.target).expect("the parser lets ASCII through only")
+        std::str::from_utf8(&self.target).expect("the parser lets only UTF-8 through")
     }
 }
 
@@ -105,6 +108,10 @@ pub(crate) struct ResponseHead {
     /// HTTP/1.0 or HTTP/1.1.
     pub(crate) version: Version,
     pub(crate) headers: HeaderMap,
+    /// The whole head as received, if the case of its names is to be preserved.
+    pub(crate) raw: Option<Bytes>,
+    /// It could be read only leniently, so its sender may frame it differently than we do.
+    pub(crate) is_repaired: bool,
 }
 
 impl Default for ResponseHead {
@@ -114,6 +121,8 @@ impl Default for ResponseHead {
             reason: Bytes::new(),
             version: Version::HTTP_11,
             headers: HeaderMap::new(),
+            raw: None,
+            is_repaired: false,
         }
     }
 }
@@ -165,14 +174,15 @@ fn find_end(buffer: &[u8], from: usize, ends: LineEnds) -> Result<Option<usize>,
     Ok(None)
 }
 
-/// Refuses a request target whose path is too long, or that is no URI.
+/// Refuses a request target whose path is too long, or that is no URI. Whether it may have raw UTF-8
+/// depends on the listener, and is checked when it is routed.
 pub(crate) fn check_target(target: &str) -> Result<(), HeadFault> {
     let path = &target[..target.find('?').unwrap_or(target.len())];
     if path.len() > PATH_BYTES_MAX {
         return Err(HeadFault::TargetTooLong);
     }
     // `#` is never sent, `\` in a path is taken for `/` by some, and the rest is no URI (RFC 3986).
-    let foreign = |byte: u8| !byte.is_ascii_graphic() || byte == b'#';
+    let foreign = |byte: u8| byte.is_ascii_control() || byte == b' ' || byte == b'#';
     if target.bytes().any(foreign) || path.contains('\\') {
         return Err(HeadFault::Malformed(
             "the request target has a character that no URI has",
@@ -209,11 +219,61 @@ pub(crate) fn parse_request(bytes: &Bytes, head: &mut RequestHead) -> Result<(),
 }
 
 /// Parses what [`take_head`] cut off into `head`, whose header map is used again.
-pub(crate) fn parse_response(bytes: &Bytes, head: &mut ResponseHead) -> Result<(), HeadFault> {
-    let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
+pub(crate) fn parse_response(
+    bytes: &Bytes,
+    fields_max: usize,
+    head: &mut ResponseHead,
+) -> Result<(), HeadFault> {
+    let mut config = httparse::ParserConfig::default();
+    config.allow_multiple_spaces_in_response_status_delimiters(true);
+    head.is_repaired = false;
+    match parse_response_as(&config, bytes, fields_max, head) {
+        Err(HeadFault::Malformed(_)) => {
+            // A proxy removes these spaces and may unfold lines (RFC 9112, 5.1 and 5.2).
+            config.allow_spaces_after_header_name_in_responses(true);
+            head.is_repaired = true;
+            parse_response_as(&config, &unfolded(bytes), fields_max, head)
+        }
+        parsed => parsed,
+    }
+}
+
+/// The head with each continuation line joined to its field by a space.
+fn unfolded(head: &[u8]) -> Bytes {
+    let mut out = Vec::with_capacity(head.len());
+    for (number, line) in head.split_inclusive(|byte| *byte == b'\n').enumerate() {
+        let indent = line.iter().take_while(|byte| matches!(byte, b' ' | b'\t'));
+        // The line after the status line has no field to continue.
+        let indent = if number > 1 { indent.count() } else { 0 };
+        if indent > 0 {
+            out.truncate(out.trim_ascii_end().len());
+            out.push(b' ');
+        }
+        out.extend_from_slice(&line[indent..]);
+    }
+    out.into()
+}
+
+fn parse_response_as(
+    config: &httparse::ParserConfig,
+    bytes: &Bytes,
+    fields_max: usize,
+    head: &mut ResponseHead,
+) -> Result<(), HeadFault> {
+    // Counting the lines keeps ordinary heads off the heap, however high the limit is.
+    let capacity = memchr::memchr_iter(b'\n', bytes).count().min(fields_max);
+    let mut few = [const { MaybeUninit::uninit() }; FIELDS_MAX];
+    let mut many;
+    let fields = match few.get_mut(..capacity) {
+        Some(few) => few,
+        None => {
+            many = vec![MaybeUninit::uninit(); capacity];
+            &mut many[..]
+        }
+    };
     let mut parsed = httparse::Response::new(&mut []);
-    let status = httparse::ParserConfig::default()
-        .parse_response_with_uninit_headers(&mut parsed, bytes, &mut fields)
+    let status = config
+        .parse_response_with_uninit_headers(&mut parsed, bytes, fields)
         .map_err(|error| fault(error, "the status line is malformed"))?;
     if status != httparse::Status::Complete(bytes.len()) {
         return Err(HeadFault::Malformed("the header section is malformed"));
@@ -222,9 +282,7 @@ pub(crate) fn parse_response(bytes: &Bytes, head: &mut ResponseHead) -> Result<(
         return Err(HeadFault::Malformed("the status line is malformed"));
     };
     head.status = StatusCode::from_u16(code)
-        .ok()
-        .filter(|status| status.as_u16() < 600)
-        .ok_or(HeadFault::Malformed("the status code is out of range"))?;
+        .map_err(|_| HeadFault::Malformed("the status code is out of range"))?;
     head.reason = match parsed.reason {
         Some(reason) if !reason.is_empty() => bytes.slice_ref(reason.as_bytes()),
         _ => Bytes::new(),
@@ -245,7 +303,8 @@ pub(super) fn fill(
             .map_err(|_| HeadFault::Malformed("a header name is malformed"))?;
         let value = HeaderValue::from_maybe_shared(bytes.slice_ref(field.value))
             .map_err(|_| HeadFault::Malformed("a header value is malformed"))?;
-        map.append(name, value);
+        map.try_append(name, value)
+            .map_err(|_| HeadFault::TooLarge)?;
     }
     Ok(())
 }
@@ -326,7 +385,6 @@ mod tests {
             "GET / HTTP/1.1\r\nA: x\0\r\n\r\n",
             "GET /a\\b HTTP/1.1\r\nHost: x\r\n\r\n",
             "GET /a#b HTTP/1.1\r\nHost: x\r\n\r\n",
-            "GET /\u{e9} HTTP/1.1\r\nHost: x\r\n\r\n",
             "GET  / HTTP/1.1\r\nHost: x\r\n\r\n",
             "G(T / HTTP/1.1\r\nHost: x\r\n\r\n",
             "GET /\r\n\r\n",
@@ -370,7 +428,7 @@ mod tests {
         let mut buffer = BytesMut::from("HTTP/1.0 299 Odd one\nA: b\n\nbody");
         let bytes = take_head(&mut buffer, &mut 0, lenient).unwrap().unwrap();
         let mut head = ResponseHead::default();
-        parse_response(&bytes, &mut head).unwrap();
+        parse_response(&bytes, FIELDS_MAX, &mut head).unwrap();
         assert_eq!(
             (head.status.as_u16(), &head.reason[..]),
             (299, &b"Odd one"[..])

@@ -18,7 +18,10 @@ type Taken = Result<Option<(Vec<u8>, Vec<u8>)>, HeadFault>;
 
 /// Reads a body from pieces.
 fn read_body(framing: Framing, pieces: &[&[u8]]) -> Read {
-    let mut decoder = BodyDecoder::new(framing);
+    read_by(BodyDecoder::new(framing), pieces)
+}
+
+fn read_by(mut decoder: BodyDecoder, pieces: &[&[u8]]) -> Read {
     let (mut buffer, mut data) = (BytesMut::new(), Vec::new());
     let mut pieces = pieces.iter();
     loop {
@@ -114,6 +117,15 @@ proptest! {
     }
 
     #[test]
+    fn a_lenient_decoder_agrees_with_the_strict_one_and_with_itself(input in nearly(CHUNKS)) {
+        let lenient = |pieces: &[&[u8]]| read_by(BodyDecoder::lenient(Framing::Chunked), pieces);
+        let whole = lenient(&[&input]);
+        prop_assert_eq!(&lenient(&input.chunks(1).collect::<Vec<_>>()), &whole);
+        let strict = read_body(Framing::Chunked, &[&input]);
+        prop_assert!(strict.is_err() || strict == whole);
+    }
+
+    #[test]
     fn heads_are_read_alike_however_they_are_cut(input in nearly(HEADS), at in 0_usize..64) {
         let whole = read_head(&[&input]);
         // An endless head may be refused for its size or for its line end, whichever comes first.
@@ -143,7 +155,7 @@ proptest! {
         let _ = read_body(Framing::Chunked, &[&input]);
         if let Ok(Some((head, _))) = read_head(&[&input]) {
             let _ = parse_request(&head.clone().into(), &mut RequestHead::default());
-            let _ = parse_response(&head.into(), &mut ResponseHead::default());
+            let _ = parse_response(&head.into(), FIELDS_MAX, &mut ResponseHead::default());
         }
     }
 }

@@ -18,9 +18,14 @@ const TRAILER_FIELDS_MAX: usize = 32;
 /// not arrived whole; the inner one: there are none.
 pub(super) fn parse_trailers(
     buffer: &mut BytesMut,
+    line_ends: LineEnds,
 ) -> Result<Option<Option<HeaderMap>>, BodyFault> {
+    if line_ends == LineEnds::Lenient && buffer.starts_with(b"\n") {
+        buffer.advance(1);
+        return Ok(Some(None));
+    }
     if !b"\r\n".starts_with(&buffer[..buffer.len().min(2)]) {
-        return parse_fields(buffer);
+        return parse_fields(buffer, line_ends);
     }
     if buffer.len() < 2 {
         return Ok(None);
@@ -29,11 +34,14 @@ pub(super) fn parse_trailers(
     Ok(Some(None))
 }
 
-fn parse_fields(buffer: &mut BytesMut) -> Result<Option<Option<HeaderMap>>, BodyFault> {
+fn parse_fields(
+    buffer: &mut BytesMut,
+    line_ends: LineEnds,
+) -> Result<Option<Option<HeaderMap>>, BodyFault> {
     const MALFORMED: BodyFault = BodyFault::Malformed("the trailers are malformed");
     let limits = HeadLimits {
         bytes_max: TRAILER_BYTES_MAX,
-        line_ends: LineEnds::Strict,
+        line_ends,
     };
     // Trailers are rare and small, so the search may begin anew with each piece. It begins behind
     // the first byte, which is no line end, and skips no empty lines that way.
@@ -134,7 +142,9 @@ mod tests {
              x-forwarded-proto: https\r\nforwarded: for=1.1.1.1\r\nx-request-id: a\r\n\
              x_forwarded_for: 1.1.1.1\r\nx-envoy-original-path: /\r\nContent-Type: a\r\ncontent_type: a\r\nx_sum: 2\r\n\r\nnext",
         );
-        let trailers = parse_trailers(&mut buffer).unwrap().unwrap();
+        let trailers = parse_trailers(&mut buffer, LineEnds::Strict)
+            .unwrap()
+            .unwrap();
         assert_eq!(&buffer[..], b"next");
         let mut out = Vec::new();
         write_trailers(&mut out, trailers.as_ref());
@@ -144,8 +154,8 @@ mod tests {
     #[test]
     fn trailers_have_limits() {
         let mut long = BytesMut::from(&vec![b'a'; TRAILER_BYTES_MAX + 1][..]);
-        assert!(parse_trailers(&mut long).is_err());
+        assert!(parse_trailers(&mut long, LineEnds::Strict).is_err());
         let many = format!("{}\r\n", "a: b\r\n".repeat(TRAILER_FIELDS_MAX + 1));
-        assert!(parse_trailers(&mut BytesMut::from(&many[..])).is_err());
+        assert!(parse_trailers(&mut BytesMut::from(&many[..]), LineEnds::Strict).is_err());
     }
 }

@@ -16,10 +16,10 @@ pub(crate) struct ResponseLimits {
 }
 
 impl ResponseLimits {
-    pub(crate) fn of(_cluster: &Cluster) -> Self {
+    pub(crate) fn of(cluster: &Cluster) -> Self {
         Self {
-            bytes: 64 * 1024,
-            fields: usize::MAX,
+            bytes: cluster.http_options.max_head_bytes,
+            fields: cluster.http_options.max_head_fields,
         }
     }
 }

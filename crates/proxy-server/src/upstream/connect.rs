@@ -71,6 +71,8 @@ pub(crate) struct Whose<'a> {
     pub(crate) host: Option<&'a str>,
     /// The client that the connection is private to; `None`: it is shared.
     pub(crate) owner: Option<&'a Owner>,
+    /// A new TLS connection offers HTTP/1.1 alone, whatever the cluster offers otherwise.
+    pub(crate) http1_only: bool,
 }
 
 /// Whether a connection that was used before will do, and for whom it is.
@@ -334,7 +336,10 @@ async fn reach(
     let handshake = async {
         let host = whose.host.or(tls.sni.as_deref());
         let host = host.or(endpoint.hostname.as_deref());
-        let session = calling.session(host, endpoint.address.ip())?;
+        let session = match whose.http1_only {
+            true => calling.session_http1(host, endpoint.address.ip())?,
+            false => calling.session(host, endpoint.address.ip())?,
+        };
         Stream::secure(stream, &[], session).await
     };
     let secured = handshake.await.map_err(|fault| {

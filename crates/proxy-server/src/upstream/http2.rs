@@ -17,10 +17,10 @@ use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 
-use super::Upstream;
 use super::connect::{ConnectFault, Limit, WAIT_TICK, Waiting, Wanted, Whose, connect};
 use super::limits::Permit;
 use super::pool::{Connection, Life, OpenConnection};
+use super::{Owner, Upstream};
 use crate::deadline::Timer;
 use crate::http2::{
     DATA_FRAME_BUDGET, ERROR_RESETS_MAX, Guard, Guarded, Opener, ResponseLimits, Role,
@@ -55,6 +55,7 @@ pub(super) struct Streams {
 #[derive(Debug)]
 struct Coming {
     called: Option<Box<str>>,
+    owner: Option<Owner>,
     /// Connections.
     opening: Cell<usize>,
     /// Requests that wait for them.
@@ -73,12 +74,18 @@ struct Open {
     idle_since: Cell<Instant>,
     /// The host that it is for, if requests say that.
     called: Option<Box<str>>,
+    /// The client that it is private to, because it may be authenticated as that client.
+    owner: Option<Owner>,
     changed: Rc<Notify>,
     /// The other side told what it takes, or never will.
     told: Rc<Notify>,
 }
 
 impl Open {
+    fn is_for(&self, whose: Whose<'_>) -> bool {
+        self.called.as_deref() == whose.host && self.owner.as_ref() == whose.owner
+    }
+
     fn is_usable(&self) -> bool {
         // Neither ended nor told to go away. Nobody waits for what this may answer.
         let mut cx = Context::from_waker(Waker::noop());
@@ -161,20 +168,20 @@ impl Drop for Place {
         if left == 0 {
             self.open.idle_since.set(Instant::now());
         }
-        match self.open.called {
-            // Whoever is next may wait for another host.
-            Some(_) => self.open.changed.notify_waiters(),
-            None => self.open.changed.notify_one(),
+        match self.open.called.is_some() || self.open.owner.is_some() {
+            // The next waiter may need another host or client.
+            true => self.open.changed.notify_waiters(),
+            false => self.open.changed.notify_one(),
         }
     }
 }
 
 impl Streams {
     /// A place on a connection that is there, to this host.
-    fn place(&self, cluster: &Cluster, called: Option<&str>) -> Option<Place> {
+    fn place(&self, cluster: &Cluster, whose: Whose<'_>) -> Option<Place> {
         let mut open = self.open.borrow_mut();
         open.retain(|open| open.is_fit_for(cluster));
-        let is_its = |open: &Rc<Open>| open.called.as_deref() == called && open.has_room();
+        let is_its = |open: &Rc<Open>| open.is_for(whose) && open.has_room();
         let at = open.iter().position(is_its)?;
         let (place, goes_on) = Place::new(&open[at]);
         if !goes_on {
@@ -191,13 +198,16 @@ impl Streams {
     }
 
     /// What is on its way to this host.
-    fn coming(&self, called: Option<&str>) -> Rc<Coming> {
+    fn coming(&self, whose: Whose<'_>) -> Rc<Coming> {
         let mut coming = self.coming.borrow_mut();
         coming.retain(|one| Rc::strong_count(one) > 1);
-        let known = coming.iter().find(|one| one.called.as_deref() == called);
+        let known = coming
+            .iter()
+            .find(|one| one.called.as_deref() == whose.host && one.owner.as_ref() == whose.owner);
         known.cloned().unwrap_or_else(|| {
             let new = Rc::new(Coming {
-                called: called.map(Into::into),
+                called: whose.host.map(Into::into),
+                owner: whose.owner.cloned(),
                 opening: Cell::new(0),
                 waiting: Cell::new(0),
             });
@@ -209,7 +219,9 @@ impl Streams {
     /// Whether those on their way, each for so many requests more, will have room for one.
     fn will_have_room(&self, coming: &Coming, each: usize) -> bool {
         let open = self.open.borrow();
-        let is_untold = |open: &&Rc<Open>| open.called == coming.called && open.is_untold();
+        let is_untold = |open: &&Rc<Open>| {
+            open.called == coming.called && open.owner == coming.owner && open.is_untold()
+        };
         let untold = open.iter().filter(is_untold).count();
         coming.waiting.get() < (coming.opening.get() + untold) * each
     }
@@ -218,7 +230,8 @@ impl Streams {
     pub(super) fn sweep(&self, now: Instant, limit: Duration) {
         let keeps = |open: &Rc<Open>| {
             let rests = open.streams.get() == 0 && now - open.idle_since.get() >= limit;
-            !rests && open.is_usable() && !open.life.get().is_old(now)
+            let is_orphan = open.owner.as_ref().is_some_and(Owner::is_gone);
+            !rests && !is_orphan && open.is_usable() && !open.life.get().is_old(now)
         };
         self.open.borrow_mut().retain(keeps);
     }
@@ -299,7 +312,7 @@ pub(crate) async fn place(
             let connection = connect(upstream, endpoint, wanted, timer, limit).await?;
             return agree(upstream, endpoint, connection, timer, limit).await;
         }
-        if let Some(place) = streams.place(&upstream.cluster, host) {
+        if let Some(place) = streams.place(&upstream.cluster, whose) {
             return Ok(Agreed::Http2(place));
         }
         // At the limit of connections, a stream that ends makes room as well.
@@ -309,9 +322,10 @@ pub(crate) async fn place(
                 .connection(&upstream.cluster.limits)
                 .is_none()
         };
-        let coming = streams.coming(host);
+        let coming = streams.coming(whose);
         let comes = streams.will_have_room(&coming, each);
-        let waits = comes || (streams.has_any(|called| called == host) && full());
+        let has_own = || streams.open.borrow().iter().any(|open| open.is_for(whose));
+        let waits = comes || (has_own() && full());
         if !waits {
             // Whoever waits for it has its place there, or must open one.
             let _told = Told(&streams.changed);
@@ -390,6 +404,7 @@ async fn begin(
         _active,
         life,
         called,
+        owner,
         ..
     } = connection;
     let (io, signs) = Listened::new(whole(reader, writer));
@@ -426,6 +441,7 @@ async fn begin(
         life: Cell::new(life),
         idle_since: Cell::new(Instant::now()),
         called,
+        owner,
         changed,
         told,
     });

@@ -29,6 +29,7 @@ pub(crate) struct ClusterShared {
     starving: AtomicU32,
     retries: AtomicU32,
     requests: AtomicU32,
+    tunnels: AtomicU32,
 }
 
 /// What a [`Permit`] is for.
@@ -39,13 +40,15 @@ enum Use {
     Starving,
     Retry,
     Request,
+    Tunnel,
 }
 
 /// Holds one place within a limit, and gives it back when dropped.
 #[derive(Debug)]
 pub(crate) struct Permit {
     shared: Arc<ClusterShared>,
-    held: Use,
+    /// `None` once it is released.
+    held: Option<Use>,
 }
 
 impl ClusterShared {
@@ -61,6 +64,7 @@ impl ClusterShared {
             starving: AtomicU32::new(0),
             retries: AtomicU32::new(0),
             requests: AtomicU32::new(0),
+            tunnels: AtomicU32::new(0),
         }
     }
 
@@ -101,6 +105,11 @@ impl ClusterShared {
         self.acquire(Use::Request, limits.requests)
     }
 
+    /// A permit for a tunnel; `None` if there are `max` already.
+    pub(crate) fn tunnel(self: &Arc<Self>, max: u32) -> Option<Permit> {
+        self.acquire(Use::Tunnel, max)
+    }
+
     /// Counts a request that waits because the limit of connections is reached.
     pub(crate) fn starve(self: &Arc<Self>) -> Option<Permit> {
         self.acquire(Use::Starving, u32::MAX)
@@ -124,6 +133,7 @@ impl ClusterShared {
             Use::Starving => &self.starving,
             Use::Retry => &self.retries,
             Use::Request => &self.requests,
+            Use::Tunnel => &self.tunnels,
         }
     }
 
@@ -134,16 +144,23 @@ impl ClusterShared {
             .ok()?;
         Some(Permit {
             shared: self.clone(),
-            held,
+            held: Some(held),
         })
+    }
+}
+
+impl Permit {
+    /// Gives it back before it is dropped.
+    pub(super) fn release(&mut self) {
+        if let Some(held) = self.held.take() {
+            self.shared.number(held).fetch_sub(1, Ordering::Relaxed);
+        }
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.shared
-            .number(self.held)
-            .fetch_sub(1, Ordering::Relaxed);
+        self.release();
     }
 }
 

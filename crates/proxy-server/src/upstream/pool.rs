@@ -99,7 +99,7 @@ pub(crate) struct Connection {
     pub(crate) reusable_until: Option<Instant>,
     pub(super) life: Life,
     /// Counts it for the node and for this worker until it is closed.
-    pub(super) _permit: Permit,
+    pub(crate) _permit: Permit,
     pub(super) _active: OpenConnection,
 }
 

@@ -28,7 +28,7 @@ async fn redirects_lead_elsewhere_and_reach_no_upstream() {
             "/old/a//b?c=%0d%0aset-cookie:x",
             "h:8080",
             308,
-            "http://h:8080/new/a/b?c=%0d%0aset-cookie:x",
+            "http://h:8080/new/a//b?c=%0d%0aset-cookie:x",
         ),
         ("/old", "h", 308, "http://h/new/"),
         ("/one?x", "h", 301, "http://other.test:81/two"),

@@ -215,7 +215,7 @@ async fn a_callers_own_time_counts_and_the_routes_bounds_it() {
         let told = trailers_only(&late);
         assert_eq!(
             told,
-            ("4", "the upstream did not answer in time"),
+            ("4", "the upstream did not answer in time (see timeout)"),
             "{route}"
         );
     }

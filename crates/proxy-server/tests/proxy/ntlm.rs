@@ -4,8 +4,10 @@ use std::collections::HashSet;
 use std::sync::Mutex;
 
 use proxy_server::ProxyOptions;
+use tokio::io::AsyncWriteExt;
 
-use crate::rig::{Backend, Client, Response, Rig, config, eventually, ok};
+use crate::certificates::Authority;
+use crate::rig::{Backend, Client, Response, Rig, config, eventually, ok, read_head};
 use crate::streams;
 
 const CHALLENGE: &[u8] =
@@ -84,7 +86,10 @@ async fn a_client_stays_at_its_endpoint_despite_balancing_splits_and_hedging() {
     let endpoints = [servers[0].address, servers[1].address];
     let yaml = config(hedge, "balance: round_robin", &endpoints)
         .replace("to: web", "to: { web: 1, other: 1 }")
-        + &format!("---\nkind: Cluster\nname: other\nendpoints: [\"{}\"]\n", servers[2].address);
+        + &format!(
+            "---\nkind: Cluster\nname: other\nendpoints: [\"{}\"]\n",
+            servers[2].address
+        );
     let rig = start(&yaml).await;
     let mut alice = rig.connect().await;
     get(&mut alice, "/", NTLM).await;
@@ -99,8 +104,14 @@ async fn retried_and_mirrored_credentials_leave_no_shared_connection_behind() {
     let failing = Backend::http(|_| crate::rig::status(503, "")).await;
     let (main, shadow) = (server().await, server().await);
     let route = "retry: { when: [5xx], times: 1 }\n    mirror: [{ to: shadow }]";
-    let yaml = config(route, "balance: round_robin", &[failing.address, main.address])
-        + &format!("---\nkind: Cluster\nname: shadow\nendpoints: [\"{}\"]\n", shadow.address);
+    let yaml = config(
+        route,
+        "balance: round_robin",
+        &[failing.address, main.address],
+    ) + &format!(
+        "---\nkind: Cluster\nname: shadow\nendpoints: [\"{}\"]\n",
+        shadow.address
+    );
     let rig = start(&yaml).await;
     for round in 1..=4 {
         let mut alice = rig.connect().await;
@@ -110,8 +121,13 @@ async fn retried_and_mirrored_credentials_leave_no_shared_connection_behind() {
         eventually("the copy", || shadow.seen().len() == 2 * round).await;
     }
     let copies = shadow.seen();
-    for signed in copies.iter().filter(|copy| !copy.header("authorization").is_empty()) {
-        let same = copies.iter().filter(|copy| copy.connection == signed.connection);
+    for signed in copies
+        .iter()
+        .filter(|copy| !copy.header("authorization").is_empty())
+    {
+        let same = copies
+            .iter()
+            .filter(|copy| copy.connection == signed.connection);
         assert_eq!(same.count(), 1);
     }
 }
@@ -136,8 +152,9 @@ async fn an_http2_client_keeps_its_connection_too() {
 
 #[tokio::test]
 async fn an_http2_upstream_connection_is_private_too() {
-    let names_connection =
-        |(_, respond): streams::Call, number: usize| async move { streams::say(respond, number.to_string()) };
+    let names_connection = |(_, respond): streams::Call, number: usize| async move {
+        streams::say(respond, number.to_string())
+    };
     let server = streams::upstream(h2::server::Builder::new(), names_connection).await;
     let rig = start(&config("", "http: h2", &[server.address])).await;
     assert_eq!(rig.get("/").await.text(), "0");
@@ -147,4 +164,43 @@ async fn an_http2_upstream_connection_is_private_too() {
     assert_eq!(get(&mut alice, "/", "").await.text(), "1");
     drop(alice);
     rig.counts("cluster_upstream_cx_active", "", 1.0).await;
+}
+
+#[tokio::test]
+async fn an_auto_cluster_authenticates_over_http1_although_its_endpoint_offers_http2() {
+    let ca = Authority::new();
+    let acceptor = ca.server_of(&ca.issue("upstream", &["api.example"]), &["h2", "http/1.1"]);
+    let server = Backend::raw(move |stream, number| {
+        let accept = acceptor.accept(stream);
+        async move {
+            let mut stream = accept.await.unwrap();
+            if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
+                let mut connection = h2::server::handshake(stream).await.unwrap();
+                while let Some(Ok((_, respond))) = connection.accept().await {
+                    streams::say(respond, format!("h2 {number}"));
+                }
+                return;
+            }
+            let mut buffer = Vec::new();
+            while read_head(&mut stream, &mut buffer).await.is_some() {
+                stream
+                    .write_all(&ok(&format!("h1 {number}")))
+                    .await
+                    .unwrap();
+                stream.flush().await.unwrap();
+            }
+        }
+    })
+    .await;
+    let trusted = ca.ca();
+    let cluster = format!(
+        "http: auto\ntls: {{ trusted_ca: {}, sni: api.example }}",
+        trusted.display()
+    );
+    let rig = start(&config("", &cluster, &[server.address])).await;
+    assert_eq!(rig.get("/").await.text(), "h2 0");
+    let mut alice = rig.connect().await;
+    assert_eq!(get(&mut alice, "/", NTLM).await.text(), "h1 1");
+    assert_eq!(rig.get("/").await.text(), "h2 0");
+    assert_eq!(get(&mut alice, "/", "").await.text(), "h1 1");
 }

@@ -284,7 +284,10 @@ async fn a_route_without_the_word_refuses() {
         client.send(ASK).await;
         let refused = client.response().await;
         assert_eq!(refused.status, 403);
-        assert_eq!(refused.text(), "this route does not take such upgrades\n");
+        assert_eq!(
+            refused.text(),
+            "this route does not take such upgrades (see upgrades)\n"
+        );
         assert!(refused.head.contains("error=http_upgrade_failed"));
         assert_eq!(line(rig).await["flags"], "DPE");
     }

@@ -7,22 +7,18 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http::{HeaderMap, Method};
+use proxy_config::compiled::HttpOptions;
 
 use super::{FromClient, FromUpstream, HeadEnd, Sink, Source, ToClient};
 use crate::http::headers::{Closing, takes_trailers, write_interim, write_response, write_switch};
 use crate::http::upgrade::Switch;
 use crate::http1::{
     BodyDecoder, BodyFault, Framing, HeadLimits, LineEnds, RequestHead, ResponseHead, Step,
-    parse_response, response_framing, take_head, write_chunk_end, write_chunk_start,
+    parse_response, response_framing, restore_case, take_head, write_chunk_end, write_chunk_start,
     write_trailers,
 };
 use crate::wire::{Amount, Reader, Writer};
 
-/// A response head may have so many bytes.
-const HEAD_LIMITS: HeadLimits = HeadLimits {
-    bytes_max: 64 * 1024,
-    line_ends: LineEnds::Lenient,
-};
 /// Bodies longer than this are read in large pieces.
 const MUCH: u64 = 16 * 1024;
 /// After a read of this size the next one of a frugal reader is prepared for more.
@@ -200,6 +196,15 @@ impl Sink for Sent<'_> {
     }
 }
 
+/// Writes a response head, with names in the upstream's case if its cluster preserves that.
+fn write_in_case(out: &mut Vec<u8>, head: &ResponseHead, write: impl FnOnce(&mut Vec<u8>)) {
+    let start = out.len();
+    write(out);
+    if let Some(original) = &head.raw {
+        restore_case(&mut out[start..], original);
+    }
+}
+
 impl ToClient for Writer {
     type Body<'a> = Sent<'a>;
 
@@ -210,7 +215,7 @@ impl ToClient for Writer {
     }
 
     async fn interim(&mut self, head: &ResponseHead) -> io::Result<()> {
-        write_interim(&mut self.pending, head);
+        write_in_case(&mut self.pending, head, |out| write_interim(out, head));
         self.flush().await
     }
 
@@ -221,7 +226,9 @@ impl ToClient for Writer {
         closing: Closing<'_>,
     ) -> Sent<'_> {
         let framing = closing.framing;
-        write_response(&mut self.pending, &request.method, head, closing);
+        write_in_case(&mut self.pending, head, |out| {
+            write_response(out, &request.method, head, closing);
+        });
         Sent {
             writer: self,
             framing,
@@ -231,7 +238,7 @@ impl ToClient for Writer {
     }
 
     fn switch(&mut self, head: &ResponseHead, to: Switch<'_>) -> Sent<'_> {
-        write_switch(&mut self.pending, head, to);
+        write_in_case(&mut self.pending, head, |out| write_switch(out, head, to));
         let mut sent = Sent::new(self, Framing::UntilClose);
         sent.switch();
         sent
@@ -242,19 +249,34 @@ impl ToClient for Writer {
     }
 }
 
-impl FromUpstream for Reader {
-    type Body<'a> = Received<'a>;
+/// The responses that arrive on an upstream connection.
+#[derive(Debug)]
+pub(in crate::http) struct Responses<'a> {
+    pub(in crate::http) reader: &'a mut Reader,
+    pub(in crate::http) options: &'a HttpOptions,
+}
+
+impl FromUpstream for Responses<'_> {
+    type Body<'a>
+        = Received<'a>
+    where
+        Self: 'a;
 
     async fn head(&mut self, method: &Method, head: &mut ResponseHead) -> Result<Framing, HeadEnd> {
+        let limits = HeadLimits {
+            bytes_max: self.options.max_head_bytes,
+            line_ends: LineEnds::Lenient,
+        };
         let mut scanned = 0;
         loop {
-            let taken = take_head(&mut self.buffer, &mut scanned, HEAD_LIMITS);
+            let taken = take_head(&mut self.reader.buffer, &mut scanned, limits);
             if let Some(bytes) = taken.map_err(HeadEnd::Malformed)? {
-                return parse_response(&bytes, head)
-                    .and_then(|()| response_framing(method, head))
-                    .map_err(HeadEnd::Malformed);
+                let framing = parse_response(&bytes, self.options.max_head_fields, head)
+                    .and_then(|()| response_framing(method, head));
+                head.raw = self.options.preserve_header_case.then_some(bytes);
+                return framing.map_err(HeadEnd::Malformed);
             }
-            match self.fill(Amount::Little).await {
+            match self.reader.fill(Amount::Little).await {
                 Ok(0) | Err(_) => return Err(HeadEnd::Reset),
                 Ok(_) => {}
             }
@@ -262,11 +284,14 @@ impl FromUpstream for Reader {
     }
 
     fn body(&mut self, framing: Framing) -> Received<'_> {
-        Received::new(self, framing)
+        Received {
+            decoder: BodyDecoder::lenient(framing),
+            ..Received::new(self.reader, framing)
+        }
     }
 
     fn tunnel(&mut self) -> Received<'_> {
-        let mut received = Received::new(self, Framing::UntilClose);
+        let mut received = Received::new(self.reader, Framing::UntilClose);
         received.be_tunnel();
         received
     }

@@ -34,6 +34,7 @@ fn request(method: Method, fields: &[(&'static str, &str)], framing: Framing) ->
         trusted: false,
         vouched: Vouched::default(),
         request_id: "id",
+        forwards_expect: false,
         switching: None,
     };
     let mut out = Vec::new();

@@ -123,7 +123,7 @@ async fn answer(
     let (whole, body) = arriving(&parts.method, body);
     let (head, checked) = request_head(parts, whole, defaults.max_head_bytes);
     let framing = *checked.as_ref().unwrap_or(&Framing::Empty);
-    let standing = Standing::new(framing, started);
+    let standing = Standing::new(framing, started).in_session(peer.session.share());
     let mut upload = Upload::new(body, &standing);
     let (outcome, is_reset) = match checked {
         // A request that was cancelled before it was accepted must cost no upstream anything.

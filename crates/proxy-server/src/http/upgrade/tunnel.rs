@@ -94,6 +94,9 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
     fn agree(&mut self, switching: &Switching<'_>) {
         let job = self.job;
         self.retries.release();
+        if !self.upstream.cluster.tunnels.count_as_requests {
+            self.retries.request_permit = None;
+        }
         if switching.to == Switch::Connect {
             *self.client.answer = ResponseHead::default();
         }

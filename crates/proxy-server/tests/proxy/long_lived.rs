@@ -1,0 +1,145 @@
+//! Streams outlive the default timeout, and tunnels do not use up the default limits.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use proxy_config::compiled::CompiledConfig;
+use tokio::io::AsyncWriteExt;
+use tokio::sync::watch;
+
+use crate::rig::{Backend, Client, Rig, compiled, config, ok, read_head};
+use crate::streams;
+
+/// An upstream that sends a head and one event at once, and the rest when `done` is set. It never
+/// responds to `/silent`.
+async fn events(done: watch::Receiver<bool>) -> Backend {
+    streams::upstream(
+        h2::server::Builder::new(),
+        move |(request, mut respond), _| {
+            let mut done = done.clone();
+            async move {
+                if request.uri().path() == "/silent" {
+                    return std::future::pending().await;
+                }
+                let mut stream = respond
+                    .send_response(http::Response::new(()), false)
+                    .unwrap();
+                stream
+                    .send_data(Bytes::from_static(b"first "), false)
+                    .unwrap();
+                done.wait_for(|done| *done).await.unwrap();
+                let _ = stream.send_data(Bytes::from_static(b"last"), true);
+            }
+        },
+    )
+    .await
+}
+
+/// This waits out the real default of 15 s, so all cases share the wait.
+#[tokio::test]
+async fn the_default_timeout_limits_only_the_wait_for_the_response_head() {
+    let (finish, done) = watch::channel(false);
+    let backend = events(done).await;
+    let explicit = "routes:\n  - { match: { path: /explicit }, to: web, timeout: 15s }\n";
+    let rig =
+        Rig::start(&config("", "http: h2", &[backend.address]).replace("routes:\n", explicit))
+            .await;
+    let client = streams::Client::connect(rig.address("edge")).await;
+    let call = |path| {
+        let request = streams::ask("POST", path).header("content-type", "application/grpc");
+        request.header("grpc-timeout", "1H")
+    };
+    let mut begun = Vec::new();
+    for request in [
+        streams::ask("GET", "/"),
+        call("/"),
+        streams::ask("GET", "/explicit"),
+    ] {
+        begun.push(
+            client
+                .begin(request, true)
+                .await
+                .0
+                .await
+                .unwrap()
+                .into_body(),
+        );
+    }
+    let silent = client.begin(streams::ask("GET", "/silent"), true).await.0;
+    let silent_call = client.begin(call("/silent"), true).await.0;
+    let late = async { (silent.await.unwrap(), silent_call.await.unwrap()) };
+    let (silent, silent_call) = tokio::time::timeout(Duration::from_secs(60), late)
+        .await
+        .unwrap();
+    assert_eq!(silent.status(), 504);
+    assert_eq!(silent_call.headers()["grpc-status"], "4");
+    assert!(streams::read_all(&mut begun.pop().unwrap()).await.is_err());
+    finish.send(true).unwrap();
+    for mut stream in begun {
+        assert_eq!(
+            streams::read_all(&mut stream).await.unwrap().0,
+            b"first last"
+        );
+    }
+}
+
+/// An upstream that accepts every upgrade, and responds to everything else with `hi`.
+async fn websockets() -> Backend {
+    Backend::raw(|mut stream, _| async move {
+        let mut buffer = Vec::new();
+        while let Some(head) = read_head(&mut stream, &mut buffer).await {
+            let response = match head.contains("upgrade: websocket") {
+                true => {
+                    b"HTTP/1.1 101 OK\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n".to_vec()
+                }
+                false => ok("hi"),
+            };
+            stream.write_all(&response).await.unwrap();
+        }
+    })
+    .await
+}
+
+async fn upgrade(rig: &Rig) -> (u16, Client) {
+    let mut client = rig.connect().await;
+    let request = "GET / HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
+    client.send(request).await;
+    (client.response().await.status, client)
+}
+
+#[tokio::test]
+async fn tunnels_have_a_limit_of_their_own() {
+    let backend = websockets().await;
+    let limits = "limits: { connections: 1, requests: 1, tunnels: 3 }";
+    let rig = Rig::start(&config("upgrades: [websocket]", limits, &[backend.address])).await;
+    let tunnels = [
+        upgrade(&rig).await,
+        upgrade(&rig).await,
+        upgrade(&rig).await,
+    ];
+    assert_eq!(tunnels.each_ref().map(|tunnel| tunnel.0), [101; 3]);
+    assert_eq!(upgrade(&rig).await.0, 503);
+    assert_eq!(rig.get("/").await.text(), "hi");
+    drop(tunnels);
+    rig.counts("http_downstream_rq_active", "", 0.0).await;
+    assert_eq!(upgrade(&rig).await.0, 101);
+}
+
+#[tokio::test]
+async fn tunnels_count_only_against_limits_that_are_set() {
+    let backend = websockets().await;
+    let yaml = |limits| config("upgrades: [websocket]", limits, &[backend.address]);
+    let counts = |config: Arc<CompiledConfig>| {
+        let tunnels = config.clusters.values().next().unwrap().tunnels;
+        [tunnels.count_as_connections, tunnels.count_as_requests]
+    };
+    assert_eq!(counts(compiled(&yaml(""))), [false, false]);
+    assert_eq!(
+        counts(compiled(&yaml("limits: { requests: 5 }"))),
+        [false, true]
+    );
+    let rig = Rig::start(&yaml("limits: { connections: 1, pending: 0 }")).await;
+    let tunnel = upgrade(&rig).await;
+    assert_eq!((tunnel.0, rig.get("/").await.status), (101, 503));
+}

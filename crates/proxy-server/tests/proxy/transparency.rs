@@ -1,0 +1,188 @@
+//! What the config does not ask to change reaches the other side as it was sent.
+
+use tokio::io::AsyncWriteExt;
+
+use crate::rig::{Backend, Client, Response, Rig, config, eventually, ok, read_head, status};
+use crate::streams;
+
+async fn send(rig: &Rig, request: &str) -> Response {
+    let mut client = rig.connect().await;
+    client.send(request).await;
+    client.response().await
+}
+
+/// An upstream that responds with the request target.
+async fn target_echo() -> Backend {
+    Backend::http(|seen| ok(seen.head.split(' ').nth(1).unwrap())).await
+}
+
+#[tokio::test]
+async fn a_content_length_of_zero_is_forwarded_in_every_pairing() {
+    let old = Backend::http(|seen| ok(&seen.header("content-length").concat())).await;
+    let new = streams::upstream(
+        h2::server::Builder::new(),
+        |(request, respond), _| async move {
+            let length = request.headers().get("content-length");
+            streams::say(
+                respond,
+                length.map(|it| it.as_bytes().to_vec()).unwrap_or_default(),
+            );
+        },
+    )
+    .await;
+    for (backend, cluster) in [(old, ""), (new, "http: h2")] {
+        let rig = Rig::start(&config("", cluster, &[backend.address])).await;
+        let client = streams::Client::connect(rig.address("edge")).await;
+        for method in ["GET", "DELETE", "POST"] {
+            let request = format!("{method} / HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n");
+            assert_eq!(send(&rig, &request).await.text(), "0", "{method} {cluster}");
+            let request = streams::ask(method, "/").header("content-length", "0");
+            let response = streams::answer(client.begin(request, true).await.0).await;
+            assert_eq!(response.unwrap().text(), "0", "{method} {cluster}");
+        }
+        assert_eq!(rig.get("/").await.text(), "", "none is added");
+    }
+    let empty = Backend::saying("").await;
+    let rig = Rig::start(&config("", "", &[empty.address])).await;
+    let client = streams::Client::connect(rig.address("edge")).await;
+    assert_eq!(client.get("/").await.header("content-length"), "0");
+    assert_eq!(rig.get("/").await.header("content-length"), ["0"]);
+}
+
+#[tokio::test]
+async fn routes_match_the_normalised_path_and_the_upstream_gets_the_clients_spelling() {
+    let backend = target_echo().await;
+    let routes = "routes:\n  - { match: { path_prefix: /admin }, respond: { status: 403, body: denied } }\n  \
+                  - { match: { path_prefix: /api }, to: web, rewrite: { path_prefix: /v2 } }\n";
+    let rig = Rig::start(&config("", "", &[backend.address]).replace("routes:\n", routes)).await;
+    for (sent, received) in [
+        ("/sig/a%7Eb.jpg?x=%7e", "/sig/a%7Eb.jpg?x=%7e"),
+        ("/caf%c3%a9", "/caf%c3%a9"),
+        ("//a/%2e%2e/%62/./c", "/%62/c"),
+        ("/%61pi/a%7Eb//c", "/v2/a%7Eb//c"),
+        ("/%61dmin", "denied"),
+        ("//x/%2E./admin", "denied"),
+    ] {
+        assert_eq!(rig.get(sent).await.text(), received);
+    }
+}
+
+#[tokio::test]
+async fn a_refused_url_names_the_setting_that_accepts_it() {
+    let backend = target_echo().await;
+    let yaml = config("", "", &[backend.address]);
+    let strict = Rig::start(&yaml).await;
+    let settings = "protocol: http\nescaped_slashes: keep\nlenient_urls: true\n";
+    let lenient = Rig::start(&yaml.replace("protocol: http\n", settings)).await;
+    for (target, setting) in [
+        ("/@scope%2fname", "escaped_slashes"),
+        ("/café", "lenient_urls"),
+        ("/?q=café", "lenient_urls"),
+        ("/100%/50%off", "lenient_urls"),
+    ] {
+        let refused = strict.get(target).await;
+        assert_eq!(refused.status, 400, "{target}");
+        assert!(refused.text().contains(setting), "{}", refused.text());
+        assert_eq!(lenient.get(target).await.text(), target);
+    }
+    assert_eq!(lenient.get("/a/%u002e%u002e/b").await.status, 400);
+}
+
+#[tokio::test]
+async fn a_refusal_at_a_limit_names_its_setting() {
+    let backend = Backend::saying("hi").await;
+    let rig = Rig::start(&config("max_request_body: 1B", "", &[backend.address])).await;
+    for (header, setting) in [
+        ("content-length: 2", "max_request_body"),
+        ("connection: upgrade\r\nupgrade: websocket", "upgrades"),
+        (&format!("x: {}", "a".repeat(62_000)), "max_head_size"),
+    ] {
+        let refused = send(
+            &rig,
+            &format!("GET / HTTP/1.1\r\nhost: a\r\n{header}\r\n\r\n"),
+        )
+        .await;
+        assert!(
+            refused.text().contains(&format!("(see {setting}")),
+            "{}",
+            refused.text()
+        );
+    }
+}
+
+#[tokio::test]
+async fn header_case_is_preserved_in_both_directions_if_the_cluster_asks_for_it() {
+    let backend =
+        Backend::http(|_| b"HTTP/1.1 200 OK\r\nETag: a\r\ncontent-LENGTH: 0\r\n\r\n".to_vec())
+            .await;
+    let request = "POST / HTTP/1.1\r\nHOST: a\r\nSOAPAction: b\r\nContent-length: 0\r\n\r\n";
+    let route = "headers: { request: { set: { x-added: c } } }";
+    let mut rig = Rig::start(&config(
+        route,
+        "preserve_header_case: true",
+        &[backend.address],
+    ))
+    .await;
+    let response = send(&rig, request).await.head;
+    let received = backend.seen().remove(0).head;
+    for line in [
+        "HOST: a",
+        "SOAPAction: b",
+        "Content-length: 0",
+        "X-Added: c",
+    ] {
+        assert!(received.lines().any(|it| it == line), "{received}");
+    }
+    for line in ["ETag: a", "content-LENGTH: 0"] {
+        assert!(response.lines().any(|it| it == line), "{response}");
+    }
+    rig.apply(&config("", "", &[backend.address])).await;
+    assert!(send(&rig, request).await.head.contains("etag: a"));
+    assert!(backend.seen()[1].head.contains("soapaction: b"));
+}
+
+#[tokio::test]
+async fn a_forwarded_expect_is_answered_by_the_upstream() {
+    let backend = Backend::raw(|stream, _| async move {
+        let mut proxy = Client::on(stream);
+        let head = proxy.head().await.unwrap();
+        if !head.contains("expect: 100-continue") || head.starts_with("PUT /full") {
+            return proxy.stream.write_all(&status(507, "")).await.unwrap();
+        }
+        proxy.send("HTTP/1.1 100 Continue\r\n\r\n").await;
+        // The body ends like a head.
+        let body = read_head(&mut proxy.stream, &mut proxy.buffer)
+            .await
+            .unwrap();
+        proxy.stream.write_all(&ok(&body)).await.unwrap();
+    })
+    .await;
+    let rig = Rig::start(&config("", "forward_expect: true", &[backend.address])).await;
+    let head = |path| {
+        format!(
+            "PUT {path} HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\ncontent-length: 6\r\n\r\n"
+        )
+    };
+    assert_eq!(send(&rig, &head("/full")).await.status, 507, "no 100 first");
+    let mut client = rig.connect().await;
+    client.send(&head("/")).await;
+    assert_eq!(client.response().await.status, 100);
+    client.send("hi\r\n\r\n").await;
+    assert_eq!(client.response().await.text(), "hi");
+}
+
+#[tokio::test]
+async fn the_access_log_has_values_that_are_not_utf8_and_forwarded_addresses_with_ports() {
+    let yaml = config("", "", &[crate::rig::fresh_address()])
+        .replace("to: web", "respond: { status: 200 }")
+        + "---\nkind: Defaults\naccess_log: json\ntrusted_hops: 1\n";
+    let rig = Rig::start(&yaml).await;
+    let mut client = rig.connect().await;
+    let request = b"GET / HTTP/1.1\r\nhost: a\r\nuser-agent: a\xff\tb\xc3\xa9\xc2\x9b\r\n\
+                    x-forwarded-for: [2001:db8::1]:443\r\n\r\n";
+    client.stream.write_all(request).await.unwrap();
+    eventually("the log line", || rig.log.lines().len() == 1).await;
+    let line = rig.log.lines().remove(0);
+    assert_eq!(line["user_agent"], "a\u{fffd}\tbé\u{9b}");
+    assert_eq!(line["client"], "2001:db8::1");
+}
