@@ -2,14 +2,23 @@
 //!
 //! Owns these claims; a claim that does not hold panics. Not part of the product.
 
+use bytes::Bytes;
+use futures_util::{FutureExt, stream};
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
 use tokio::io::ReadBuf;
+use tonic::body::Body;
+use tonic::codegen::http::HeaderValue;
+use tonic::{Code, Status};
 
+use crate::answer::HEAD_BYTES;
 use crate::connection::opening::{Opening, Speaks};
+use crate::{Call, decompressed};
 
 type Feed = fn(&[u8]);
 
 /// By name.
-pub const TARGETS: &[(&str, Feed)] = &[("connection_opening", opening)];
+pub const TARGETS: &[(&str, Feed)] = &[("connection_opening", opening), ("grpc_gzip", gzip)];
 
 /// However it comes in pieces, the same is passed on, and as much as came.
 fn opening(bytes: &[u8]) {
@@ -36,6 +45,35 @@ fn passed(speaks: Speaks, bytes: &[u8], piece: usize) -> (Vec<u8>, bool) {
     }
     assert!(opening.is_over());
     (passed, opening.is_foreign())
+}
+
+/// Compressed messages give the same result in pieces of any size, and none exceeds the limit.
+fn gzip(bytes: &[u8]) {
+    if let Some((&piece, bytes)) = bytes.split_first() {
+        assert_eq!(
+            plain_messages(bytes, bytes.len()),
+            plain_messages(bytes, usize::from(piece))
+        );
+    }
+}
+
+fn plain_messages(bytes: &[u8], piece: usize) -> Vec<Result<Bytes, Code>> {
+    const LIMIT: usize = 4096;
+    let pieces = bytes.chunks(piece.max(1)).map(Bytes::copy_from_slice);
+    let frames: Vec<Result<_, Status>> = pieces.map(Frame::data).map(Ok).collect();
+    let mut call = Call::new(Body::new(StreamBody::new(stream::iter(frames))));
+    let encoding = HeaderValue::from_static("gzip");
+    call.headers_mut().insert("grpc-encoding", encoding);
+    let mut body = decompressed(call, LIMIT).into_body();
+    let mut messages = Vec::new();
+    while messages.last().is_none_or(Result::is_ok)
+        && let Some(frame) = body.frame().now_or_never().expect("all has arrived")
+    {
+        let message = frame.map(|frame| frame.into_data().expect("there are no trailers"));
+        assert!(message.iter().all(|it| it.len() <= HEAD_BYTES + LIMIT));
+        messages.push(message.map_err(|status| status.code()));
+    }
+    messages
 }
 
 #[cfg(test)]
