@@ -7,9 +7,8 @@ mod renewals;
 mod stopwatch;
 mod ticking;
 
-use std::collections::VecDeque;
-
-use futures_util::stream::{self, BoxStream, ReadyChunks, StreamExt};
+use futures_util::FutureExt;
+use futures_util::stream::{self, BoxStream, Fuse, StreamExt};
 use lifecycle::Shutdown;
 use store_api::errors;
 use store_api::etcdserverpb as pb;
@@ -19,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 pub(crate) use self::ticking::LeaseTime;
 
-use self::renewals::Renewals;
+use self::renewals::{Kept, Renewals};
 use crate::access::caller_of;
 use crate::answer::{Answer, auth_error, misfit};
 use crate::header::Headers;
@@ -28,8 +27,10 @@ use crate::patience::Patience;
 use crate::reads::Reads;
 use crate::writes::Writes;
 
-/// The most keep-alives of one stream that are renewed, and then answered, together.
-const PIECE: usize = 4096;
+/// The most keep-alives of one stream that are renewed, and then answered, together. A stream
+/// gets one piece into each round, and a client sends each lease's keep-alive three times per TTL: at
+/// twenty rounds or more per TTL, this keeps over 200,000 leases alive.
+const PIECE: usize = 32 * 1024;
 
 /// What etcd answers as the time to live of a lease that does not exist.
 const GONE: i64 = -1;
@@ -115,11 +116,11 @@ impl Lease for LeaseService {
         let session = Session {
             caller: caller_of(&request),
             reads: self.reads.clone(),
-            requests: request.into_inner().ready_chunks(PIECE),
+            requests: request.into_inner().fuse(),
             renewals: self.renewals.clone(),
             headers: self.headers.clone(),
             shutdown: self.shutdown.clone(),
-            ready: VecDeque::new(),
+            ready: None,
         };
         // The next piece is read when the last one was taken, so a client that does not read
         // stops its own stream and nothing else.
@@ -178,45 +179,71 @@ impl Lease for LeaseService {
 struct Session {
     caller: Caller,
     reads: Reads,
-    requests: ReadyChunks<Streaming<pb::LeaseKeepAliveRequest>>,
+    requests: Fuse<Streaming<pb::LeaseKeepAliveRequest>>,
     renewals: Renewals,
     headers: Headers,
     shutdown: Shutdown,
-    /// Answers of the last piece that were not taken yet.
-    ready: VecDeque<pb::LeaseKeepAliveResponse>,
+    /// The last piece, while some of its responses were not taken yet.
+    ready: Option<Renewed>,
+}
+
+/// A piece whose responses are made one at a time, so that an unread one takes little memory.
+struct Renewed {
+    ids: Vec<i64>,
+    kept: Kept,
+    header: pb::ResponseHeader,
+    sent: usize,
 }
 
 impl Session {
     /// The next answer; `None` when the client asks for no more.
     async fn next_answer(&mut self) -> Result<Option<pb::LeaseKeepAliveResponse>, Status> {
-        if self.ready.is_empty() {
-            let piece = tokio::select! {
-                piece = self.requests.next() => piece,
-                () = self.shutdown.requested() => return Err(errors::stopped()),
-            };
-            let Some(piece) = piece else {
-                return Ok(None);
-            };
-            let requests: Vec<_> = piece.into_iter().collect::<Result<_, _>>()?;
-            self.renew(requests).await?;
-        }
-        Ok(self.ready.pop_front())
+        let mut piece = match self.ready.take() {
+            Some(piece) => piece,
+            None => match self.next_piece().await? {
+                Some(ids) => self.renew(ids).await?,
+                None => return Ok(None),
+            },
+        };
+        let response = pb::LeaseKeepAliveResponse {
+            header: Some(piece.header),
+            id: piece.ids[piece.sent],
+            ttl: piece.kept.ttls()[piece.sent],
+        };
+        piece.sent += 1;
+        self.ready = (piece.sent < piece.ids.len()).then_some(piece);
+        Ok(Some(response))
     }
 
-    async fn renew(&mut self, requests: Vec<pb::LeaseKeepAliveRequest>) -> Result<(), Status> {
+    /// Waits for a keep-alive, and takes those with it that have arrived too.
+    async fn next_piece(&mut self) -> Result<Option<Vec<i64>>, Status> {
+        let first = tokio::select! {
+            first = self.requests.next() => first,
+            () = self.shutdown.requested() => return Err(errors::stopped()),
+        };
+        let Some(first) = first else {
+            return Ok(None);
+        };
+        let mut ids = vec![first?.id];
+        while ids.len() < PIECE
+            && let Some(Some(request)) = self.requests.next().now_or_never()
+        {
+            ids.push(request?.id);
+        }
+        Ok(Some(ids))
+    }
+
+    async fn renew(&self, ids: Vec<i64>) -> Result<Renewed, Status> {
         // The stream may outlive its user.
         let may = self.reads.here().auth().check_user(&self.caller);
         may.map_err(auth_error)?;
-        let ids: Vec<i64> = requests.into_iter().map(|request| request.id).collect();
         let kept = self.renewals.keep_alive(&ids).await?;
-        let header = self.headers.at(kept.revision());
-        let answer = |(&id, &ttl)| pb::LeaseKeepAliveResponse {
-            header: Some(header),
-            id,
-            ttl,
-        };
-        self.ready.extend(ids.iter().zip(kept.ttls()).map(answer));
-        Ok(())
+        Ok(Renewed {
+            header: self.headers.at(kept.revision()),
+            ids,
+            kept,
+            sent: 0,
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
+use futures_util::stream::{self, StreamExt};
 use store_api::errors;
 use store_api::etcdserverpb::lease_client::LeaseClient;
 use store_api::etcdserverpb::*;
@@ -424,4 +425,35 @@ async fn the_client_keeps_a_lease_over_the_death_of_a_leader() {
     assert!(matches!(end, ClientError::NotFound { .. }), "{end}");
     let request = LeaseTimeToLiveRequest { id, keys: false };
     assert_eq!(client.lease_time_to_live(request).await.unwrap().ttl, -1);
+}
+
+/// As etcd's Go client does it: one stream, and a DATA frame for each keep-alive. The frames are more
+/// than the stream's window holds. `SKEIN_LEASES=100000` gives each a lease of its own.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hundred_thousand_keep_alives_in_short_frames_on_one_stream_are_all_answered() {
+    const KEEP_ALIVES: i64 = 100_000;
+    let count = std::env::var("SKEIN_LEASES").map_or(500, |count| count.parse().unwrap());
+    let mesh = Mesh::form(1).await;
+    let mut client = lease(mesh.node(0));
+    let id_of = move |number: i64| i64::MAX - number % count;
+    let granting = stream::iter(0..count).for_each_concurrent(256, |number| {
+        let (mut client, id) = (client.clone(), id_of(number));
+        async move {
+            let request = LeaseGrantRequest { id, ttl: 600 };
+            client.lease_grant(request).await.unwrap();
+        }
+    });
+    granting.await;
+    // tonic ends a frame when the next message is not ready.
+    let requests = stream::iter(0..KEEP_ALIVES).then(move |number| async move {
+        tokio::task::yield_now().await;
+        LeaseKeepAliveRequest { id: id_of(number) }
+    });
+    let responses = client.lease_keep_alive(requests).await;
+    let mut responses = responses.unwrap().into_inner();
+    for number in 0..KEEP_ALIVES {
+        let response = next(&mut responses).await;
+        assert_eq!((response.id, response.ttl), (id_of(number), 600));
+    }
+    assert_eq!(responses.message().await.unwrap(), None);
 }
