@@ -304,3 +304,6 @@ fn revision_of(answer: &WatchResponse) -> i64 {
 fn mod_revision(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |row| row.mod_revision)
 }
+
+#[cfg(test)]
+mod tests;

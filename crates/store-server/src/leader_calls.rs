@@ -30,8 +30,11 @@ use crate::writes::WriteError;
 
 /// The metadata that names the caller's mesh, 16 hex digits, as on every call between nodes.
 pub(crate) const MESH_KEY: &str = "skein-mesh-id";
-/// How long a node may take to accept a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a node may take to accept a connection, DNS and TLS included, also across a slow link.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The largest that HTTP/2 allows. h2 closes a connection once short DATA frames have cost half of
+/// this, and never refunds those of a cancelled call. Memory is bounded by each stream's window.
+const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 /// A silent connection is probed this often, and given up after as long without an answer, so a
 /// vanished host costs a caller seconds, not minutes.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
@@ -180,7 +183,8 @@ pub(crate) fn connect(peer_addr: &str, tls: Option<&Dialer>) -> Result<Channel, 
     let endpoint = endpoint
         .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEP_ALIVE)
-        .keep_alive_timeout(KEEP_ALIVE);
+        .keep_alive_timeout(KEEP_ALIVE)
+        .initial_connection_window_size(CONNECTION_WINDOW);
     Ok(match tls {
         None => endpoint.connect_lazy(),
         Some(dialer) => endpoint.connect_with_connector_lazy(dialer.clone()),

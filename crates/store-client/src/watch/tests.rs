@@ -1,0 +1,91 @@
+//! Watchers that stop reading while very many small events arrive.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use lifecycle::ShutdownTrigger;
+use rpc::{Port, Services, Speaks};
+use store_api::etcdserverpb::watch_server::{Watch, WatchServer};
+use store_api::mvccpb::KeyValue;
+use tokio::net::TcpListener;
+use tokio_stream::{Stream, StreamExt};
+use tonic::{Request, Response};
+
+use super::*;
+use crate::ClientOptions;
+
+/// With the default windows, h2 closes a connection that has some 11,000 of these unread.
+const EVENTS: i64 = 20_000;
+
+/// Sends every watch the same events, each in a DATA frame of its own.
+#[derive(Default)]
+struct Chatty {
+    calls: AtomicUsize,
+    sent: Arc<AtomicUsize>,
+}
+
+impl Watch for Chatty {
+    type WatchStream = Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>>;
+
+    async fn watch(
+        &self,
+        _: Request<Streaming<WatchRequest>>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        self.calls.fetch_add(1, Ordering::Relaxed);
+        let sent = Arc::clone(&self.sent);
+        let responses = tokio_stream::iter(0..=EVENTS).then(move |revision| {
+            sent.fetch_add(1, Ordering::Relaxed);
+            async move {
+                tokio::task::yield_now().await;
+                Ok(response(revision))
+            }
+        });
+        let open_ended = responses.chain(tokio_stream::pending());
+        Ok(Response::new(Box::pin(open_ended)))
+    }
+}
+
+fn response(mod_revision: i64) -> WatchResponse {
+    let kv = Some(KeyValue {
+        mod_revision,
+        ..KeyValue::default()
+    });
+    let event = Event {
+        kv,
+        ..Event::default()
+    };
+    WatchResponse {
+        created: mod_revision == 0,
+        events: Vec::from_iter((mod_revision > 0).then_some(event)),
+        ..WatchResponse::default()
+    }
+}
+
+#[tokio::test]
+async fn a_stalled_watcher_loses_neither_its_connection_nor_other_calls_on_it() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let store = Arc::<Chatty>::default();
+    let services = Services::default().with(WatchServer::from_arc(Arc::clone(&store)));
+    let (_stop, shutdown) = ShutdownTrigger::new();
+    let port = Port::plain(Speaks::Http2);
+    tokio::spawn(rpc::serve(listener, port, Arc::new(services), shutdown));
+    let options = ClientOptions {
+        connect_timeout: Duration::from_secs(60),
+        ..ClientOptions::default()
+    };
+    let client = Client::new([address], options).unwrap();
+
+    let mut stalled = client.watch(WatchCreateRequest::default());
+    assert_eq!(stalled.next().await.unwrap().revision, 1);
+    let mut other = client.watch(WatchCreateRequest::default());
+    for revision in 1..=EVENTS {
+        assert_eq!(other.next().await.unwrap().revision, revision);
+    }
+    assert!(store.sent.load(Ordering::Relaxed) >= 2 * EVENTS as usize);
+    for revision in 2..=EVENTS {
+        assert_eq!(stalled.next().await.unwrap().revision, revision);
+    }
+    assert_eq!(store.calls.load(Ordering::Relaxed), 2, "none was resumed");
+}
