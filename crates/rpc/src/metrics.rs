@@ -40,7 +40,7 @@ const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// Prometheus' default buckets, in seconds. `f64::MAX` is exposed as `+Inf`.
+/// Prometheus' default buckets, in seconds.
 const BUCKETS: [f64; 12] = [
     0.005,
     0.01,
@@ -53,7 +53,7 @@ const BUCKETS: [f64; 12] = [
     2.5,
     5.0,
     10.0,
-    f64::MAX,
+    f64::INFINITY,
 ];
 
 /// A method whose calls are counted.

@@ -8,6 +8,7 @@ use store_api::verdict::Proposed;
 use store_raft::{Soundness, Store};
 use tonic::Status;
 
+use crate::alarms;
 use crate::watch::WatchHub;
 
 /// Calls that tell about the node and the mesh, and nothing from the state.
@@ -30,7 +31,7 @@ pub(crate) fn check(store: &Store) -> Result<(), Status> {
     }
 }
 
-/// The same for a call of the client port.
+/// The same for a call of the client port, which a `CORRUPT` alarm may refuse as well.
 ///
 /// # Errors
 /// As for [`check`].
@@ -38,7 +39,11 @@ pub(crate) fn check_path(store: &Store, path: &str) -> Result<(), Status> {
     if TELLING.iter().any(|telling| path.starts_with(telling)) {
         return Ok(());
     }
-    check(store)
+    check(store)?;
+    if path.starts_with("/etcdserverpb.KV/") {
+        alarms::admit_read(&store.image())?;
+    }
+    Ok(())
 }
 
 fn refusal(damage: &str) -> Status {

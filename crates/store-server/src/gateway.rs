@@ -15,7 +15,7 @@ mod transcode;
 
 use std::sync::Arc;
 
-use rpc::{Answer, Answering, Call, InProcess};
+use rpc::{Answer, Answering, Call, CallMetrics, InProcess};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http;
@@ -29,9 +29,10 @@ pub use self::pages::MetricsText;
 pub(crate) use self::pages::Pages;
 
 /// `services`, and for all other paths the gateway to them.
-pub(crate) fn beside(services: Guarded, pages: Pages) -> Arc<dyn Answer> {
+pub(crate) fn beside(services: Guarded, calls: &CallMetrics, pages: Pages) -> Arc<dyn Answer> {
     Arc::new(Gateway(Arc::new(Shared {
         methods: Methods::all(),
+        counted: calls.counting(services.clone()),
         services,
         pages,
     })))
@@ -42,13 +43,15 @@ struct Gateway(Arc<Shared>);
 struct Shared {
     methods: Methods,
     services: Guarded,
+    /// The same services. As in etcd, a JSON call counts as the gRPC call that it stands for.
+    counted: Arc<dyn Answer>,
     pages: Pages,
 }
 
 impl Answer for Gateway {
     fn answer(&self, call: Call) -> Answering {
         if speaks_grpc(&call) && self.0.services.have(&call) {
-            return self.0.services.answer(call);
+            return self.0.counted.answer(call);
         }
         let shared = Arc::clone(&self.0);
         Box::pin(async move { shared.answer(call).await })
@@ -75,7 +78,7 @@ impl Shared {
         if request.headers().contains_key(http::header::ORIGIN) {
             return fault::from_a_web_page();
         }
-        let services = InProcess(Arc::new(self.services.clone()));
+        let services = InProcess(Arc::clone(&self.counted));
         call::call(services, method.clone(), request).await
     }
 }

@@ -6,6 +6,7 @@
 
 mod access;
 mod admit;
+mod alarms;
 mod answer;
 mod auth;
 mod autopilot;

@@ -13,11 +13,13 @@ use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::AlarmType;
 use store_api::etcdserverpb::alarm_request::AlarmAction;
 use store_api::etcdserverpb::maintenance_server::Maintenance;
+use store_mvcc::Caller;
 use store_raft::{MembershipError, Role, Store};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Request, Response, Status};
 
 use crate::access::{Access, caller_of};
+use crate::alarms;
 use crate::answer::auth_error;
 use crate::auth::lockout;
 use crate::damaged;
@@ -70,12 +72,45 @@ impl MaintenanceService {
 }
 
 impl MaintenanceService {
-    fn alarms(&self) -> impl Iterator<Item = pb::AlarmMember> {
+    /// Those that operators raised, and those that this member raises by itself.
+    fn alarms(&self) -> Vec<pb::AlarmMember> {
         let full = self.writes.quota().is_full().then(|| pb::AlarmMember {
             member_id: self.store.id().0,
             alarm: AlarmType::Nospace.into(),
         });
-        full.into_iter().chain(damaged::alarm(&self.store))
+        let mut all: Vec<_> = alarms::raised(&self.store.image()).collect();
+        for own in damaged::alarm(&self.store).into_iter().chain(full) {
+            if !all.contains(&own) {
+                all.push(own);
+            }
+        }
+        all
+    }
+
+    /// Raises or clears an alarm; returns it unless there was nothing to do.
+    async fn change_alarm(
+        &self,
+        request: pb::AlarmRequest,
+        caller: &Caller,
+        patience: Patience,
+    ) -> Result<Option<pb::AlarmMember>, Status> {
+        if request.alarm() == AlarmType::None {
+            return Ok(None);
+        }
+        let alarm = pb::AlarmMember {
+            member_id: request.member_id,
+            alarm: request.alarm,
+        };
+        let image = self.reads.linearizable(patience).await?;
+        let command = match request.action() {
+            AlarmAction::Activate => Some(alarms::activate(&image, alarm)?),
+            _ => alarms::deactivate(&image, alarm),
+        };
+        let Some(command) = command else {
+            return Ok(None);
+        };
+        self.writes.submit(caller, command, patience).await?;
+        Ok(Some(alarm))
     }
 }
 
@@ -139,12 +174,10 @@ impl Maintenance for MaintenanceService {
         faults.extend(damaged::fault(&self.store).map(|fault| format!("skein: {fault}")));
         let quota = self.writes.quota();
         // As etcd writes its alarms here.
-        if let Some(alarm) = damaged::alarm(&self.store) {
-            faults.push(format!("memberID:{} alarm:CORRUPT ", alarm.member_id));
-        }
-        if quota.is_full() {
-            faults.push(format!("memberID:{} alarm:NOSPACE ", self.store.id().0));
-        }
+        faults.extend(self.alarms().iter().map(|alarm| {
+            let kind = alarm.alarm().as_str_name();
+            format!("memberID:{} alarm:{kind} ", alarm.member_id)
+        }));
         Ok(Response::new(pb::StatusResponse {
             header: Some(self.headers.at(image.revision())),
             version: API_VERSION.to_owned(),
@@ -162,8 +195,8 @@ impl Maintenance for MaintenanceService {
         }))
     }
 
-    /// Alarms are that this member has no space, and that its state, or somebody's, is damaged. They
-    /// end by themselves, so clearing them does nothing.
+    /// An alarm that this member raised by itself (no space, damaged state) also ends by itself, so
+    /// clearing it does nothing. One that a client raised stays until it is cleared.
     async fn alarm(
         &self,
         request: Request<pb::AlarmRequest>,
@@ -180,12 +213,9 @@ impl Maintenance for MaintenanceService {
                 && [0, alarm.member_id].contains(&request.member_id)
         };
         let alarms = match request.action() {
-            AlarmAction::Get => self.alarms().filter(asked).collect(),
-            AlarmAction::Deactivate => Vec::new(),
-            AlarmAction::Activate => {
-                return Err(Status::unimplemented(
-                    "skein: alarms come and go by themselves; none can be raised",
-                ));
+            AlarmAction::Get => self.alarms().into_iter().filter(asked).collect(),
+            AlarmAction::Activate | AlarmAction::Deactivate => {
+                Vec::from_iter(self.change_alarm(request, &caller, patience).await?)
             }
         };
         let header = Some(self.headers.at(self.store.image().revision()));

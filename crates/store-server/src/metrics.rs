@@ -4,6 +4,9 @@
 //! Owns names and helps. Reads what the parts know anyway when somebody asks; a request costs
 //! nothing for it but the relaxed counters that those parts have.
 
+mod calls;
+mod peers;
+
 use std::fmt;
 use std::sync::Arc;
 
@@ -13,6 +16,8 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use store_raft::{Role, Store, SyncTimes};
+
+pub(crate) use self::calls::call_metrics;
 
 use crate::limits::Limits;
 use crate::maintenance::API_VERSION;
@@ -70,6 +75,7 @@ impl Collector for StoreCollector {
                 .encode_family(&[(label, value)])?
                 .encode_gauge(&1_i64)?;
         }
+        peers::PeerMetrics::of(&self.store).encode_into(&mut encoder)?;
         let syncs = Syncs(self.store.sync_times());
         let name = "etcd_disk_wal_fsync_duration_seconds";
         let help = "How long making the log durable takes";

@@ -11,6 +11,8 @@ use store_mvcc::{Command, Image};
 use tokio::sync::watch;
 use tonic::Status;
 
+use crate::alarms;
+
 /// A bound on the bytes of current rows and history together.
 #[derive(Debug, Clone)]
 pub(crate) struct Quota {
@@ -43,7 +45,9 @@ impl Quota {
             self.is_full_with(&image).then(|| image.clone())
         };
         match full {
-            Some(image) if image.could_grow(command) => Err(Proposed::No.mark(errors::no_space())),
+            Some(image) if image.could_grow(command) && !alarms::is_change(command) => {
+                Err(Proposed::No.mark(errors::no_space()))
+            }
             _ => Ok(()),
         }
     }

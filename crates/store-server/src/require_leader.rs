@@ -20,8 +20,8 @@ const KEY: &str = "hasleader";
 const ELECTIONS: u32 = 3;
 
 /// How long streams outlive their leader.
-pub(crate) fn patience() -> Duration {
-    Timings::default().election_max * ELECTIONS
+pub(crate) fn patience(timings: Timings) -> Duration {
+    timings.election_min * ELECTIONS
 }
 
 /// Whether the caller wants a leader to be known.

@@ -6,6 +6,7 @@
 use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, RESERVED_PREFIX};
 use store_mvcc::{Command, Compare, CompareTarget, DeleteOp, Op, PutOp, RangeEnd, TxnOp};
 
+use crate::alarms;
 use crate::refusal::Refusal;
 
 /// How a command gets to the log.
@@ -24,7 +25,7 @@ pub(crate) fn route(command: &Command) -> Result<Route, Refusal> {
     if matches!(command, Command::SetClusterVersion(op) if op.downgrade) {
         return Ok(Route::Lane);
     }
-    if !command.writes_below(RESERVED_PREFIX.as_bytes()) {
+    if !command.writes_below(RESERVED_PREFIX.as_bytes()) || alarms::is_change(command) {
         return Ok(Route::Direct);
     }
     match command {

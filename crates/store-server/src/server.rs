@@ -6,7 +6,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use lifecycle::Shutdown;
-use rpc::{Answer, MessageLimits, Services};
+use rpc::{Answer, CallMetrics, MessageLimits, Services};
 use store_api::etcdserverpb::auth_server::AuthServer;
 use store_api::etcdserverpb::cluster_server::ClusterServer;
 use store_api::etcdserverpb::kv_server::KvServer;
@@ -39,11 +39,11 @@ use crate::limits::{Limits, REQUEST_SLACK};
 use crate::lock::LockService;
 use crate::maintenance::MaintenanceService;
 use crate::members::Members;
-use crate::metrics::StoreCollector;
+use crate::metrics::{StoreCollector, call_metrics};
 use crate::patience::Patience;
 use crate::reads::Reads;
 use crate::refusal::Admission;
-use crate::require_leader::RequireLeader;
+use crate::require_leader::{self, RequireLeader};
 use crate::turns::{Calls, Turns};
 use crate::versions::Versions;
 use crate::watch::{WatchHub, WatchService};
@@ -61,6 +61,7 @@ pub struct StoreServer {
     members: Members,
     hub: Arc<WatchHub>,
     headers: Headers,
+    calls: CallMetrics,
     liveness: Arc<dyn Liveness>,
     limits: Limits,
     shutdown: Shutdown,
@@ -104,6 +105,7 @@ impl StoreServer {
                 shutdown.clone(),
             ),
             headers: Headers::new(store.status_watch()),
+            calls: call_metrics(),
             lease_time,
             store,
             liveness,
@@ -119,6 +121,7 @@ impl StoreServer {
             hub: self.hub.clone(),
             limits: self.limits.clone(),
         }));
+        registry.register_collector(Box::new(self.calls.clone()));
     }
 
     /// The way into the log, for the node's own services.
@@ -171,13 +174,6 @@ impl StoreServer {
             headers.clone(),
             self.limits.clone(),
         );
-        let lease = LeaseService::new(
-            writes.clone(),
-            reads.clone(),
-            headers.clone(),
-            self.limits.clone(),
-            self.shutdown.clone(),
-        );
         let turns = Turns {
             writes: writes.clone(),
             reads: reads.clone(),
@@ -217,12 +213,23 @@ impl StoreServer {
                 self.store.soundness(),
                 self.shutdown.clone(),
             ))
-            .with(LeaseServer::new(lease))
+            .with(LeaseServer::new(self.lease()))
             .with(AuthServer::new(auth))
             .with(LockServer::new(LockService::new(turns.clone())))
             .with(ElectionServer::new(ElectionService::new(turns)));
         let required = RequireLeader::new(self.store.status_watch());
-        gateway::beside(Guarded::new(services, access.clone(), required), pages)
+        let guarded = Guarded::new(services, access.clone(), required);
+        gateway::beside(guarded, &self.calls, pages)
+    }
+
+    fn lease(&self) -> LeaseService {
+        LeaseService::new(
+            self.writes.clone(),
+            self.reads.clone(),
+            self.headers.clone(),
+            self.limits.clone(),
+            self.shutdown.clone(),
+        )
     }
 
     fn maintenance(&self) -> MaintenanceService {
@@ -266,7 +273,8 @@ impl StoreServer {
     /// Hands the store's changes to watchers until the store or the node stops: run it as a task.
     pub fn watch_task(&self) -> impl Future<Output = ()> + Send + 'static {
         let damage = damaged::follow(self.store.clone(), self.hub.clone());
-        let hub = self.hub.clone().follow();
+        let leader_wait = require_leader::patience(self.store.timings());
+        let hub = self.hub.clone().follow(leader_wait);
         async move {
             tokio::select! {
                 () = hub => {}

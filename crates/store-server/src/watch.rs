@@ -11,10 +11,13 @@ pub(crate) mod fuzz;
 mod held;
 mod hub;
 mod mailbox;
+mod pacing;
 mod registry;
 mod session;
+mod signals;
 mod waiting;
 mod watcher;
+mod woken;
 
 use std::sync::Arc;
 
@@ -82,7 +85,7 @@ impl StreamingService<WatchRequest> for OpenSession {
         let caller = caller_of(&request);
         let requests = request.into_inner().boxed();
         let session = Session::open(self.0.clone(), requests, caller, wants_leader);
-        let frames = stream::unfold(Some(session), async |session| {
+        let frames = stream::unfold(Some(Box::new(session)), async |session| {
             let mut session = session?;
             match session.next_frame().await {
                 Ok(frame) => Some((Ok(frame), Some(session))),
@@ -102,10 +105,9 @@ impl Service for WatchService {
         }
         let shared = self.shared.clone();
         Box::pin(async move {
-            let mut grpc = Grpc::new(WatchCodec).apply_max_message_size_config(
-                Some(shared.limits.request_bytes + REQUEST_SLACK),
-                None,
-            );
+            let limit = shared.limits.request_bytes + REQUEST_SLACK;
+            let mut grpc = Grpc::new(WatchCodec).apply_max_message_size_config(Some(limit), None);
+            let call = rpc::decompressed(call, limit);
             let answer = grpc.streaming(OpenSession(shared), call).await;
             answer.map(KeptBody).map(Body::new)
         })

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use crate::access::Access;
+use crate::alarms;
 use crate::answer::{Answer, Written, command_error};
 use crate::damaged;
 use crate::history;
@@ -258,6 +259,7 @@ impl Writes {
         } = &*self.inner;
         let command = lease_time.stamp(command, &store.image(), limits);
         versions.admit(&command).map_err(WriteError::Final)?;
+        alarms::admit(&store.image(), &caller, &command).map_err(WriteError::Final)?;
         let route = route(&command).map_err(|refusal| WriteError::Final(refusal.to_status()))?;
         let outcome = match route {
             Route::Direct => match command {

@@ -46,8 +46,15 @@ pub(crate) struct Batch {
     /// … to `last`, both included.
     pub(crate) last: i64,
     events: Bytes,
-    /// Where each event ends in `events`.
-    ends: Vec<usize>,
+    /// One for each event, in order.
+    ends: Vec<EventEnd>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct EventEnd {
+    revision: i64,
+    /// Where the event ends among the batch's bytes.
+    offset: usize,
 }
 
 impl Batch {
@@ -56,13 +63,30 @@ impl Batch {
         &self.events
     }
 
+    /// The part from revision `first` on, which shares these bytes; `None` if it has no events.
+    pub(crate) fn since(&self, first: i64) -> Option<Self> {
+        let (before, rest) =
+            (self.ends).split_at(self.ends.partition_point(|end| end.revision < first));
+        let start = before.last().map_or(0, |end| end.offset);
+        let moved = |end: &EventEnd| EventEnd {
+            offset: end.offset - start,
+            ..*end
+        };
+        (!rest.is_empty()).then(|| Self {
+            first,
+            last: self.last,
+            events: self.events.slice(start..),
+            ends: rest.iter().map(moved).collect(),
+        })
+    }
+
     /// The events in pieces of at most `max` bytes each; an event that is larger by itself makes
     /// a piece of its own.
     pub(crate) fn fragments(&self, max: usize) -> Vec<Bytes> {
         let mut fragments = Vec::new();
         let mut start = 0;
         let mut end = 0;
-        for &next in &self.ends {
+        for &EventEnd { offset: next, .. } in &self.ends {
             if next - start > max && end > start {
                 fragments.push(self.events.slice(start..end));
                 start = end;
@@ -124,7 +148,7 @@ pub(crate) struct Encoder {
     /// The revision of the newest event.
     newest: i64,
     buffer: BytesMut,
-    ends: Vec<usize>,
+    ends: Vec<EventEnd>,
 }
 
 impl Encoder {
@@ -155,7 +179,8 @@ impl Encoder {
         encode_key(EVENTS_FIELD, WireType::LengthDelimited, &mut self.buffer);
         encode_varint(length as u64, &mut self.buffer);
         event.encode_raw(&mut self.buffer);
-        self.ends.push(self.buffer.len());
+        let offset = self.buffer.len();
+        self.ends.push(EventEnd { revision, offset });
     }
 
     /// Closes the batch at revision `last`; `None` if there are no events in it.

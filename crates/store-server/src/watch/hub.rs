@@ -6,16 +6,19 @@
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use lifecycle::{Shutdown, aside};
 use store_mvcc::Image;
 use store_raft::{RaftStatus, Role, Uncompacted};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::time::{Instant, sleep_until};
 
 use crate::require_leader;
 
 use super::batch::Wants;
 use super::mailbox::Serial;
+use super::pacing::{Dispatched, Pacing};
 use super::registry::{Member, Registry};
 
 /// So many watchers read a huge revision at a time. Each takes a thread, of which there are only so many, and holds
@@ -92,13 +95,14 @@ impl WatchHub {
 
     /// Hands out changes until the store or this node stops, and then has all streams end: their
     /// clients find what is to come at other nodes. Run it as a task of its own.
-    pub async fn follow(self: Arc<Self>) {
+    /// Streams that asked for a leader end once there has been none for `leader_wait`.
+    pub async fn follow(self: Arc<Self>, leader_wait: Duration) {
         let _end = EndStreams(&self.ended);
         tokio::select! {
             () = self.follow_images() => {}
             () = require_leader::follow(
                 self.status.clone(),
-                require_leader::patience(),
+                leader_wait,
                 &self.leaderless,
             ) => {}
         }
@@ -109,6 +113,7 @@ impl WatchHub {
         let mut status = self.status.clone();
         let mut shutdown = self.shutdown.clone();
         let mut eras = self.eras();
+        let mut pacing = Pacing::default();
         loop {
             // Before the image: one of the era before is not taken for one of this.
             let era = *eras.borrow_and_update();
@@ -118,8 +123,16 @@ impl WatchHub {
                 // Perhaps nobody else holds what its compaction removed.
                 aside(|| drop(before));
             }
-            self.dispatch(&image, era).await;
+            let began = Instant::now();
+            let revisions = image.revision() - *self.published.borrow();
+            let dispatched = Dispatched {
+                revisions,
+                woken_streams: self.dispatch(&image, era).await,
+            };
             self.tell_rights(mark(&image));
+            if let Some(pause) = pacing.pause_after(dispatched) {
+                sleep_until(began + pause).await;
+            }
             tokio::select! {
                 changed = images.changed() => if changed.is_err() { return },
                 // What was not handed out for it may be of the new one.
@@ -230,26 +243,26 @@ impl WatchHub {
     }
 
     /// Hands out everything after the published revision, up to the image's; nothing if another era began since
-    /// `era`, for the image may be of a state that is no more.
-    async fn dispatch(&self, image: &Image, era: u64) {
+    /// `era`, for the image may be of a state that is no more. Returns how many streams that woke.
+    async fn dispatch(&self, image: &Image, era: u64) -> usize {
         let mut registry = self.registry().await;
         if *self.eras.borrow() != era {
-            return;
+            return 0;
         }
         if image.is_long_since(*self.published.borrow() + 1) {
-            aside(|| self.hand_out(&mut registry, image));
+            aside(|| self.hand_out(&mut registry, image))
         } else {
-            self.hand_out(&mut registry, image);
+            self.hand_out(&mut registry, image)
         }
     }
 
-    fn hand_out(&self, registry: &mut Registry, image: &Image) {
+    fn hand_out(&self, registry: &mut Registry, image: &Image) -> usize {
         let first = *self.published.borrow() + 1;
         let last = image.revision();
         if last < first {
-            return;
+            return 0;
         }
-        match image.changes_since(first) {
+        let woken = match image.changes_since(first) {
             Ok(changes) => {
                 let mut touched = HashSet::new();
                 for change in changes {
@@ -257,12 +270,16 @@ impl WatchHub {
                         registry.collect(change.revision, changed, &mut touched);
                     }
                 }
-                registry.hand_out(first, last, &touched);
+                registry.hand_out(first, last, &touched)
             }
             // The history between is gone: whoever watches finds that out by itself.
-            Err(_compacted) => registry.send_all_behind(first),
-        }
+            Err(_compacted) => {
+                registry.send_all_behind(first);
+                0
+            }
+        };
         self.published.send_replace(last);
+        woken
     }
 
     /// How many watchers are registered, and how many places take up room.

@@ -4,9 +4,9 @@
 //! history by itself. Posting never waits, so no stream holds up another.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
-use tokio::sync::Notify;
+use std::task::{Poll, Waker};
 
 use super::batch::Batch;
 
@@ -32,7 +32,9 @@ pub(crate) enum Mail {
 /// What became of a batch.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Posted {
-    /// It is in the box.
+    /// It is in the box, which was empty: the stream has to run for it.
+    First,
+    /// It is in the box, behind other mail.
     Kept,
     /// There was no room: the watcher must be let go of.
     Behind,
@@ -41,7 +43,6 @@ pub(crate) enum Posted {
 #[derive(Debug, Default)]
 pub(crate) struct Mailbox {
     contents: Mutex<Contents>,
-    arrived: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -49,6 +50,8 @@ struct Contents {
     mail: VecDeque<Mail>,
     batches: usize,
     bytes: usize,
+    /// The stream, while it waits for mail.
+    reader: Option<Waker>,
 }
 
 impl Mailbox {
@@ -63,20 +66,23 @@ impl Mailbox {
             contents.batches += 1;
             contents.bytes += bytes;
             contents.mail.push_back(Mail::Events(serial, batch.clone()));
-            Posted::Kept
+            match contents.mail.len() {
+                1 => Posted::First,
+                _ => Posted::Kept,
+            }
         } else {
             contents.mail.push_back(Mail::Behind(serial, batch.first));
             Posted::Behind
         };
-        drop(contents);
-        self.arrived.notify_one();
+        wake_reader(contents);
         posted
     }
 
     /// Says that the watcher must read history from `revision` on.
     pub(crate) fn post_behind(&self, serial: Serial, revision: i64) {
-        self.lock().mail.push_back(Mail::Behind(serial, revision));
-        self.arrived.notify_one();
+        let mut contents = self.lock();
+        contents.mail.push_back(Mail::Behind(serial, revision));
+        wake_reader(contents);
     }
 
     pub(crate) fn take(&self) -> Option<Mail> {
@@ -93,13 +99,31 @@ impl Mailbox {
         self.lock().mail.is_empty()
     }
 
-    /// Returns when something was posted since the last call returned.
-    pub(crate) async fn arrived(&self) {
-        self.arrived.notified().await;
+    /// Returns when there is mail.
+    pub(crate) fn arrived(&self) -> impl Future<Output = ()> {
+        poll_fn(|context| {
+            let mut contents = self.lock();
+            if !contents.mail.is_empty() {
+                return Poll::Ready(());
+            }
+            match &mut contents.reader {
+                Some(reader) => reader.clone_from(context.waker()),
+                none => *none = Some(context.waker().clone()),
+            }
+            Poll::Pending
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, Contents> {
         // Every change is complete before anything that could panic.
         self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn wake_reader(mut contents: MutexGuard<'_, Contents>) {
+    let reader = contents.reader.take();
+    drop(contents);
+    if let Some(reader) = reader {
+        reader.wake();
     }
 }

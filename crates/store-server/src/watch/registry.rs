@@ -120,17 +120,19 @@ impl Registry {
         }
     }
 
-    /// Posts what was collected of these revisions.
-    pub(super) fn hand_out(&mut self, first: i64, last: i64, touched: &HashSet<Spot>) {
+    /// Posts what was collected of these revisions. Returns how many streams that woke.
+    pub(super) fn hand_out(&mut self, first: i64, last: i64, touched: &HashSet<Spot>) -> usize {
+        let mut woken = 0;
         for spot in touched {
             if let Some(groups) = self.groups.get_mut(spot) {
                 groups.retain(|wants, group| {
-                    group.hand_out(wants, first, last, &self.handed_out);
+                    woken += group.hand_out(wants, first, last, &self.handed_out);
                     !group.members.is_empty()
                 });
             }
             self.forget_empty(spot);
         }
+        woken
     }
 
     /// Lets go of everybody, who finds the rest in history.
@@ -178,10 +180,11 @@ fn spots(lengths: &BTreeMap<usize, usize>, key: &Bytes) -> impl Iterator<Item = 
 }
 
 impl Group {
-    /// Encodes what was collected, once, and posts it to every member.
-    fn hand_out(&mut self, wants: &Wants, first: i64, last: i64, handed_out: &HandedOut) {
+    /// Encodes what was collected, once, and posts it to every member. Returns how many streams
+    /// that woke.
+    fn hand_out(&mut self, wants: &Wants, first: i64, last: i64, handed_out: &HandedOut) -> usize {
         if self.matched.is_empty() {
-            return;
+            return 0;
         }
         let mut encoder = Encoder::from(first);
         let mut batches = Vec::new();
@@ -191,6 +194,7 @@ impl Group {
             encoder.add(wants, revision, &changed);
         }
         batches.extend(encoder.close(last));
+        let mut woken = 0;
         for batch in batches {
             let waiting = handed_out.bytes();
             let is_full = waiting >= HANDED_OUT_BYTES_MAX;
@@ -203,15 +207,23 @@ impl Group {
                 }
                 // Streams that keep up get it all the same: from history they would have a copy each.
                 let is_in_way = is_far_too_much || (is_full && !member.mailbox.is_empty());
-                if is_in_way || member.next > batch.first {
-                    // It may have seen a part: history gives it exactly the rest.
+                if is_in_way {
                     let next = member.next.max(batch.first);
                     member.mailbox.post_behind(*serial, next);
                     return false;
                 }
-                member.mailbox.post(*serial, &batch) == Posted::Kept
+                let posted = if member.next <= batch.first {
+                    member.mailbox.post(*serial, &batch)
+                } else if let Some(rest) = batch.since(member.next) {
+                    member.mailbox.post(*serial, &Arc::new(rest))
+                } else {
+                    Posted::Kept
+                };
+                woken += usize::from(posted == Posted::First);
+                posted != Posted::Behind
             });
         }
+        woken
     }
 }
 

@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
+use std::task::Poll;
 
-use futures_util::stream::BoxStream;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::stream::{BoxStream, StreamExt};
 use store_api::errors;
 use store_api::etcdserverpb::watch_request::RequestUnion;
 use store_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -23,7 +23,9 @@ use super::frame::Frame;
 use super::held::Held;
 use super::hub::AuthMark;
 use super::mailbox::{Mail, Mailbox, Serial};
+use super::signals::signals;
 use super::watcher::{Delivery, Progress, Step, Watcher, watched};
+use super::woken::WhenWoken;
 use crate::answer::auth_error;
 
 /// The most watchers on one stream. More are refused, with the advice to open another stream.
@@ -35,7 +37,7 @@ const NO_WATCH: i64 = -1;
 
 pub(crate) struct Session {
     shared: Arc<Shared>,
-    requests: BoxStream<'static, Result<WatchRequest, Status>>,
+    requests: WhenWoken<Result<WatchRequest, Status>>,
     /// The client may still ask for something.
     requests_open: bool,
     mailbox: Arc<Mailbox>,
@@ -53,15 +55,11 @@ pub(crate) struct Session {
     /// The clock ticked, so some watchers may be due for a notice.
     progress_due: bool,
     published: watch::Receiver<i64>,
-    ended: watch::Receiver<bool>,
+    signals: WhenWoken<Result<(), Status>>,
     /// Moves when what was handed out does not go on.
     eras: watch::Receiver<u64>,
-    /// Turns true when there is no leader; only for a client that wants to know.
-    leaderless: Option<watch::Receiver<bool>>,
     /// Who watches.
     caller: Caller,
-    /// Tells when rights may have changed.
-    rights: watch::Receiver<AuthMark>,
     /// What the watchers' rights were judged by last.
     judged: AuthMark,
     /// What this node may know too little for yet, and all that came after it.
@@ -77,10 +75,10 @@ impl Session {
     ) -> Self {
         Self {
             caller,
-            rights: shared.hub.rights(),
+            signals: signals(&shared.hub, wants_leader),
             judged: shared.hub.auth_mark(),
             held: Held::default(),
-            requests,
+            requests: WhenWoken::new(requests),
             requests_open: true,
             mailbox: Arc::default(),
             watchers: BTreeMap::new(),
@@ -92,9 +90,7 @@ impl Session {
             progress_clock: None,
             progress_due: false,
             published: shared.hub.published(),
-            ended: shared.hub.ended(),
             eras: shared.hub.eras(),
-            leaderless: wants_leader.then(|| shared.hub.leaderless()),
             shared,
         }
     }
@@ -118,7 +114,7 @@ impl Session {
                 continue;
             }
             if self.listens()
-                && let Some(request) = self.requests.next().now_or_never()
+                && let Poll::Ready(request) = self.requests.try_next()
             {
                 self.take_request(request).await?;
                 continue;
@@ -153,27 +149,16 @@ impl Session {
                 None => std::future::pending().await,
             }
         };
-        // Ends with the hub, too.
-        let ended = async { drop(self.ended.wait_for(|ended| *ended).await) };
-        let leaderless = async {
-            match &mut self.leaderless {
-                Some(leaderless) => drop(leaderless.wait_for(|leaderless| *leaderless).await),
-                None => std::future::pending().await,
-            }
-        };
         tokio::select! {
             request = self.requests.next(), if listens => self.take_request(request).await?,
             () = self.held.answered() => {}
             () = self.mailbox.arrived() => {}
-            Ok(()) = self.rights.changed() => {}
+            Some(signal) = self.signals.next() => signal?,
             _ = self.published.changed(), if self.progress_asked.is_some() => {}
             () = clock => {
                 self.watchers.values_mut().for_each(Watcher::tick);
                 self.progress_due = true;
             }
-            () = ended => return Err(errors::stopped()),
-            _ = self.eras.changed() => return Err(errors::stopped()),
-            () = leaderless => return Err(errors::no_leader()),
         }
         Ok(())
     }
@@ -354,6 +339,10 @@ impl Session {
         };
         self.ids.remove(&watcher.serial);
         self.shared.hub.leave(&watcher.wants, watcher.serial);
+        if let Some(revision) = &mut self.progress_asked {
+            // The progress response may have been waiting for this watcher's start.
+            *revision = self.shared.hub.image().revision().min(*revision);
+        }
         true
     }
 
@@ -440,6 +429,9 @@ impl Session {
 
     /// Makes the progress notices that are due. To be called when nobody is behind; answers
     /// whether there are any.
+    ///
+    /// A client resumes right after the revision of a notice. So no watcher gets one that lies before
+    /// its position: it would resume before its start revision, or receive events twice.
     fn tell_progress(&mut self) -> bool {
         if self.progress_asked.is_none() && !self.progress_due {
             return false;
@@ -458,18 +450,19 @@ impl Session {
             }
             .into()
         };
-        if self
-            .progress_asked
-            .is_some_and(|revision| published >= revision)
-        {
-            self.progress_asked = None;
-            self.ready.push_back(notice(NO_WATCH));
+        if self.progress_asked.is_some_and(|asked| published >= asked) {
+            let seen = self.watchers.values().map(|watcher| watcher.next - 1);
+            self.progress_asked = seen.max().filter(|seen| *seen > published);
+            if self.progress_asked.is_none() {
+                self.ready.push_back(notice(NO_WATCH));
+            }
         }
-        self.progress_due = false;
-        for (watch_id, watcher) in &mut self.watchers {
-            if watcher.progress == Progress::Due {
-                watcher.progress = Progress::Quiet;
-                self.ready.push_back(notice(*watch_id));
+        if std::mem::take(&mut self.progress_due) {
+            for (watch_id, watcher) in &mut self.watchers {
+                if watcher.progress == Progress::Due && watcher.next - 1 <= published {
+                    watcher.progress = Progress::Quiet;
+                    self.ready.push_back(notice(*watch_id));
+                }
             }
         }
         !self.ready.is_empty()

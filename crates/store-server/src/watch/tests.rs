@@ -16,6 +16,8 @@ use store_raft::{RaftStatus, Role, Uncompacted};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
+mod fan_out;
+mod progress;
 mod rights;
 
 use super::mailbox::MAILBOX_BATCHES_MAX;
@@ -52,7 +54,7 @@ impl Bench {
         let uncompacted = Uncompacted::default();
         let seen = (images.subscribe(), uncompacted.clone());
         let hub = WatchHub::new(seen, status.subscribe(), shutdown);
-        tokio::spawn(hub.clone().follow());
+        tokio::spawn(hub.clone().follow(Duration::from_millis(100)));
         let headers = Headers::new(status.subscribe());
         let shared = Arc::new(Shared {
             hub,

@@ -238,7 +238,7 @@ async fn sizes_are_limited_as_they_are_set() {
 }
 
 /// What a node's metrics say now.
-fn metrics(node: &Node) -> impl Fn(&str) -> f64 {
+pub(crate) fn metrics(node: &Node) -> impl Fn(&str) -> f64 {
     let mut registry = telemetry::Registry::default();
     node.server.register(&mut registry);
     let mut text = String::new();

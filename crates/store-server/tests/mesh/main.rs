@@ -1,6 +1,8 @@
 //! Real servers of real stores on loopback, each node on a runtime of its own.
 
 #[cfg(test)]
+mod alarms;
+#[cfg(test)]
 mod auth;
 #[cfg(test)]
 mod bounds;
@@ -27,6 +29,8 @@ mod lane;
 mod leases;
 #[cfg(test)]
 mod members;
+#[cfg(test)]
+mod metrics;
 #[cfg(test)]
 mod queues;
 #[cfg(test)]

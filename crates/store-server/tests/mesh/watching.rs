@@ -7,10 +7,13 @@ use store_api::etcdserverpb::watch_request::RequestUnion;
 use store_api::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
 use tokio_stream::StreamExt;
 use tonic::transport::Endpoint;
 use tonic::{Code, Streaming};
 
+use crate::bounds::metrics;
 use crate::harness::{Mesh, Node, put, until};
 
 fn all(start_revision: i64) -> WatchCreateRequest {
@@ -229,4 +232,75 @@ async fn requests_on_one_stream_are_answered_in_their_order() {
         assert!(created.created && canceled.canceled, "{id}");
         assert_eq!((created.watch_id, canceled.watch_id), (id, id));
     }
+}
+
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const SETTINGS: u8 = 4;
+const WINDOW_UPDATE: u8 = 8;
+const END_HEADERS: u8 = 4;
+
+fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
+    [&length[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
+}
+
+/// Opens a watch stream, and sends each of `messages` in a DATA frame of its own, all in one write.
+async fn send_at_once(node: &Node, encoding: &str, messages: &[Vec<u8>]) -> TcpStream {
+    let mut block = Vec::new();
+    for (name, value) in [
+        (":method", "POST"),
+        (":scheme", "http"),
+        (":path", "/etcdserverpb.Watch/Watch"),
+        ("content-type", "application/grpc"),
+        ("grpc-encoding", encoding),
+    ] {
+        block.push(0);
+        for text in [name, value] {
+            block.push(u8::try_from(text.len()).unwrap());
+            block.extend(text.as_bytes());
+        }
+    }
+    let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+    sent.extend(frame(SETTINGS, 0, 0, &[]));
+    sent.extend(frame(HEADERS, END_HEADERS, 1, &block));
+    // Enough window for all responses, on the connection and on the stream.
+    for stream in [0, 1] {
+        sent.extend(frame(WINDOW_UPDATE, 0, stream, &[1, 0, 0, 0]));
+    }
+    sent.extend(messages.iter().flat_map(|it| frame(DATA, 0, 1, it)));
+    let mut socket = TcpStream::connect(node.client).await.unwrap();
+    socket.write_all(&sent).await.unwrap();
+    socket
+}
+
+async fn until_watchers(node: &Node, count: usize) {
+    until("all watchers to exist", async || {
+        let watchers = metrics(node)("etcd_debugging_mvcc_watcher_total");
+        (watchers as usize == count).then_some(())
+    })
+    .await;
+}
+
+/// A request to watch the key `a`.
+const CREATE: [u8; 5] = [0x0a, 3, 0x0a, 1, b'a'];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn thousands_of_watches_are_created_at_once_on_one_stream() {
+    let mesh = Mesh::form(1).await;
+    let create = [&[0, 0, 0, 0, 5], &CREATE[..]].concat();
+    let mut socket = send_at_once(mesh.node(0), "identity", &vec![create; 3_000]).await;
+    tokio::spawn(async move { tokio::io::copy(&mut socket, &mut tokio::io::sink()).await });
+    until_watchers(mesh.node(0), 3_000).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_request_may_be_compressed() {
+    let mesh = Mesh::form(1).await;
+    // gzip's header, one stored block, and the CRC-32 and length of its content.
+    let header = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff, 1, 5, 0, 0xfa, 0xff];
+    let trailer = [0xb, 0xa5, 0x1e, 0xb0, 5, 0, 0, 0];
+    let create = [&[1, 0, 0, 0, 28], &header[..], &CREATE, &trailer].concat();
+    let _socket = send_at_once(mesh.node(0), "gzip", &[create]).await;
+    until_watchers(mesh.node(0), 1).await;
 }

@@ -1,0 +1,181 @@
+//! Alarms that an operator raises with etcd's `Alarm` call, and what they refuse.
+//!
+//! Each is an empty key, `/skein/alarms/<type>/<member id>`, so it is replicated, stored and backed
+//! up like any other. Alarms that Skein raises itself are not stored: see `quota` and `damaged`.
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use model::Version;
+use store_api::errors;
+use store_api::etcdserverpb::{AlarmMember, AlarmType};
+use store_api::verdict::Proposed;
+use store_mvcc::{Caller, Command, DeleteOp, Image, KeyRange, Op, PutOp, RangeEnd, TxnOp};
+use tonic::Status;
+
+use crate::answer::auth_error;
+
+const PREFIX: &str = "/skein/alarms/";
+/// An older leader would neither store an alarm nor obey it.
+const SINCE: Version = Version { major: 0, minor: 2 };
+/// Alarms that can be raised at a time. They bypass the quota, so more are refused.
+const ALARMS_MAX: usize = 256;
+
+/// The alarms that are raised in `image`.
+pub(crate) fn raised(image: &Image) -> impl Iterator<Item = AlarmMember> {
+    static KEYS: LazyLock<KeyRange> = LazyLock::new(|| KeyRange::prefix(PREFIX));
+    image.live(&KEYS).filter_map(|row| parse(&row.key))
+}
+
+/// The command that raises `alarm`.
+///
+/// # Errors
+/// `FailedPrecondition` while the mesh has nodes that do not know alarms.
+pub(crate) fn activate(image: &Image, alarm: AlarmMember) -> Result<Command, Status> {
+    let mesh = image.cluster_version();
+    if mesh < SINCE {
+        return Err(Status::failed_precondition(format!(
+            "skein: raising an alarm needs every node at version {SINCE} or newer; the mesh is at \
+             {mesh}: finish the upgrade first"
+        )));
+    }
+    Ok(Command::Put(PutOp::new(key(alarm), Bytes::new())))
+}
+
+/// The command that clears `alarm`, if it is raised.
+pub(crate) fn deactivate(image: &Image, alarm: AlarmMember) -> Option<Command> {
+    let key = key(alarm);
+    image.get(key.as_bytes())?;
+    Some(Command::Delete(DeleteOp::new(KeyRange::key(key))))
+}
+
+/// Whether `command` raises or clears one alarm, and does nothing else.
+pub(crate) fn is_change(command: &Command) -> bool {
+    match command {
+        Command::Put(put) => put.value.is_empty() && put.lease == 0 && parse(&put.key).is_some(),
+        Command::Delete(DeleteOp { range, .. }) => {
+            *range.end() == RangeEnd::Only && parse(range.start()).is_some()
+        }
+        _ => false,
+    }
+}
+
+/// The leader's check before it proposes `command`: only root changes alarms, and raised ones
+/// refuse what they refuse in etcd.
+///
+/// # Errors
+/// etcd's.
+pub(crate) fn admit(image: &Image, caller: &Caller, command: &Command) -> Result<(), Status> {
+    let refusal = if is_change(command) {
+        let is_full = matches!(command, Command::Put(_)) && raised(image).count() >= ALARMS_MAX;
+        let denied = image.auth().check_root(caller).map_err(auth_error).err();
+        denied.or_else(|| is_full.then(too_many))
+    } else {
+        raised(image).find_map(|alarm| match alarm.alarm() {
+            AlarmType::Corrupt if uses_data(command) => Some(errors::corrupt()),
+            AlarmType::Nospace if adds_data(command) => Some(errors::no_space()),
+            _ => None,
+        })
+    };
+    refusal.map_or(Ok(()), |status| Err(Proposed::No.mark(status)))
+}
+
+/// Refuses reads, too, while `CORRUPT` is raised.
+///
+/// # Errors
+/// etcd's "corrupt cluster".
+pub(crate) fn admit_read(image: &Image) -> Result<(), Status> {
+    if raised(image).any(|alarm| alarm.alarm() == AlarmType::Corrupt) {
+        return Err(Proposed::No.mark(errors::corrupt()));
+    }
+    Ok(())
+}
+
+fn too_many() -> Status {
+    Status::resource_exhausted(format!(
+        "skein: {ALARMS_MAX} alarms are raised already; clear them with `etcdctl alarm disarm`"
+    ))
+}
+
+fn uses_data(command: &Command) -> bool {
+    use Command::{Compact, Delete, Grant, Put, Revoke, Txn};
+    matches!(
+        command,
+        Put(_) | Delete(_) | Txn(_) | Compact { .. } | Grant(_) | Revoke { .. }
+    )
+}
+
+fn adds_data(command: &Command) -> bool {
+    match command {
+        Command::Txn(txn) => has_put(txn),
+        _ => matches!(command, Command::Put(_) | Command::Grant(_)),
+    }
+}
+
+fn has_put(txn: &TxnOp) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match op {
+        Op::Put(_) => true,
+        Op::Txn(txn) => has_put(txn),
+        Op::Range(_) | Op::Delete(_) => false,
+    })
+}
+
+fn key(alarm: AlarmMember) -> String {
+    let kind = alarm.alarm().as_str_name();
+    format!("{PREFIX}{kind}/{:x}", alarm.member_id)
+}
+
+/// The alarm whose key is exactly `bytes`.
+fn parse(bytes: &[u8]) -> Option<AlarmMember> {
+    let rest = str::from_utf8(bytes.strip_prefix(PREFIX.as_bytes())?).ok()?;
+    let (kind, member) = rest.split_once('/')?;
+    let kind = AlarmType::from_str_name(kind).filter(|kind| *kind != AlarmType::None)?;
+    let alarm = AlarmMember {
+        member_id: u64::from_str_radix(member, 16).ok()?,
+        alarm: kind.into(),
+    };
+    (key(alarm).as_bytes() == bytes).then_some(alarm)
+}
+
+#[cfg(test)]
+mod tests {
+    use store_mvcc::{Machine, Proposal};
+
+    use super::*;
+
+    fn no_space(member_id: u64) -> AlarmMember {
+        let alarm = AlarmType::Nospace.into();
+        AlarmMember { member_id, alarm }
+    }
+
+    #[test]
+    fn an_alarm_has_exactly_one_key() {
+        for id in [0, 0xab, u64::MAX] {
+            assert_eq!(parse(key(no_space(id)).as_bytes()), Some(no_space(id)));
+        }
+        for other in ["NOSPACE/0ab", "NOSPACE/AB", "NOSPACE/+1", "NONE/1", "X/1"] {
+            assert_eq!(parse(format!("{PREFIX}{other}").as_bytes()), None);
+        }
+    }
+
+    #[test]
+    fn only_so_many_can_be_raised_and_each_can_be_cleared() {
+        let mut machine = Machine::new();
+        let raise = |id| Command::Put(PutOp::new(key(no_space(id)), ""));
+        for id in 0..ALARMS_MAX as u64 {
+            admit(&machine.image(), &Caller::Nobody, &raise(id)).unwrap();
+            machine.apply(&Proposal::new(raise(id)));
+        }
+        let image = machine.image();
+        assert!(admit(&image, &Caller::Nobody, &raise(u64::MAX)).is_err());
+        let clear = deactivate(&image, no_space(3)).unwrap();
+        admit(&image, &Caller::Nobody, &clear).unwrap();
+        assert_eq!(deactivate(&image, no_space(u64::MAX)), None);
+    }
+
+    #[test]
+    fn none_is_raised_before_every_node_knows_alarms() {
+        let refused = activate(&Image::default(), no_space(1)).unwrap_err();
+        assert_eq!(refused.code(), tonic::Code::FailedPrecondition);
+    }
+}

@@ -1,0 +1,26 @@
+//! Which gRPC methods the `grpc_server_*` metrics count: those of etcd's interface.
+
+use prost_reflect::{DescriptorPool, ServiceDescriptor};
+use rpc::{CallMetrics, MethodInfo};
+
+/// The packages of etcd's client services.
+const PACKAGES: [&str; 3] = ["etcdserverpb", "v3electionpb", "v3lockpb"];
+
+/// Counters for every method, at zero.
+pub(crate) fn call_metrics() -> CallMetrics {
+    let pool = DescriptorPool::decode(store_api::DESCRIPTORS)
+        .expect("descriptors that the build wrote can be read");
+    let services = pool.services();
+    let services = services.filter(|service| PACKAGES.contains(&service.package_name()));
+    CallMetrics::new(services.flat_map(|service| methods(&service)))
+}
+
+fn methods(service: &ServiceDescriptor) -> Vec<MethodInfo> {
+    let methods = service.methods().map(|method| MethodInfo {
+        service: service.full_name().to_owned(),
+        name: method.name().to_owned(),
+        client_streams: method.is_client_streaming(),
+        server_streams: method.is_server_streaming(),
+    });
+    methods.collect()
+}

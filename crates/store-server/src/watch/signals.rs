@@ -1,0 +1,49 @@
+//! The rare changes that concern every session: rights, the leader, and the end of the hub.
+
+use futures_util::stream::{self, StreamExt};
+use store_api::errors;
+use tokio::sync::watch;
+use tonic::Status;
+
+use super::hub::{AuthMark, WatchHub};
+use super::woken::WhenWoken;
+
+/// Yields `Ok` when rights may have changed, and otherwise the error that ends the session.
+pub(super) fn signals(hub: &WatchHub, wants_leader: bool) -> WhenWoken<Result<(), Status>> {
+    let signals = Signals {
+        rights: hub.rights(),
+        ended: hub.ended(),
+        eras: hub.eras(),
+        leaderless: wants_leader.then(|| hub.leaderless()),
+    };
+    let signals = stream::unfold(signals, async |mut signals| {
+        Some((signals.next().await, signals))
+    });
+    WhenWoken::new(signals.boxed())
+}
+
+struct Signals {
+    rights: watch::Receiver<AuthMark>,
+    ended: watch::Receiver<bool>,
+    eras: watch::Receiver<u64>,
+    /// Only for a client that asked for a leader.
+    leaderless: Option<watch::Receiver<bool>>,
+}
+
+impl Signals {
+    async fn next(&mut self) -> Result<(), Status> {
+        let ended = async { drop(self.ended.wait_for(|ended| *ended).await) };
+        let leaderless = async {
+            match &mut self.leaderless {
+                Some(leaderless) => drop(leaderless.wait_for(|leaderless| *leaderless).await),
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            Ok(()) = self.rights.changed() => Ok(()),
+            () = ended => Err(errors::stopped()),
+            _ = self.eras.changed() => Err(errors::stopped()),
+            () = leaderless => Err(errors::no_leader()),
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Progress responses never move a client's resume position backwards.
+
+use super::*;
+
+fn ask_progress(client: &Client) {
+    client.ask(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+}
+
+#[track_caller]
+fn assert_progress(response: &WatchResponse, watch_id: i64, revision: i64) {
+    assert!(response.events.is_empty() && !response.canceled);
+    let header = response.header.expect("a header");
+    assert_eq!((response.watch_id, header.revision), (watch_id, revision));
+}
+
+#[tokio::test]
+async fn a_progress_request_waits_until_every_watcher_has_reached_its_start() {
+    let mut bench = Bench::new();
+    let mut client = bench.client();
+    client.create(key("quiet")).await;
+    client.create(everything(5)).await;
+    ask_progress(&client);
+    for _ in 2..=4 {
+        assert!(client.is_quiet().await);
+        bench.put("a", "v");
+        bench.published().await;
+    }
+    assert_progress(&client.next().await, -1, 4);
+}
+
+#[tokio::test]
+async fn cancelling_a_future_watcher_releases_the_progress_response() {
+    let bench = Bench::new();
+    let mut client = bench.client();
+    let watch_id = client.create(everything(i64::MAX)).await.watch_id;
+    ask_progress(&client);
+    assert!(client.is_quiet().await);
+    client.ask(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+    assert!(client.next().await.canceled);
+    assert_progress(&client.next().await, -1, 1);
+}
+
+#[tokio::test]
+async fn periodic_notices_skip_a_watcher_until_it_has_reached_its_start() {
+    let mut bench = Bench::with_limits(Limits {
+        watch_progress_every: Duration::from_millis(5),
+        ..Limits::default()
+    });
+    let mut client = bench.client();
+    for start_revision in [3, 0] {
+        let create = WatchCreateRequest {
+            progress_notify: true,
+            start_revision,
+            ..key("quiet")
+        };
+        assert!(client.create(create).await.created);
+    }
+    for _ in 0..3 {
+        assert_progress(&client.next().await, 1, 1);
+    }
+    bench.put("a", "v");
+    bench.published().await;
+    assert_progress(&client.next().await, 0, 2);
+}
