@@ -6,6 +6,7 @@
 mod abuse;
 mod config;
 mod failover;
+mod fan_out;
 mod figures;
 mod fill;
 mod handshakes;
@@ -38,6 +39,8 @@ enum What {
     Fill(fill::Arguments),
     /// Puts at a steady pace, and how late many watchers hear of them
     Watch(watch::Arguments),
+    /// Watchers of one prefix, each on its own stream, beside one writer
+    FanOut(fan_out::Arguments),
     /// Waits until every endpoint takes a put, and names the leader
     Leader(leader::Arguments),
     /// Signals the leader to end, and tells how long no put succeeded
@@ -61,6 +64,7 @@ async fn main() -> anyhow::Result<()> {
         What::Store(arguments) => store::run(arguments).await?,
         What::Fill(arguments) => fill::run(arguments).await?,
         What::Watch(arguments) => watch::run(arguments).await?,
+        What::FanOut(arguments) => fan_out::run(arguments).await?,
         What::Leader(arguments) => leader::run(arguments).await?,
         What::Failover(arguments) => failover::run(arguments).await?,
         What::Config(arguments) => config::run(arguments).await?,
