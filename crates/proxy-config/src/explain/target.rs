@@ -52,6 +52,12 @@ pub struct ExplainedTarget {
     /// What at most may be in flight, from the whole node.
     #[serde(default)]
     pub limits: Option<Limits>,
+    /// How tunnels are limited; `None` from a 0.1 node.
+    #[serde(default)]
+    pub tunnels: Option<crate::compiled::TunnelLimits>,
+    /// How messages are treated; `None` from a 0.1 node, or if the listener is not HTTP.
+    #[serde(default)]
+    pub http_options: Option<crate::compiled::HttpOptions>,
     /// Of its fair share of the requests in flight, an endpoint takes no more than so many percent; `None`:
     /// however many its keys bring.
     #[serde(default)]
@@ -217,6 +223,8 @@ pub(super) fn targets(
                 .map(|it| (Time(it.interval), Time(it.timeout))),
             idle_timeout: Some(Time(cluster.idle_timeout)),
             limits: Some(cluster.limits),
+            tunnels: Some(cluster.tunnels),
+            http_options: request.map(|_| cluster.http_options),
             hash_balance_factor: cluster.hash_balance_factor,
             minimum_ring_size: cluster.minimum_ring_size,
             overprovisioning_factor: cluster.overprovisioning_factor,

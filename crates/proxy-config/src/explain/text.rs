@@ -57,6 +57,9 @@ impl fmt::Display for Chosen {
         }
         let idle = if self.is_of_connection() { "idle " } else { "" };
         match self.timeout {
+            Some(timeout) if self.timeout_ends_at_head => {
+                writeln!(f, "timeout {timeout} for the response head")?;
+            }
             Some(timeout) => writeln!(f, "{idle}timeout {timeout}")?,
             None => writeln!(f, "no {idle}timeout")?,
         }
@@ -217,6 +220,9 @@ impl ExplainedTarget {
                 f,
                 ", and {share} % or {retries} retries; idle connections for {idle}"
             )?;
+        }
+        if let (Some(options), Some(tunnels)) = (self.http_options, self.tunnels) {
+            writeln!(f, "  {tunnels}; {options}")?;
         }
         let has_levels = self.endpoints.iter().any(|endpoint| endpoint.priority > 0);
         if has_levels || self.prefer_zone {

@@ -114,3 +114,15 @@ fn explain_follows_the_url_rules_and_knows_where_the_timeout_ends() {
     let explicit = explained("route_timeout: 15s", "/").chosen;
     assert!(!explicit.unwrap().timeout_ends_at_head);
 }
+
+#[test]
+fn explain_shows_the_http_options_and_tunnel_limit_of_a_cluster() {
+    let cluster = "{kind: Cluster, name: b, endpoints: [10.0.0.2:80], limits: {connections: 9}, \
+                   preserve_header_case: true, forward_expect: true, max_response_head_size: 1MiB}";
+    let config = compiled(&with(&set(BASE), cluster)).config;
+    let ask = Ask::get("http://shop.test/").unwrap();
+    let text = explain(&config, &ask, &|_, _| EndpointHealth::default()).to_string();
+    let line = "  at most 65536 tunnels, which count as connections too; response heads of at most \
+                1MiB and 1000 fields; header case is preserved; Expect is forwarded\n";
+    assert!(text.contains(line), "{text}");
+}

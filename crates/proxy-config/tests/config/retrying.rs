@@ -102,7 +102,9 @@ fn every_condition_of_a_retry_is_told() {
 fn limits_of_time_are_told_and_left_to_defaults() {
     let text = explained("to: a, idle_timeout: 1m, max_stream_duration: 10m").to_string();
     assert!(
-        text.contains("\ntimeout 15s\nidle timeout 1m\nat most 10m from head to end\n"),
+        text.contains(
+            "\ntimeout 15s for the response head\nidle timeout 1m\nat most 10m from head to end\n"
+        ),
         "{text}"
     );
     let never = explained("to: a, idle_timeout: 0s").to_string();

@@ -159,6 +159,8 @@ pub(crate) async fn connect(
 }
 
 /// What a request that waited got.
+// A short-lived return value; boxing would allocate for every request.
+#[allow(clippy::large_enum_variant)]
 enum Place {
     Idle(Connection),
     New(Permit),

@@ -282,6 +282,8 @@ impl Drop for Told<'_> {
 
 /// What a request can be sent on.
 #[derive(Debug)]
+// A short-lived return value; boxing would allocate for every request.
+#[allow(clippy::large_enum_variant)]
 pub(crate) enum Agreed {
     /// The endpoint does not speak HTTP/2; only where that is to be agreed on.
     Http1(Connection),
