@@ -3,6 +3,8 @@
 //! Owns how many streams a connection gets before another one is opened, and when one gets no more
 //! of them: told to go away, ended, or unused for too long. Never looks into a stream.
 
+mod settings;
+
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -11,7 +13,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use h2::client::{Builder, SendRequest};
+use h2::client::SendRequest;
 use proxy_config::compiled::{Cluster, ConnectionKeepalive, UpstreamHttp};
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
@@ -22,22 +24,14 @@ use super::limits::Permit;
 use super::pool::{Connection, Life, OpenConnection};
 use super::{Owner, Upstream};
 use crate::deadline::Timer;
-use crate::http2::{
-    DATA_FRAME_BUDGET, ERROR_RESETS_MAX, Guard, Guarded, Opener, ResponseLimits, Role,
-    decoder_limit,
-};
+use crate::http2::{Guard, Guarded, Opener, ResponseLimits, Role};
 use crate::keepalive::{Listened, Signs, silence};
 use crate::wire::{Alpn, whole};
 
+pub(crate) use settings::builder;
+
 /// A connection gets so many streams at a time, or as many as the other side takes if that is less.
 const STREAMS_MAX: usize = 100;
-/// A stream's body may be ahead of its client by so much.
-const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
-/// All bodies of a connection together: as much as all its streams may have, so that a client that
-/// does not read stops its own stream and no other.
-const CONNECTION_WINDOW_BYTES: u32 = STREAM_WINDOW_BYTES * STREAMS_MAX as u32;
-/// A stream may have so much waiting to be written, however large a window the other side gives.
-const SEND_BUFFER_BYTES: usize = 64 * 1024;
 /// Stands for "not told yet" where the other side's number of streams is asked for: no peer can say
 /// this one.
 const UNTOLD: usize = usize::MAX - 1;
@@ -488,18 +482,4 @@ async fn drive(
     drop(connection);
     changed.notify_waiters();
     told.notify_waiters();
-}
-
-pub(crate) fn builder(head_bytes_max: usize) -> Builder {
-    let mut builder = Builder::new();
-    builder
-        .enable_push(false)
-        .initial_max_send_streams(UNTOLD)
-        .initial_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .data_frame_budget(DATA_FRAME_BUDGET)
-        .max_local_error_reset_streams(Some(ERROR_RESETS_MAX))
-        .max_send_buffer_size(SEND_BUFFER_BYTES)
-        .max_header_list_size(decoder_limit(head_bytes_max));
-    builder
 }
