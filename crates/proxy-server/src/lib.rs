@@ -37,6 +37,7 @@ mod wire;
 mod worker;
 
 pub use bind::BindError;
+pub use certificates::ClusterError;
 pub use clock::timestamp;
 pub use metrics::ProxyMetrics;
 pub use options::{ProxyOptions, StartError};
