@@ -154,11 +154,15 @@ async fn what_skein_answers_itself_says_why() {
     says(&refused, 400, "the host header differs from :authority");
     let request = ask("GET", "/").header("a", "v".repeat(61 * 1024));
     let refused = answer(client.begin(request, true).await.0).await.unwrap();
-    says(&refused, 431, "the header section is too large");
+    says(
+        &refused,
+        431,
+        "the header section is too large (see max_head_size; at most 100 fields)",
+    );
     let mut connect = ask("CONNECT", "/");
     connect = connect.uri("shop.example:80");
     let refused = answer(client.begin(connect, false).await.0).await.unwrap();
-    says(&refused, 405, "CONNECT is not served");
+    says(&refused, 405, "CONNECT is not served (see upgrades)");
     let head = answer(client.begin(ask("HEAD", "/"), true).await.0)
         .await
         .unwrap();

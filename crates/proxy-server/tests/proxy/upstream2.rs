@@ -2,6 +2,8 @@
 
 #[path = "upstream2/sharing.rs"]
 mod sharing;
+#[path = "upstream2/transparency.rs"]
+mod transparency;
 
 use std::future::poll_fn;
 use std::sync::Arc;
