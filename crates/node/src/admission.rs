@@ -8,7 +8,7 @@ mod canonical;
 
 use bytes::Bytes;
 use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, Version};
-use proxy_config::{Change, ConfigSet, Fault, check_registration, newer_than};
+use proxy_config::{Change, ConfigSet, Fault, ResourceId, check_registration, newer_than};
 use store_mvcc::{Command, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp};
 use store_server::{Admission, Refusal};
 
@@ -181,11 +181,20 @@ fn put_into(mut set: ConfigSet, put: &PutOp) -> Result<ConfigSet, Refusal> {
         )));
     }
     if is_config(&put.key) && !put.ignore_value {
+        let id = ResourceId::from_key(&String::from_utf8_lossy(&put.key));
+        let resource = |set: &ConfigSet| set.resource(id.as_ref()?).cloned();
+        let before = resource(&set);
         set.apply([Change {
             key: &put.key,
             value: Some(&put.value),
             mod_revision: 0,
         }]);
+        // Skein 0.1 stored fields that have no effect, so only a change is refused for them.
+        let changed = resource(&set).filter(|after| before.as_ref() != Some(after));
+        let ignored = changed.map(|it| it.ignored_fields()).unwrap_or_default();
+        if !ignored.is_empty() {
+            return Err(told(&ignored));
+        }
     }
     Ok(set)
 }
@@ -276,6 +285,20 @@ mod tests {
             "{}",
             refused.message
         );
+    }
+
+    #[test]
+    fn a_field_without_effect_is_refused_unless_it_is_already_stored() {
+        let fields =
+            r#""domains":["*"],"routes":[{"respond":{"status":200},"grpc_timeout_max":"1s"}]"#;
+        let host = put("VirtualHost", "v", fields);
+        let mut machine = Machine::new();
+        let judge = ConfigAdmission::new(Committed::default(), DataKeys::for_test());
+        let refused = judge.admit(&machine.image(), host.clone()).unwrap_err();
+        assert!(refused.message.contains("routes[0].grpc_timeout_max"));
+        apply(&mut machine, host.clone());
+        judge.admit(&machine.image(), listener("web")).unwrap();
+        judge.admit(&machine.image(), host).unwrap();
     }
 
     #[test]

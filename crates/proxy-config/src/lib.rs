@@ -79,6 +79,7 @@ pub use router::{
 pub use schema::json_schema;
 pub use set::{Change, ConfigSet};
 pub use since::newer_than;
+pub use tls::Fingerprint;
 pub use tree::INPUT_BYTES_MAX;
 pub use units::{Size, Time, UnitFault, parse_duration};
 pub use words::{

@@ -80,7 +80,10 @@ fn read_source(source: &str, text: &str) -> Result<Vec<Resource>, Vec<Fault>> {
     let (mut resources, mut faults) = (Vec::new(), Vec::new());
     for (index, document) in documents.into_iter().enumerate() {
         match reader.read(document, &format!("{source}: document {}", index + 1)) {
-            Ok(resource) => resources.push(resource),
+            Ok(resource) => {
+                faults.append(&mut resource.ignored_fields());
+                resources.push(resource);
+            }
             Err(mut found) => faults.append(&mut found),
         }
     }

@@ -123,6 +123,12 @@ pub(super) fn field_remedy(name: &str, known: &[&str]) -> Option<String> {
             "`http` sets the HTTP version (h1, h2 or auto), and `tls: {}` adds TLS".to_owned(),
         );
     }
+    let skips_verification = ["insecureskipverify", "insecure", "verify", "proxysslverify"];
+    if known.contains(&"pinned_sha256") && skips_verification.contains(&&*fold(name)) {
+        let text = "certificates are always verified, so give their CA as `trusted_ca` or their \
+                    fingerprint as `pinned_sha256`";
+        return Some(text.to_owned());
+    }
     let all = Equivalent::all(name);
     let local = all.iter().filter_map(|one| one.relative_to(known));
     if let Some(path) = local.min_by_key(|path| path.matches('.').count()) {

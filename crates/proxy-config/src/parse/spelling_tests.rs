@@ -170,6 +170,11 @@ fn words_of_other_proxies_lead_to_skeins_field() {
             "the closest is `least_request`",
         ),
         (CLUSTER, "protocol: https", "`tls: {}` adds TLS"),
+        (
+            CLUSTER,
+            "tls: {insecure_skip_verify: true}",
+            "as `pinned_sha256`",
+        ),
         (CLUSTER, "spec: {}", "beside `kind`"),
         (HOST, "num_retries: 2", "here it is `retry.times`"),
         (HOST, "retry: {num_retries: 2}", "here it is `times`"),
@@ -371,6 +376,16 @@ fn settings_have_the_same_spellings() {
     let found = lines(parse_settings::<Settings>("in", "cluster: a").unwrap_err());
     assert!(
         found.contains("use one of: insecure") && found.ends_with("(in:1:1)"),
+        "{found}"
+    );
+}
+
+#[test]
+fn a_field_without_effect_is_refused_in_a_file() {
+    let route = "respond: {status: 200}\n  grpc_timeout_max: 1s";
+    let found = errors(&HOST.replace("to: a", route));
+    assert!(
+        found.contains("routes[0].grpc_timeout_max: nothing is sent upstream"),
         "{found}"
     );
 }
