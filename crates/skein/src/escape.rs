@@ -1,11 +1,66 @@
-//! How keys and values, which are any bytes, are shown.
+//! How keys and values, which are any bytes, and text from elsewhere are shown.
 //!
 //! Owns the two forms: escaped text for terminals, text and base64 for JSON. Never loses a byte.
 
+use std::borrow::Cow;
 use std::fmt::Write;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+
+/// Whether a terminal would act on the character instead of showing it: control characters, Unicode's
+/// line and paragraph separators, and its bidirectional controls (UAX #9), which reorder a line.
+pub(crate) fn is_unprintable(character: char) -> bool {
+    character.is_control()
+        || matches!(
+            character,
+            '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
+        )
+}
+
+/// A name or a message within one line. Unlike [`line()`] it leaves backslashes alone, so that a
+/// regex reads as it was written and escaping twice changes nothing.
+pub(crate) fn inline(text: &str) -> Cow<'_, str> {
+    replace(text, is_unprintable, push_escaped)
+}
+
+/// As [`inline`], but newlines and tabs stay.
+pub(crate) fn multiline(text: &str) -> Cow<'_, str> {
+    let is_escaped = |c| is_unprintable(c) && c != '\n' && c != '\t';
+    replace(text, is_escaped, push_escaped)
+}
+
+/// Serialized JSON with its remaining unprintable characters, which are all in strings, as `\uNNNN`.
+pub(crate) fn json(json: &str) -> Cow<'_, str> {
+    let push = |shown: &mut String, character| {
+        write!(shown, "\\u{:04x}", u32::from(character)).expect("writing to a String cannot fail");
+    };
+    replace(json, |c| is_unprintable(c) && c != '\n', push)
+}
+
+fn replace(text: &str, is_escaped: fn(char) -> bool, push: fn(&mut String, char)) -> Cow<'_, str> {
+    if !text.contains(is_escaped) {
+        return Cow::Borrowed(text);
+    }
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_escaped(character) {
+            push(&mut shown, character);
+        } else {
+            shown.push(character);
+        }
+    }
+    Cow::Owned(shown)
+}
+
+fn push_escaped(shown: &mut String, character: char) {
+    match character {
+        '\n' => shown.push_str("\\n"),
+        '\t' => shown.push_str("\\t"),
+        '\r' => shown.push_str("\\r"),
+        _ => push_hex(shown, character.encode_utf8(&mut [0; 4]).as_bytes()),
+    }
+}
 
 /// `bytes` in one line: printable text as it is, everything else as `\n`, `\t`, `\r`, `\\` or
 /// `\xNN`. Different bytes never look the same.
@@ -14,14 +69,8 @@ pub(crate) fn line(bytes: &[u8]) -> String {
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
             match character {
-                '\n' => shown.push_str("\\n"),
-                '\t' => shown.push_str("\\t"),
-                '\r' => shown.push_str("\\r"),
                 '\\' => shown.push_str("\\\\"),
-                control if control.is_control() => {
-                    let mut utf8 = [0; 4];
-                    push_hex(&mut shown, control.encode_utf8(&mut utf8).as_bytes());
-                }
+                _ if is_unprintable(character) => push_escaped(&mut shown, character),
                 printable => shown.push(printable),
             }
         }
@@ -70,6 +119,7 @@ mod tests {
         assert_eq!(line(b"a\nb\tc\\d"), "a\\nb\\tc\\\\d");
         assert_eq!(line(b"\x1b[31m\xff\xfe!"), "\\x1b[31m\\xff\\xfe!");
         assert_eq!(line("\u{85}".as_bytes()), "\\xc2\\x85");
+        assert_eq!(line("\u{202e}".as_bytes()), "\\xe2\\x80\\xae");
         assert_ne!(line(b"\\n"), line(b"\n"));
     }
 

@@ -9,7 +9,9 @@ use control_api::v1;
 use proxy_config::{Ask, AskFault, Explanation};
 use serde::Serialize;
 
+use crate::escape;
 use crate::failure::Failure;
+use crate::manifest::map_strings;
 use crate::output::{Output, Report};
 use crate::session::{MeshCommand, Session};
 
@@ -78,8 +80,19 @@ struct ExplainReport {
 impl Report for ExplainReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "node {}", self.node)?;
-        writeln!(out, "{}", self.explanation.to_string().trim_end())
+        let text = escaped(&self.explanation).to_string();
+        out.write_all(text.trim_end().as_bytes())?;
+        writeln!(out)
     }
+}
+
+/// The explanation with every string escaped, so that a newline in one is not taken for its layout.
+fn escaped(explanation: &Explanation) -> Explanation {
+    let mut inline = |text: String| escape::inline(&text).into_owned();
+    let escaped = serde_json::to_value(explanation).map(|value| map_strings(value, &mut inline));
+    // A field that validates its text may refuse the backslash of an escape.
+    let escaped = escaped.and_then(serde_json::from_value);
+    escaped.unwrap_or_else(|_| explanation.clone())
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::io::{self, Write};
 use proxy_config::Graph;
 use serde::Serialize;
 
+use crate::escape;
 use crate::failure::Failure;
 use crate::output::{Output, Report};
 use crate::session::{MeshCommand, Session};
@@ -62,13 +63,30 @@ struct GraphReport {
 
 impl Report for GraphReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        let graph = escaped(self.graph.clone());
         let text = match self.form {
-            Form::Text => self.graph.to_text(),
-            Form::Dot => self.graph.to_dot(),
-            Form::Mermaid => self.graph.to_mermaid(),
+            Form::Text => graph.to_text(),
+            Form::Dot => graph.to_dot(),
+            Form::Mermaid => graph.to_mermaid(),
         };
         out.write_all(text.as_bytes())
     }
+}
+
+/// The graph with printable ids and labels, which each form then quotes in its own way.
+fn escaped(mut graph: Graph) -> Graph {
+    let nodes = graph
+        .nodes
+        .iter_mut()
+        .flat_map(|node| [&mut node.id, &mut node.label]);
+    let edges = graph
+        .edges
+        .iter_mut()
+        .flat_map(|edge| [&mut edge.from, &mut edge.to, &mut edge.label]);
+    for text in nodes.chain(edges) {
+        *text = escape::inline(text).into_owned();
+    }
+    graph
 }
 
 #[cfg(test)]

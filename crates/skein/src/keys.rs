@@ -145,7 +145,15 @@ impl MeshCommand for Get {
                 .flat_map(|kv| kv.value.iter().chain(b"\n"));
             return output.raw(&values.copied().collect::<Vec<_>>());
         }
-        output.show(&GetReport::of(&response, &self))
+        let report = GetReport::of(&response, &self);
+        if let (Shape::Value, [row]) = (report.shape, &report.rows[..])
+            && output.format() == Format::Text
+            && !output.is_terminal()
+        {
+            // A script gets a text value as it is, bidirectional marks included.
+            return output.raw(format!("{}\n", row.value_block()).as_bytes());
+        }
+        output.show(&report)
     }
 }
 
@@ -258,11 +266,13 @@ impl GetReport {
 impl Report for GetReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         for row in &self.rows {
-            match self.shape {
-                Shape::Key => writeln!(out, "{}", row.key_line())?,
-                Shape::KeyAndValue => writeln!(out, "{}\t{}", row.key_line(), row.value_line())?,
-                Shape::Value => writeln!(out, "{}", row.value_block())?,
-            }
+            let text = match self.shape {
+                Shape::Key => row.key_line(),
+                Shape::KeyAndValue => format!("{}\t{}", row.key_line(), row.value_line()),
+                Shape::Value => row.value_block(),
+            };
+            out.write_all(text.as_bytes())?;
+            out.write_all(b"\n")?;
         }
         Ok(())
     }

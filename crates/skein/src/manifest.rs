@@ -5,6 +5,7 @@
 use proxy_config::DEFAULT_NAMESPACE;
 use serde_json::{Map, Value};
 
+use crate::escape;
 use crate::failure::Failure;
 
 /// The resource in the store's canonical JSON.
@@ -48,7 +49,46 @@ pub(crate) fn yaml(resource: &Value) -> String {
     to_yaml(&Value::Object(ordered))
 }
 
+/// YAML that is safe on a terminal and reads back as `value`. The serializer leaves bidirectional
+/// controls as they are, so it gets a placeholder for each string with an unprintable character, and
+/// the string is then put there in JSON's quoted form, which is YAML too.
 fn to_yaml(value: &Value) -> String {
+    // No string of the resource can be mistaken for a placeholder that is drawn at random.
+    let nonce: u128 = rand::random();
+    let mut quoted = Vec::new();
+    let value = map_strings(value.clone(), &mut |text| {
+        if escape::multiline(&text) == text {
+            return text;
+        }
+        let placeholder = format!("q{nonce:x}x{}x", quoted.len());
+        let json = escape::json(&Value::String(text).to_string()).into_owned();
+        quoted.push((placeholder.clone(), json));
+        placeholder
+    });
+    let mut yaml = serialize(&value);
+    for (placeholder, json) in quoted {
+        yaml = yaml.replacen(&placeholder, &json, 1);
+    }
+    yaml
+}
+
+/// `value` with each string and each field name replaced by `change`.
+pub(crate) fn map_strings(value: Value, change: &mut impl FnMut(String) -> String) -> Value {
+    match value {
+        Value::String(text) => Value::String(change(text)),
+        Value::Array(items) => items
+            .into_iter()
+            .map(|item| map_strings(item, change))
+            .collect(),
+        Value::Object(fields) => fields
+            .into_iter()
+            .map(|(name, value)| (change(name), map_strings(value, change)))
+            .collect(),
+        other => other,
+    }
+}
+
+fn serialize(value: &Value) -> String {
     // A text has the lines that it had (`|`) and no others, so that a diff shows which one changed.
     let options = serde_saphyr::ser_options! { folded_wrap_chars: usize::MAX };
     serde_saphyr::to_string_with_options(value, options).expect("any JSON value has a YAML form")
@@ -80,6 +120,21 @@ mod tests {
         let read: Value = serde_saphyr::from_str(&yaml(&resource)).unwrap();
         assert_eq!(read, resource);
         assert!(!yaml(&resource).contains('>'));
+    }
+
+    #[test]
+    fn unprintable_characters_are_escaped_and_read_back() {
+        let resource = json!({
+            "name": "shop",
+            "labels": {"a\u{202e}": "\x1b[2J\\d", "b\u{202e}": "two\nlines\u{2066}\n"},
+            "routes": ["\u{9b}\"", "\r", "\u{7f}\u{2028}"],
+        });
+        let text = yaml(&resource);
+        assert!(
+            text.chars().all(|c| matches!(c, ' '..='~' | '\n')),
+            "{text:?}"
+        );
+        assert_eq!(serde_saphyr::from_str::<Value>(&text).unwrap(), resource);
     }
 
     #[test]

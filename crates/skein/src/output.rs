@@ -3,11 +3,15 @@
 //! Owns the two formats and what a failure looks like in each. Never knows what is reported: each
 //! command brings a [`Report`].
 
+mod escaping;
+
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
 use serde::Serialize;
 
+use self::escaping::{JsonWriter, TextWriter};
+use crate::escape;
 use crate::failure::{Failure, FaultLine, Kind};
 
 /// How results and errors are written.
@@ -22,7 +26,8 @@ pub(crate) enum Format {
 
 /// A result that can be shown in both formats; the JSON form is its serialization.
 pub(crate) trait Report: Serialize {
-    /// Writes the form for people, whole lines only.
+    /// Writes the form for people, whole lines only. `out` escapes unprintable characters: each
+    /// `writeln!` makes exactly one line, and `write_all` keeps the newlines and tabs of a block.
     fn text(&self, out: &mut dyn Write) -> io::Result<()>;
 }
 
@@ -33,6 +38,8 @@ pub(crate) struct Output<'a> {
     notes: Box<dyn Write + 'a>,
     /// Somebody watches the notes, on a terminal.
     watched: bool,
+    /// Results go to a terminal.
+    is_terminal: bool,
 }
 
 impl Output<'static> {
@@ -42,6 +49,7 @@ impl Output<'static> {
         let watched = notes.is_terminal();
         Self {
             watched,
+            is_terminal: io::stdout().is_terminal(),
             ..Self::new(format, io::BufWriter::new(io::stdout()), notes)
         }
     }
@@ -55,6 +63,7 @@ impl<'a> Output<'a> {
             out: Box::new(out),
             notes: Box::new(notes),
             watched: false,
+            is_terminal: false,
         }
     }
 
@@ -63,12 +72,18 @@ impl<'a> Output<'a> {
         self.format
     }
 
+    /// Whether results go to a terminal, not to a file or a pipe.
+    pub(crate) fn is_terminal(&self) -> bool {
+        self.is_terminal
+    }
+
     /// Shows a command's one result.
     pub(crate) fn show(&mut self, report: &impl Report) -> Result<(), Failure> {
         match self.format {
-            Format::Text => report.text(&mut *self.out)?,
+            Format::Text => report.text(&mut TextWriter(&mut self.out))?,
             Format::Json => {
-                serde_json::to_writer_pretty(&mut *self.out, report).map_err(io::Error::from)?;
+                serde_json::to_writer_pretty(JsonWriter(&mut self.out), report)
+                    .map_err(io::Error::from)?;
                 self.out.write_all(b"\n")?;
             }
         }
@@ -78,9 +93,10 @@ impl<'a> Output<'a> {
     /// Shows one of many results as soon as it is there: in JSON, one object per line.
     pub(crate) fn stream(&mut self, report: &impl Report) -> Result<(), Failure> {
         match self.format {
-            Format::Text => report.text(&mut *self.out)?,
+            Format::Text => report.text(&mut TextWriter(&mut self.out))?,
             Format::Json => {
-                serde_json::to_writer(&mut *self.out, report).map_err(io::Error::from)?;
+                serde_json::to_writer(JsonWriter(&mut self.out), report)
+                    .map_err(io::Error::from)?;
                 self.out.write_all(b"\n")?;
             }
         }
@@ -96,7 +112,7 @@ impl<'a> Output<'a> {
     /// Tells people about progress; programs hear nothing. That nobody listens is no failure.
     pub(crate) fn note(&mut self, line: &str) {
         if self.format == Format::Text {
-            let _ = writeln!(self.notes, "{line}");
+            let _ = writeln!(self.notes, "{}", escape::inline(line));
         }
     }
 
@@ -104,7 +120,7 @@ impl<'a> Output<'a> {
     /// terminal.
     pub(crate) fn progress(&mut self, line: &str) {
         if self.format == Format::Text && self.watched {
-            let _ = write!(self.notes, "\r\x1b[K{line}");
+            let _ = write!(self.notes, "\r\x1b[K{}", escape::inline(line));
             let _ = self.notes.flush();
         }
     }
@@ -124,12 +140,12 @@ impl<'a> Output<'a> {
 
     fn write_failure(&mut self, failure: &Failure) -> io::Result<()> {
         if self.format == Format::Json {
-            serde_json::to_writer(&mut *self.notes, &ErrorReport::of(failure))?;
+            serde_json::to_writer(JsonWriter(&mut self.notes), &ErrorReport::of(failure))?;
             return self.notes.write_all(b"\n");
         }
-        writeln!(self.notes, "skein: {}", failure.message)?;
+        writeln!(self.notes, "skein: {}", escape::inline(&failure.message))?;
         for fault in &failure.faults {
-            writeln!(self.notes, "  {}", fault.text)?;
+            writeln!(self.notes, "  {}", escape::inline(&fault.text))?;
         }
         Ok(())
     }
@@ -165,7 +181,7 @@ impl<'a> ErrorReport<'a> {
 #[cfg(test)]
 pub(crate) fn rendered(report: &impl Report) -> (String, serde_json::Value) {
     let mut text = Vec::new();
-    report.text(&mut text).unwrap();
+    report.text(&mut TextWriter(&mut text)).unwrap();
     (
         String::from_utf8(text).unwrap(),
         serde_json::to_value(report).unwrap(),

@@ -4,6 +4,8 @@
 
 use std::io::{self, Write};
 
+use crate::escape;
+
 /// The space between two columns.
 const GAP: usize = 2;
 
@@ -31,7 +33,8 @@ impl Table {
             if cell.is_empty() {
                 "-".to_owned()
             } else {
-                cell
+                // Before the widths are measured.
+                escape::inline(&cell).into_owned()
             }
         };
         self.rows.push(cells.into_iter().map(shown).collect());

@@ -36,6 +36,8 @@ pub(crate) struct Watch {
 impl MeshCommand for Watch {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
         let (key, range_end) = range(&self.key, self.prefix);
+        // A watch by itself would wait for a timeout at each silent endpoint.
+        session.store().select_endpoint().await;
         let mut watcher = session.store().watch(WatchCreateRequest {
             key: key.into(),
             range_end: range_end.into(),
@@ -102,15 +104,12 @@ impl EventReport {
 
 impl Report for EventReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        match self.change {
-            Change::Put => writeln!(
-                out,
-                "put\t{}\t{}",
-                self.row.key_line(),
-                self.row.value_line()
-            ),
-            Change::Delete => writeln!(out, "delete\t{}", self.row.key_line()),
-        }
+        let key = self.row.key_line();
+        let line = match self.change {
+            Change::Put => format!("put\t{key}\t{}\n", self.row.value_line()),
+            Change::Delete => format!("delete\t{key}\n"),
+        };
+        out.write_all(line.as_bytes())
     }
 }
 

@@ -103,13 +103,64 @@ fn word(node: &GraphNode) -> &'static str {
     }
 }
 
+/// A quoted DOT string. Graphviz decodes entities such as `&lt;` and `&#35;` in labels.
 fn dot(text: &str) -> String {
-    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
+    let mut out = String::from('"');
+    let mut characters = text.chars().peekable();
+    while let Some(character) = characters.next() {
+        let next = characters.peek().copied().unwrap_or(' ');
+        match character {
+            '\\' | '"' => out.extend(['\\', character]),
+            '&' if next == '#' || next.is_ascii_alphanumeric() => out.push_str("&amp;"),
+            _ if character.is_control() => {
+                out.extend(['\\'].into_iter().chain(character.escape_default()))
+            }
+            _ => out.push(character),
+        }
+    }
+    out + "\""
 }
 
+/// The inside of a quoted Mermaid label. Within the quotes Mermaid still reads HTML, its own entities
+/// (`#35;`), Markdown, directives (`%%`), formulas (`$$`) and `\n`.
 fn mermaid(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('"', "&quot;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
+    let mut out = String::new();
+    let mut characters = text.chars().peekable();
+    while let Some(character) = characters.next() {
+        let next = characters.peek().copied().unwrap_or(' ');
+        let _ = match (character, next) {
+            ('&', _) => out.write_str("&amp;"),
+            ('"', _) => out.write_str("&quot;"),
+            ('<', _) => out.write_str("&lt;"),
+            ('>', _) => out.write_str("&gt;"),
+            ('#' | '`' | '*' | '_', _) | ('%', '%') | ('$', '$') | ('\\', 'n') => {
+                write!(out, "#{};", u32::from(character))
+            }
+            _ if character.is_control() => {
+                out.write_str(&mermaid(&character.escape_default().to_string()))
+            }
+            _ => out.write_char(character),
+        };
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mermaid_reads_nothing_in_a_label_as_syntax() {
+        assert_eq!(mermaid("a#b #quot;"), "a#35;b #35;quot;");
+        assert_eq!(mermaid("`*_`"), "#96;#42;#95;#96;");
+        assert_eq!(mermaid("%%{init}%% $$x$$"), "#37;%{init}#37;% #36;$x#36;$");
+        assert_eq!(mermaid("a\nb\x1b"), r"a#92;nb\u{1b}");
+        assert_eq!(mermaid(r"mirror 5 % ^\d+$"), r"mirror 5 % ^\d+$");
+    }
+
+    #[test]
+    fn graphviz_reads_nothing_in_a_label_as_syntax() {
+        assert_eq!(dot("a&lt;&#35; & b"), r#""a&amp;lt;&amp;#35; & b""#);
+        assert_eq!(dot("\\N\"\n# 1\x1b"), r#""\\N\"\\n# 1\\u{1b}""#);
+    }
 }

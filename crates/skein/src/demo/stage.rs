@@ -14,7 +14,7 @@ use store_client::{Client, ClientOptions};
 use super::children::{self, Process};
 use super::layout::Layout;
 use super::writes;
-use crate::failure::Failure;
+use crate::failure::{Failure, FaultLine};
 use crate::options::Options;
 use crate::output::Format;
 use crate::session::Session;
@@ -138,13 +138,15 @@ impl Stage {
                 let status = process.as_mut()?.ended()?;
                 let log = std::fs::read_to_string(&node.log).unwrap_or_default();
                 let last: Vec<&str> = log.lines().rev().take(3).collect();
-                let last: Vec<&str> = last.into_iter().rev().collect();
-                Some(Failure::failed(format!(
-                    "node {} ended ({status}); the end of its log {}:\n{}",
+                let message = format!(
+                    "node {} ended ({status}); the end of its log {}:",
                     node.name,
                     node.log.display(),
-                    last.join("\n")
-                )))
+                );
+                Some(Failure {
+                    faults: last.into_iter().rev().map(FaultLine::of).collect(),
+                    ..Failure::failed(message)
+                })
             })
     }
 
@@ -342,7 +344,7 @@ impl Stage {
 
     async fn apply(&self, text: &str) -> Result<(), Failure> {
         let resources = proxy_config::parse_documents("demo", text).map_err(|faults| {
-            Failure::refused(faults.iter().map(crate::failure::FaultLine::from).collect())
+            Failure::refused(faults.iter().map(FaultLine::from).collect())
         })?;
         let documents = resources.iter().map(|resource| v1::Document {
             source: "demo".to_owned(),

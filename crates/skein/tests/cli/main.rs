@@ -5,6 +5,7 @@
 
 mod fake_node;
 mod snapshot;
+mod terminal;
 
 use std::ffi::OsStr;
 use std::io::Write;
