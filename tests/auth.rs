@@ -1,5 +1,8 @@
 //! Users and roles as people and programs use them: our own commands, etcdctl, JSON.
 
+mod certificates;
+mod lost_password;
+
 use std::io::Write;
 use std::process::Stdio;
 
@@ -385,4 +388,21 @@ fn json_calls_bring_their_token() {
     let watch = json!({"create_request": {"key": "Zm9v"}});
     let refused = post(node, "/v3/watch", "abc.7", &watch);
     assert_eq!(refused.status, 401, "{}", refused.body);
+}
+
+#[test]
+fn control_characters_in_user_and_role_names_stay_text() {
+    const NAME: &str = "a\x1b[2J\nroot";
+    const SHOWN: &str = r"a\x1b[2J\nroot";
+    let mesh = Mesh::start(1);
+    let run = |arguments: &[&str]| mesh.skein(arguments).ok().stdout;
+    let added = run(&["user", "add", NAME, "--no-password"]);
+    assert_eq!(added, format!("user {SHOWN}: added\n"));
+    run(&["role", "add", NAME]);
+    run(&["user", "grant-role", NAME, NAME]);
+    for kind in ["user", "role"] {
+        assert_eq!(run(&[kind, "list"]), format!("{SHOWN}\n"));
+    }
+    let user = run(&["user", "get", NAME]);
+    assert_eq!(user, format!("user {SHOWN}, roles: {SHOWN}\n"));
 }

@@ -197,7 +197,10 @@ fn remedy(message: &str) -> Option<&'static str> {
     if is(errors::user_empty) {
         Some("callers are asked who they are: name a user with --user or SKEIN_USER")
     } else if is(errors::permission_denied) {
-        Some("see `skein user get` and `skein role get`, and ask a user with the role root")
+        Some(
+            "see `skein user get` and `skein role get`, and ask a user with the role root; without --user, the \
+             user is the Common Name of --cert",
+        )
     } else if is(errors::auth_failed) || is(errors::invalid_auth_token) {
         Some("check --user and the password")
     } else {

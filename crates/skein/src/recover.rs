@@ -3,6 +3,8 @@
 //! Owns the conversation: what is there, what may be lost, who still answers, and the yes. Never
 //! goes on while the members that live could be a quorum.
 
+pub(crate) mod root_password;
+
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::net::SocketAddr;
@@ -19,6 +21,7 @@ use store_raft::{Left, Member, RecoverError};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use self::root_password::{ResetRootPassword, check_all_stopped};
 use crate::age;
 use crate::failure::{Failure, Kind};
 use crate::options::duration;
@@ -39,6 +42,8 @@ pub(crate) struct Recover {
     /// Go on without asking
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    root_password: ResetRootPassword,
     /// Client addresses of more members to ask, should they have moved
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     endpoints: Vec<String>,
@@ -112,17 +117,21 @@ struct Recovered {
     mesh_id: MeshId,
     node_id: NodeId,
     kept: String,
+    root_password_reset: bool,
 }
 
 impl Recover {
     /// Leads through it.
     pub(crate) fn run(self, output: &mut Output<'_>) -> Result<(), Failure> {
-        let left = Left::find(&self.data_dir).map_err(failure)?;
+        let new_password = self.root_password.read()?;
+        let mut left = Left::find(&self.data_dir).map_err(failure)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
-        if let Some(keep) = left.resumed.as_ref().filter(|it| it.starts_with(KEEP)) {
+        // The interrupted run may have set another password, or none.
+        let resumed = left.resumed.as_ref().filter(|_| new_password.is_none());
+        if let Some(keep) = resumed.filter(|it| it.starts_with(KEEP)) {
             // The yes was said then.
             let recovered = self.recovered(left.mesh_id, left.node_id, keep);
             return output.show(&RecoverReport {
@@ -141,7 +150,10 @@ impl Recover {
             ));
         }
         let mut report = self.report(&left, asked.voters);
-        check_lost(&report, asked.leader)?;
+        match new_password {
+            Some(_) => check_all_stopped(&report, asked.leader)?,
+            None => check_lost(&report, asked.leader)?,
+        }
         if !self.agreed(output, &report)? {
             return Err(Failure::new(
                 Kind::Refused,
@@ -150,8 +162,15 @@ impl Recover {
         }
         let now = age::unix_seconds(SystemTime::now());
         let keep = format!("{KEEP}{now}");
+        let root_password_reset = new_password.is_some();
+        if let Some(password) = new_password {
+            left.set_auth(password.set_in(left.image().auth()));
+        }
         let renewed = left.renew(&keep).map_err(failure)?;
-        report.recovered = Some(self.recovered(renewed.mesh_id, renewed.node_id, &keep));
+        report.recovered = Some(Recovered {
+            root_password_reset,
+            ..self.recovered(renewed.mesh_id, renewed.node_id, &keep)
+        });
         output.show(&report)
     }
 
@@ -160,6 +179,7 @@ impl Recover {
             mesh_id,
             node_id,
             kept: self.data_dir.join(keep).display().to_string(),
+            root_password_reset: false,
         }
     }
 
@@ -406,10 +426,12 @@ impl Report for RecoverReport {
                 self.data_dir, done.node_id, done.mesh_id, self.revision
             )?;
             writeln!(out, "What was there before is in {}", done.kept)?;
-            return writeln!(
-                out,
-                "Next: start it as before. Then start the others on empty data directories, with --join.\n\
-                 A node of the old mesh that comes back stays apart: empty its data directory, too."
+            if done.root_password_reset {
+                writeln!(out, "{}", root_password::DONE)?;
+            }
+            return out.write_all(
+                b"Next: start it as before. Then start the others on empty data directories, with --join.\n\
+                 A node of the old mesh that comes back stays apart: empty its data directory, too.\n",
             );
         }
         writeln!(
@@ -541,6 +563,17 @@ mod tests {
             let whole = refused(&answers, leader).unwrap();
             assert!(whole.contains("not lost") && whole.contains("returns by itself"));
         }
+    }
+
+    #[test]
+    fn a_password_reset_needs_every_other_voter_stopped() {
+        use Answer::{Member, None, This, Unclear};
+        let allowed =
+            |answers: &[Answer], leader| check_all_stopped(&report(answers), leader).is_ok();
+        assert!(allowed(&[This], false) && allowed(&[This, None, None], false));
+        assert!(!allowed(&[This, Member, None, None, None], false));
+        assert!(!allowed(&[This, Unclear, None], false));
+        assert!(!allowed(&[This, None, None], true));
     }
 
     #[test]

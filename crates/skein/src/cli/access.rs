@@ -20,7 +20,9 @@ Example:
   skein auth enable
   export SKEIN_USER=root SKEIN_PASSWORD_FILE=root.password
 
-Every command then needs a user: --user, SKEIN_USER.")]
+Every command then needs a user: --user, SKEIN_USER, or a client certificate (--cert) whose Common Name
+is the user's name. Refused if no user with the role root has a password, unless --cert is that of one.
+For a lost root password, see `skein recover --help`.")]
     Enable(Remote<auth::Enable>),
 
     /// From now on ask nobody

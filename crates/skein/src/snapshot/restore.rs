@@ -12,11 +12,12 @@ use proxy_config::resource::Spec;
 use proxy_config::{ResourceId, parse_value};
 use serde::Serialize;
 use store_mvcc::{Image, KeyRange};
-use store_raft::{RenewError, restore};
+use store_raft::{RenewError, restore_with};
 
 use super::unreadable;
 use crate::failure::{Failure, Kind};
 use crate::output::{Format, Output, Report};
+use crate::recover::root_password::{self, ResetRootPassword};
 
 /// The options of `skein snapshot restore`.
 #[derive(Debug, clap::Args)]
@@ -34,6 +35,8 @@ pub(crate) struct Restore {
     /// Secret in FILE can be opened again
     #[arg(long, value_name = "FILE")]
     data_key_file: Option<PathBuf>,
+    #[command(flatten)]
+    root_password: ResetRootPassword,
     /// How to write the result and errors
     #[arg(
         short,
@@ -58,6 +61,7 @@ struct RestoreReport {
     keys: usize,
     leases: usize,
     secrets_without_key: Vec<String>,
+    root_password_reset: bool,
 }
 
 /// The Secrets whose private keys nobody in the new mesh can open.
@@ -88,7 +92,16 @@ impl Restore {
             Some(keys) => keys.add_to(dir).map_err(io::Error::other),
             None => Ok(()),
         };
-        let restored = restore(&self.file, &self.data_dir, self.bump_revision, add);
+        let new_password = self.root_password.read()?;
+        let root_password_reset = new_password.is_some();
+        let edit = |image: Image| match new_password {
+            Some(password) => {
+                let auth = password.set_in(image.auth());
+                image.with_auth(auth)
+            }
+            None => image,
+        };
+        let restored = restore_with(&self.file, &self.data_dir, self.bump_revision, edit, add);
         let (made, info, image) = restored.map_err(|error| match error {
             RenewError::Archive(error) => unreadable(&self.file, &error),
             RenewError::Version(text) => {
@@ -108,6 +121,7 @@ impl Restore {
             keys: image.len(),
             leases: image.lease_count(),
             secrets_without_key,
+            root_password_reset,
         })
     }
 }
@@ -124,22 +138,30 @@ impl Report for RestoreReport {
             "{} is now node {}, the only member of the new mesh {}",
             self.data_dir, self.node_id, self.mesh_id
         )?;
+        if self.root_password_reset {
+            writeln!(out, "{}", root_password::DONE)?;
+        }
         if !self.secrets_without_key.is_empty() {
             writeln!(
                 out,
-                "The private keys of these Secrets cannot be opened, as data keys are in no snapshot: {}.\n\
-                 Remove {} and restore again with --data-key-file and a node's file `data-keys`, or apply \
-                 these Secrets again.",
+                "The private keys of these Secrets cannot be opened, as data keys are in no snapshot: {}.",
                 self.secrets_without_key.join(", "),
+            )?;
+            writeln!(
+                out,
+                "Remove {} and restore again with --data-key-file and a node's file `data-keys`, or apply \
+                 these Secrets again.",
                 self.data_dir
             )?;
         }
         writeln!(
             out,
-            "Next: start it with `skein node --data-dir {} …` and wait until `skein status` knows it.\n\
-             Then start the others on empty data directories, with --join: they get all of it from here.\n\
-             Restore on this machine only: the same file elsewhere makes another mesh.",
+            "Next: start it with `skein node --data-dir {} …` and wait until `skein status` knows it.",
             self.data_dir
+        )?;
+        out.write_all(
+            b"Then start the others on empty data directories, with --join: they get all of it from here.\n\
+             Restore on this machine only: the same file elsewhere makes another mesh.\n",
         )
     }
 }
