@@ -79,7 +79,11 @@ pub(crate) async fn send(
     request: v1::ApplyRequest,
     mode: Mode,
 ) -> Result<ApplyReport, Failure> {
-    ApplyReport::of(session.apply(request).await?, mode)
+    let report = ApplyReport::of(session.apply(request).await?, mode)?;
+    Ok(ApplyReport {
+        endpoint: session.store().preferred_endpoint().to_owned(),
+        ..report
+    })
 }
 
 /// Whether a change was made.
@@ -101,6 +105,8 @@ pub(crate) struct ApplyReport {
     changes: Vec<Change>,
     warnings: Vec<FaultLine>,
     in_force: Option<InForce>,
+    /// The endpoint that responded.
+    endpoint: String,
 }
 
 impl ApplyReport {
@@ -123,6 +129,7 @@ impl ApplyReport {
             changes,
             warnings: Vec::new(),
             in_force: None,
+            endpoint: String::new(),
         })
     }
 }

@@ -172,10 +172,14 @@ Example:
 Examples:
   skein recover --data-dir /var/lib/skein          # what is there, what may be lost; then asks
   skein recover --data-dir /var/lib/skein --yes
+  skein recover --data-dir /var/lib/skein --reset-root-password new.password
 
 For the stopped node that has most, when a majority of the voters will never come back. Refused, exit
 code 3, while the members that answer could be a quorum. What was there before is kept in a folder
-beside the new content. The other nodes then join with empty data directories.")]
+beside the new content. The other nodes then join with empty data directories.
+
+For a lost root password, stop every node and give --reset-root-password on the one with the newest log
+(the highest term, then the highest entry; it is shown before anything is changed).")]
     Recover(Recover),
 
     /// Go back to the minor version before, node by node
@@ -313,6 +317,18 @@ Example:
   skein member list")]
     List(Remote<Members>),
 
+    /// Add a running node as a learner; nodes started with --join are added by themselves
+    #[command(after_help = "\
+Example:
+  skein member add n4.example.com:2380")]
+    Add(Remote<member::Add>),
+
+    /// Change the peer address at which the others reach a member
+    #[command(after_help = "\
+Example:
+  skein member update n2 n2.example.com:2380")]
+    Update(Remote<member::Update>),
+
     /// Remove a member for good; refused where the others could not write without it
     #[command(after_help = "\
 Examples:
@@ -389,6 +405,8 @@ impl MemberCommand {
     fn run(self) -> ExitCode {
         match self {
             Self::List(command) => command.run(),
+            Self::Add(command) => command.run(),
+            Self::Update(command) => command.run(),
             Self::Remove(command) => command.run(),
             Self::Promote(command) => command.run(),
             Self::MoveLeader(command) => command.run(),

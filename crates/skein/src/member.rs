@@ -4,13 +4,15 @@
 //! quorum. Never decides whether a change is safe: the leader does, and refuses.
 
 use std::io::{self, Write};
+use std::num::NonZeroU16;
 use std::time::Duration;
 
 use model::NodeId;
 use serde::Serialize;
 use store_api::errors;
 use store_api::etcdserverpb::{
-    Member, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest,
+    Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
+    MemberUpdateRequest, MoveLeaderRequest,
 };
 use store_client::ClientError;
 use tokio::time::{Instant, sleep};
@@ -22,6 +24,24 @@ use crate::session::{MeshCommand, Session};
 
 /// Between two looks at who leads.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// The options of `skein member add`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Add {
+    /// The peer address of the running node, by host name or IP address
+    #[arg(value_name = "HOST:PORT", value_parser = peer_url)]
+    peer: String,
+}
+
+/// The options of `skein member update`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Update {
+    /// Its name, or its id
+    member: String,
+    /// Its new peer address, by host name or IP address
+    #[arg(value_name = "HOST:PORT", value_parser = peer_url)]
+    peer: String,
+}
 
 /// The options of `skein member remove`.
 #[derive(Debug, clap::Args)]
@@ -42,6 +62,45 @@ pub(crate) struct Promote {
 pub(crate) struct MoveLeader {
     /// The name or id of the voter that is to lead
     to: String,
+}
+
+/// The URL of `HOST:PORT`, which may have `http://` or `https://` already. The leader checks the host.
+fn peer_url(text: &str) -> Result<String, &'static str> {
+    let (scheme, address) = text.split_once("://").unwrap_or(("http", text));
+    let address = address.trim_end_matches('/');
+    let is_valid =
+        |(host, port): (&str, &str)| !host.is_empty() && port.parse::<NonZeroU16>().is_ok();
+    if matches!(scheme, "http" | "https") && address.rsplit_once(':').is_some_and(is_valid) {
+        Ok(format!("{scheme}://{address}"))
+    } else {
+        Err("expected HOST:PORT, such as n2.example.com:2380 or 10.0.0.2:2380")
+    }
+}
+
+impl MeshCommand for Add {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+        let request = MemberAddRequest {
+            peer_ur_ls: vec![self.peer],
+            is_learner: true,
+        };
+        let response = session.store().member_add(request).await;
+        let response = response.map_err(|error| refusal(error, &Member::default()))?;
+        let added = response.member.unwrap_or_default();
+        output.show(&ChangeReport::of("added", &added, &response.members))
+    }
+}
+
+impl MeshCommand for Update {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+        let member = choose(&list(session).await?, &self.member)?;
+        let request = MemberUpdateRequest {
+            id: member.id,
+            peer_ur_ls: vec![self.peer],
+        };
+        let response = session.store().member_update(request).await;
+        let members = response.map_err(|error| refusal(error, &member))?.members;
+        output.show(&ChangeReport::of("updated", &member, &members))
+    }
 }
 
 impl MeshCommand for Remove {
@@ -176,7 +235,7 @@ struct Named {
     id: NodeId,
 }
 
-/// What `remove` and `promote` answer.
+/// The result of `add`, `update`, `remove` and `promote`.
 #[derive(Debug, Serialize)]
 struct ChangeReport {
     change: &'static str,
@@ -212,6 +271,11 @@ impl Report for ChangeReport {
                 "{name} ({id}) is no longer a member; it serves the config that it has until it is \
                  stopped, and joins anew only with an empty data directory"
             )?,
+            "added" => writeln!(
+                out,
+                "{name} ({id}) is a learner; it votes once it has caught up"
+            )?,
+            "updated" => writeln!(out, "{name} ({id}) has the new peer address")?,
             _ => writeln!(out, "{name} ({id}) votes now")?,
         }
         let Self {
@@ -260,6 +324,20 @@ mod tests {
             name: name.to_owned(),
             is_learner,
             ..Member::default()
+        }
+    }
+
+    #[test]
+    fn a_peer_is_named_by_host_or_ip_with_or_without_a_scheme() {
+        for (given, url) in [
+            ("n2.example.com:2380", "http://n2.example.com:2380"),
+            ("https://n2:2380/", "https://n2:2380"),
+            ("[::1]:2380", "http://[::1]:2380"),
+        ] {
+            assert_eq!(peer_url(given).as_deref(), Ok(url));
+        }
+        for bad in ["", "n2", ":2380", "n2:0", "n2:peer", "ftp://n2:2380"] {
+            assert!(peer_url(bad).is_err(), "{bad}");
         }
     }
 

@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::options::Options;
 use crate::output::Output;
 
-/// How long one endpoint may take to accept a connection, unless the whole deadline is shorter.
+/// How long one of several endpoints may take to accept a connection, unless the whole deadline is shorter.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A command that talks to the mesh.
@@ -53,7 +53,9 @@ pub(crate) fn run(
     // One type for all commands: each would be built with a runtime of its own otherwise.
     let work: Pin<Box<dyn Future<Output = Result<(), Failure>> + '_>> = Box::pin(async {
         let session = Session::open(options)?;
-        command.run(&session, output).await
+        let result = command.run(&session, output).await;
+        session.report_failover(output);
+        result
     });
     let done = runtime.block_on(work);
     // Who gives up does not wait for a file that is still read.
@@ -76,6 +78,15 @@ impl Session {
             tls,
             namespace,
         })
+    }
+
+    /// Names the endpoint that responded, if it was not the first.
+    fn report_failover(&self, output: &mut Output<'_>) {
+        if let Some(failover) = self.client.last_failover() {
+            let skipped: Vec<_> = failover.skipped.iter().map(ToString::to_string).collect();
+            let (endpoint, skipped) = (failover.endpoint, skipped.join("; "));
+            output.note(&format!("answered by {endpoint}; skipped {skipped}"));
+        }
     }
 
     /// The endpoints, in the order in which they are tried.
@@ -208,9 +219,14 @@ fn connect(
     tls: Option<Dialer>,
     credentials: Option<Credentials>,
 ) -> Result<Client, Failure> {
+    let connect_timeout = match endpoints {
+        // There is no other to try. Ending early shows that nothing was sent.
+        [_] => timeout - timeout / 10,
+        _ => timeout.min(CONNECT_TIMEOUT),
+    };
     let options = ClientOptions {
         deadline: timeout,
-        connect_timeout: timeout.min(CONNECT_TIMEOUT),
+        connect_timeout,
         tls,
         credentials,
     };

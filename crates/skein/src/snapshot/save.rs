@@ -103,7 +103,14 @@ impl Save {
         output: &mut Output<'_>,
     ) -> Result<(SnapshotReport, UnfinishedFile), Failure> {
         let mut all = Vec::new();
-        for endpoint in session.endpoints() {
+        let mut endpoints = session.endpoints().to_vec();
+        // With --local the order says whose copy is wanted.
+        if !self.local
+            && let Some(first) = session.store().select_endpoint().await
+        {
+            endpoints.rotate_left(first);
+        }
+        for endpoint in &endpoints {
             let client = session.at(endpoint)?;
             match self.save_from(&client, endpoint, output).await {
                 Ok(saved) => return Ok(saved),
