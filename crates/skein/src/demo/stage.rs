@@ -343,9 +343,8 @@ impl Stage {
     }
 
     async fn apply(&self, text: &str) -> Result<(), Failure> {
-        let resources = proxy_config::parse_documents("demo", text).map_err(|faults| {
-            Failure::refused(faults.iter().map(FaultLine::from).collect())
-        })?;
+        let resources = proxy_config::parse_documents("demo", text)
+            .map_err(|faults| Failure::refused(faults.iter().map(FaultLine::from).collect()))?;
         let documents = resources.iter().map(|resource| v1::Document {
             source: "demo".to_owned(),
             json: resource.canonical_json().into(),
