@@ -476,3 +476,57 @@ fn a_snapshot_needs_the_data_keys_of_its_mesh() {
         answers(&mesh, 0, 0)
     });
 }
+
+#[test]
+fn an_unusable_file_of_a_cluster_is_reported_until_it_is_fixed() {
+    let mesh = Mesh::start(1);
+    let (node, file) = (&mesh.nodes[0], mesh.dir.path().join("typo.pem"));
+    let cluster = json!({
+        "kind": "Cluster", "name": "app", "endpoints": [node.at(SECURE).to_string()],
+        "tls": {"trusted_ca": file},
+    });
+    let ran = mesh.try_apply(&cluster.to_string(), &["--wait"]);
+    assert_ne!(ran.code, 0, "{}", ran.stdout);
+    assert!(
+        ran.stderr.contains("typo.pem: No such file"),
+        "{}",
+        ran.stderr
+    );
+    let status = || node.status_of("n1").expect("a status").to_string();
+    assert!(status().contains("typo.pem"), "{}", status());
+    assert_eq!(node.metric("cluster_ssl_refused{"), 1.0);
+    until("the error is logged", || node.log().contains("typo.pem"));
+
+    let ca = Authority::new(mesh.dir.path(), "ca");
+    std::fs::copy(ca.ca(), &file).expect("copied");
+    mesh.wait_synced();
+    assert!(!status().contains("typo.pem"), "{}", status());
+    assert_eq!(node.metric("cluster_ssl_refused{"), 0.0);
+}
+
+#[test]
+fn a_certificate_without_alternative_names_is_logged_with_the_fix() {
+    let mesh = Mesh::start(1);
+    let ca = Authority::new(mesh.dir.path(), "ca");
+    let pair = ca.issue_with("old", &[], |parameters| {
+        parameters.subject_alt_names.clear()
+    });
+    // As a Windows editor saves them.
+    for file in [&pair.cert, &pair.key] {
+        let text = std::fs::read_to_string(file).expect("read");
+        std::fs::write(file, format!("\u{feff}{}", text.replace('\n', "\r\n"))).expect("written");
+    }
+    mesh.apply(&format!(
+        "{}\n---\n{}",
+        pair.secret("shop"),
+        config(&mesh, &ca)
+    ));
+    assert!(!answers(&mesh, 0, 0));
+    until("the handshake is logged with the command", || {
+        mesh.nodes[0].log().lines().any(|line| {
+            line.contains("handshake with an upstream failed")
+                && line.contains("no subject alternative names")
+                && line.contains("`openssl x509 -req")
+        })
+    });
+}
