@@ -216,7 +216,8 @@ fn both_ports_and_users_together_let_in_whoever_has_both_a_certificate_and_a_pas
         assert_eq!(got.stdout, "one\n");
     }
     let nobody = mesh.skein(&["get", "n1"]).exits(1).stderr;
-    assert!(nobody.contains("user name is empty"), "{nobody}");
+    // Without a token the caller is the Common Name of its certificate, which is not a user here.
+    assert!(nobody.contains("permission denied"), "{nobody}");
     let wrong = mesh.skein(&["get", "n1", "--user", "root:wrong"]);
     let wrong = wrong.exits(1).stderr;
     assert!(wrong.contains("authentication failed"), "{wrong}");
@@ -235,7 +236,7 @@ fn both_ports_and_users_together_let_in_whoever_has_both_a_certificate_and_a_pas
     let file = file.to_str().expect("UTF-8");
     let save = ["snapshot", "save", file, "-o", "json"];
     let refused = mesh.skein(&save).exits(1).stderr;
-    assert!(refused.contains("user name is empty"), "{refused}");
+    assert!(refused.contains("permission denied"), "{refused}");
     let saved = mesh.skein(&[&save[..], &root].concat()).ok().json();
     assert_eq!(saved["keys"], 3);
     let status = skein(&["snapshot", "status", file, "-o", "json"]);
