@@ -19,8 +19,8 @@ const FSYNC: Duration = Duration::from_millis(400);
 const TERMS_PER_FAILOVER_MAX: u64 = 3;
 
 /// Forms a mesh of three whose members reach each other only through delaying relays.
-async fn distant_mesh() -> (Mesh, Vec<DelayingRelay>) {
-    let mesh = Mesh::strangers(3, Options::default()).await;
+async fn distant_mesh(options: Options) -> (Mesh, Vec<DelayingRelay>) {
+    let mesh = Mesh::strangers(3, options).await;
     let (mut members, mut relays) = (Vec::new(), Vec::new());
     for node in mesh.running() {
         let relay = DelayingRelay::to(node.addr, ROUND_TRIP).await;
@@ -65,7 +65,7 @@ async fn fail_over(mesh: &mut Mesh) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_round_trips_cause_no_election_and_fail_no_request() {
-    let (mesh, _relays) = distant_mesh().await;
+    let (mesh, _relays) = distant_mesh(Options::default()).await;
     let leader = mesh.leading().await;
     let term = leader.store.status().term;
     // Idle for longer than any election timeout, so that only heartbeats keep the leader in office.
@@ -89,14 +89,14 @@ async fn long_round_trips_cause_no_election_and_fail_no_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_leader_is_replaced_over_long_round_trips() {
-    let (mut mesh, _relays) = distant_mesh().await;
+    let (mut mesh, _relays) = distant_mesh(Options::default()).await;
     // Its relay goes on accepting connections, so only its silence shows that it is gone.
     fail_over(&mut mesh).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_transferred_over_long_round_trips() {
-    let (mesh, _relays) = distant_mesh().await;
+    let (mesh, _relays) = distant_mesh(Options::default()).await;
     let leader = mesh.leader().await;
     let (old, new) = (mesh.node(leader), mesh.node((leader + 1) % 3));
     let term = old.store.status().term;
@@ -126,13 +126,13 @@ impl Disk for SlowDisk {
     }
 }
 
-async fn mesh_on_slow_disks() -> Mesh {
+async fn mesh_on_slow_disks(size: usize) -> Mesh {
     let disk = Arc::new(SlowDisk::default());
     let options = Options {
         disk: Some(disk.clone()),
         ..Options::default()
     };
-    let mesh = Mesh::form(3, options).await;
+    let mesh = Mesh::form(size, options).await;
     mesh.put("formed", "yes").await;
     mesh.settle().await;
     disk.is_slow.store(true, Ordering::Relaxed);
@@ -141,7 +141,7 @@ async fn mesh_on_slow_disks() -> Mesh {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_disks_cause_no_election_and_fail_no_request() {
-    let mesh = mesh_on_slow_disks().await;
+    let mesh = mesh_on_slow_disks(3).await;
     let leader = mesh.leading().await;
     let term = leader.store.status().term;
     for _ in 0..4 {
@@ -161,6 +161,22 @@ async fn slow_disks_cause_no_election_and_fail_no_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_leader_is_replaced_on_slow_disks() {
-    let mut mesh = mesh_on_slow_disks().await;
+    fail_over(&mut mesh_on_slow_disks(3).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_leader_of_five_is_replaced_on_slow_disks() {
+    fail_over(&mut mesh_on_slow_disks(5).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_leader_is_replaced_over_long_round_trips_on_slow_disks() {
+    let disk = Arc::new(SlowDisk::default());
+    let options = Options {
+        disk: Some(disk.clone()),
+        ..Options::default()
+    };
+    let (mut mesh, _relays) = distant_mesh(options).await;
+    disk.is_slow.store(true, Ordering::Relaxed);
     fail_over(&mut mesh).await;
 }
