@@ -27,6 +27,8 @@ const MAY_BE_OLDER: &str = "clients may read an older state than before the disk
 const PAUSE_MS: u64 = 80;
 /// So many of the revisions that were read are looked up afterwards.
 const LOOKED_UP_MAX: usize = 500;
+/// Lookups in flight. One at a time would take minutes with a long round trip.
+const LOOKUPS_AT_ONCE: usize = 16;
 
 /// The value that one transaction gives to all keys.
 #[derive(Debug, Clone, Copy)]
@@ -158,23 +160,37 @@ async fn read(at: usize, node: Place, world: World) -> Vec<Local> {
 
 /// What the store says of some of the revisions that were read, as far as they are not compacted.
 async fn look_up(world: &World, copies: &[Local]) -> anyhow::Result<BTreeMap<i64, Rows>> {
+    let step = copies.len().div_ceil(LOOKED_UP_MAX).max(1);
+    let some = copies.iter().step_by(step);
+    let revisions: Vec<i64> = some.map(|copy| copy.revision).collect();
+    let shares = revisions.chunks(revisions.len().div_ceil(LOOKUPS_AT_ONCE).max(1));
+    let tasks: Vec<_> = shares
+        .map(|share| read_revisions(world.clone(), share.to_vec()))
+        .collect();
+    let mut truth = BTreeMap::new();
+    for found in together(tasks).await? {
+        truth.extend(found?);
+    }
+    Ok(truth)
+}
+
+/// Reads these revisions one after another, once all faults are over.
+async fn read_revisions(world: World, revisions: Vec<i64>) -> anyhow::Result<BTreeMap<i64, Rows>> {
     let store = world.store(&world.nodes)?;
     let until = world.healed().await;
     let mut truth = BTreeMap::new();
-    let step = copies.len().div_ceil(LOOKED_UP_MAX).max(1);
-    let some = copies.iter().step_by(step);
-    for copy in some.take_while(|_| world.clock.now() < until) {
-        let request = RangeRequest {
-            revision: copy.revision,
-            ..all()
-        };
+    for revision in revisions {
+        if world.clock.now() >= until {
+            break;
+        }
+        let request = RangeRequest { revision, ..all() };
         loop {
             match store.client().range(request.clone()).await {
-                Ok(answer) => _ = truth.insert(copy.revision, rows(answer.kvs)),
+                Ok(answer) => _ = truth.insert(revision, rows(answer.kvs)),
                 Err(ClientError::Answered { message, .. }) => {
                     // Else it is compacted.
                     if message == errors::future_revision().message() {
-                        truth.insert(copy.revision, Rows::new());
+                        truth.insert(revision, Rows::new());
                     }
                 }
                 Err(_) if world.again(until).await => continue,
