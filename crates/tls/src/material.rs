@@ -143,10 +143,11 @@ pub(crate) fn roots(
     purposes: &[Purpose],
 ) -> Result<Arc<RootCertStore>, Fault> {
     let mut roots = RootCertStore::empty();
+    let mut excluded = Vec::new();
     for (index, entry) in certificates(file, read, WANTED_CA)?.into_iter().enumerate() {
         let number = index + 1;
         if !purposes.iter().all(|purpose| entry.allows(*purpose)) {
-            tracing::warn!(%file, number, "a CA is not trusted: its trust settings exclude this use");
+            excluded.push(number);
             continue;
         }
         let malformed = |_| file.fault(format!("certificate {number} is malformed"), WANTED_CA);
@@ -157,6 +158,9 @@ pub(crate) fn roots(
             "the trust settings of its TRUSTED CERTIFICATE blocks exclude this use",
             "give another CA, or remove the settings with `openssl x509 -in FILE`",
         ));
+    }
+    if !excluded.is_empty() {
+        tracing::warn!(%file, numbers = ?excluded, "some CAs are not trusted: their trust settings exclude this use");
     }
     Ok(Arc::new(roots))
 }
