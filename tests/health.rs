@@ -1,5 +1,7 @@
 //! Health by gossip: each node probes its share, all nodes know, and routing follows.
 
+mod many_clusters;
+
 use std::net::{SocketAddr, TcpListener};
 
 use crate::harness::{Mesh, Upstream, get, until, until_some};
@@ -229,4 +231,47 @@ fn a_dead_endpoint_is_told_of(field: &str, words: &str) {
         is_told_of(dead)
     });
     assert!(!is_told_of(well.address));
+}
+
+#[test]
+fn a_new_endpoint_gets_no_traffic_until_a_probe_passes() {
+    let mesh = Mesh::start(1);
+    let node = &mesh.nodes[0];
+    let old = Upstream::start("old", (mesh.subnet.ip(101), 8000));
+    let new = Upstream::start("new", (mesh.subnet.ip(102), 8000));
+    new.fall_sick();
+    // The new endpoint fails its probes, but never often enough to become unhealthy.
+    let apply = |endpoints: &[SocketAddr], statuses: &str| {
+        let probe = format!(
+            "unhealthy_after: 100000, hold_new_endpoints: true, healthy_statuses: {statuses}"
+        );
+        mesh.apply(&config(endpoints).replace("unhealthy_after: 2", &probe));
+    };
+    let explained = || node.skein(&["explain", "/"]).ok().stdout;
+    apply(&[old.address], "[200]");
+    wait_verdict(&mesh, old.address, "healthy");
+    apply(&[old.address, new.address], "[200]");
+    let held = format!(
+        "{} weight 1: unknown, held back until a probe passes",
+        new.address
+    );
+    assert!(explained().contains(&held), "{}", explained());
+    for _ in 0..20 {
+        assert_eq!(get(node.at(8080), "any", "/").unwrap().status, 200);
+    }
+    assert_eq!(new.requests(), 0);
+    apply(&[old.address, new.address], "[2xx, 503]");
+    until("the new endpoint is used", || {
+        get(node.at(8080), "any", "/").is_ok_and(|response| response.body.starts_with("new "))
+    });
+    assert!(
+        explained().contains("expecting 200-299 or 503"),
+        "{}",
+        explained()
+    );
+    assert!(
+        !explained().contains("held back until a probe"),
+        "{}",
+        explained()
+    );
 }

@@ -280,6 +280,8 @@ mod tests {
             timeout: Duration::from_secs(1),
             unhealthy_after: 1,
             healthy_after: 1,
+            healthy_statuses: Box::default(),
+            hold_new_endpoints: false,
         };
         let mut shares = Shares::new(NodeId(1), Prober::new());
         for name in ["old.example", "new.example"] {

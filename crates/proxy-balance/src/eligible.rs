@@ -42,6 +42,9 @@ impl Eligible {
     ///
     /// A priority is a level; where the cluster prefers `zone`, it is two: that zone's endpoints,
     /// then the others.
+    ///
+    /// Endpoints that are held back take no part in any of this, unless there are no others: a node
+    /// that has just started knows no verdict, and must serve all the same.
     pub fn new(cluster: &Cluster, fitness: &Fitness, zone: Option<&str>) -> Self {
         let all: Vec<usize> = (0..cluster.endpoints.len()).collect();
         Self::among(cluster, &all, fitness, zone)
@@ -54,6 +57,13 @@ impl Eligible {
         fitness: &Fitness,
         zone: Option<&str>,
     ) -> Self {
+        let mut admitted = places.to_vec();
+        admitted.retain(|place| !fitness.is_held(*place));
+        let places = if admitted.is_empty() {
+            places
+        } else {
+            &admitted
+        };
         let rank = |endpoint: &Endpoint| {
             let far = cluster.prefer_zone && zone.is_some() && endpoint.zone.as_deref() != zone;
             (endpoint.priority, far)

@@ -12,7 +12,11 @@ use proxy_config::compiled::{Cluster, Endpoint};
 /// For each endpoint of a cluster, in the cluster's order: whether nothing speaks against it. Cheap
 /// to clone, and to compare: a balancer's tables need be made anew only if this differs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fitness(Arc<[bool]>);
+pub struct Fitness {
+    fit: Arc<[bool]>,
+    /// The places of the new endpoints that have not passed a probe yet, ascending.
+    held: Arc<[usize]>,
+}
 
 impl Fitness {
     /// The endpoints of `cluster` that `view` does not call unhealthy, without those that are
@@ -24,11 +28,29 @@ impl Fitness {
             let healthy = health.copied().unwrap_or_default() != Health::Unhealthy;
             healthy && !ejected(endpoint.address)
         };
-        Self(cluster.endpoints.iter().map(fit).collect())
+        Self {
+            fit: cluster.endpoints.iter().map(fit).collect(),
+            held: Arc::default(),
+        }
+    }
+
+    /// The same, with the endpoints of `cluster` that `is_new` picks held back.
+    pub fn holding(self, cluster: &Cluster, is_new: impl Fn(SocketAddr) -> bool) -> Self {
+        let endpoints = cluster.endpoints.iter().enumerate();
+        let held = endpoints.filter(|(_, endpoint)| is_new(endpoint.address));
+        Self {
+            held: held.map(|(place, _)| place).collect(),
+            ..self
+        }
+    }
+
+    /// Whether the endpoint at this place has yet to pass its first probe.
+    pub fn is_held(&self, index: usize) -> bool {
+        self.held.binary_search(&index).is_ok()
     }
 
     /// Whether nothing speaks against the endpoint at this place.
     pub fn is_fit(&self, index: usize) -> bool {
-        self.0.get(index).copied().unwrap_or(false)
+        self.fit.get(index).copied().unwrap_or(false)
     }
 }

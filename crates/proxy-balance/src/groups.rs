@@ -96,6 +96,13 @@ impl Groups {
         self.list.iter()
     }
 
+    /// Whether the endpoint at `place` is kept out of the group for `subset` until it passes a probe.
+    pub fn is_held(&self, subset: Option<&Labels>, place: usize) -> bool {
+        let group = self.number(subset).and_then(|number| self.group(number));
+        let is_used = |group: &Eligible| group.indices().any(|used| used == place);
+        self.fitness.is_held(place) && !group.is_some_and(is_used)
+    }
+
     /// Whether this is still true of the same cluster when its endpoints are as fit as this: then
     /// nothing need be made anew.
     pub fn hold(&self, fitness: &Fitness) -> bool {

@@ -3,6 +3,7 @@
 //! Owns the shape and its words. Never probes.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +38,20 @@ pub struct Probe {
     pub unhealthy_after: u32,
     /// So many successes in a row make it healthy again.
     pub healthy_after: u32,
+    /// The statuses that pass an HTTP probe; empty: any 2xx.
+    pub healthy_statuses: Box<[RangeInclusive<u16>]>,
+    /// Whether an endpoint is kept from traffic until it is first found healthy.
+    pub hold_new_endpoints: bool,
+}
+
+impl Probe {
+    /// Whether a response with this status passes an HTTP probe.
+    pub fn accepts(&self, status: u16) -> bool {
+        match &*self.healthy_statuses {
+            [] => (200..=299).contains(&status),
+            ranges => ranges.iter().any(|range| range.contains(&status)),
+        }
+    }
 }
 
 impl fmt::Display for Probe {
@@ -51,6 +66,13 @@ impl fmt::Display for Probe {
             }
             ProbeKind::Tcp => f.write_str("a connection")?,
         }
+        for (index, range) in self.healthy_statuses.iter().enumerate() {
+            f.write_str(if index == 0 { " expecting " } else { " or " })?;
+            match (range.start(), range.end()) {
+                (first, last) if first == last => write!(f, "{first}")?,
+                (first, last) => write!(f, "{first}-{last}")?,
+            }
+        }
         let Self {
             unhealthy_after,
             healthy_after,
@@ -60,14 +82,18 @@ impl fmt::Display for Probe {
         write!(
             f,
             " every {every}, {timeout} for each: {unhealthy_after} failures in a row make it unhealthy, {healthy_after} successes healthy"
-        )
+        )?;
+        if self.hold_new_endpoints {
+            f.write_str("; new endpoints are held back until they pass")?;
+        }
+        Ok(())
     }
 }
 
 /// What a probe sends and expects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProbeKind {
-    /// `GET path`; any 2xx is healthy.
+    /// `GET path`; the status decides.
     Http {
         /// The path.
         path: Box<str>,

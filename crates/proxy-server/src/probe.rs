@@ -283,13 +283,14 @@ struct Watched {
 
 impl Watched {
     /// Probes until aborted. A panic ends a round, not the watch: nobody would see this endpoint
-    /// die. The next round begins at random as the first did, thus not in a hot loop.
+    /// die. The next round begins after a pause, thus not in a hot loop.
     async fn run_on(self) {
         loop {
             let run = AssertUnwindSafe(self.run()).catch_unwind();
             if run.await.is_err() {
                 let EndpointKey { cluster, address } = &self.endpoint;
                 tracing::error!(%cluster, %address, "a probe panicked; it begins anew");
+                tokio::time::sleep(self.probe.every.min(FIRST_WITHIN)).await;
             }
         }
     }
@@ -303,7 +304,10 @@ impl Watched {
         } = self.probe;
         let inherited = self.desk.verdict(&self.endpoint);
         let mut threshold = Threshold::new(unhealthy_after, healthy_after, inherited);
-        tokio::time::sleep(every.min(FIRST_WITHIN).mul_f32(rand::random())).await;
+        // Held endpoints are probed at once, or after a start the first to pass would get all traffic.
+        if !self.probe.hold_new_endpoints || inherited.is_some() {
+            tokio::time::sleep(every.min(FIRST_WITHIN).mul_f32(rand::random())).await;
+        }
         let mut is_spread = false;
         loop {
             let begun = Instant::now();
@@ -314,7 +318,7 @@ impl Watched {
             is_spread |= spreads;
             let most = if spreads { every } else { every / JITTER };
             let jitter = most.mul_f32(rand::random());
-            tokio::time::sleep_until(begun + every.saturating_sub(jitter)).await;
+            tokio::time::sleep_until(begun + every - jitter).await;
         }
     }
 

@@ -7,6 +7,7 @@
 
 mod agenda;
 mod found;
+mod hold;
 mod news;
 mod sweeps;
 mod watch;
@@ -29,6 +30,7 @@ use tokio::sync::{oneshot, watch as channel};
 use crate::upstream::{Bell, ClusterShared, Ejections, Members, eligible_since};
 use agenda::{Agenda, Urgency};
 use found::Found;
+use hold::Passed;
 pub use news::Moves;
 pub(crate) use news::News;
 use sweeps::Sweeps;
@@ -142,6 +144,7 @@ struct Known {
     shared: Arc<ClusterShared>,
     /// Where outliers are looked for.
     watch: Option<Watch>,
+    passed: Passed,
 }
 
 impl Keeper {
@@ -202,6 +205,7 @@ impl Keeper {
                 let Some(known) = self.known.get_mut(change.cluster) else {
                     continue;
                 };
+                known.passed.update(&known.cluster, &self.health);
                 known.release_recovered(&before, &self.health);
                 if known.cluster.probe.is_some() && !known.holds(&self.health) {
                     self.agenda.add(change.cluster.clone(), known.urgency());
@@ -235,20 +239,25 @@ impl Keeper {
             if let Some(cluster) = change.now
                 && let Some(shared) = clusters.get(&cluster.key)
             {
-                self.enter(cluster, shared, left.and_then(|left| left.watch));
+                self.enter(cluster, shared, left);
             }
         }
     }
 
     /// A cluster of the config is new, or compiled anew.
-    fn enter(&mut self, cluster: &Arc<Cluster>, shared: &Arc<ClusterShared>, watch: Option<Watch>) {
+    fn enter(&mut self, cluster: &Arc<Cluster>, shared: &Arc<ClusterShared>, left: Option<Known>) {
         self.found.enter(cluster);
-        let known = Known {
+        let (watch, passed) = left
+            .map(|left| (left.watch, left.passed))
+            .unwrap_or_default();
+        let mut known = Known {
             origin: cluster.clone(),
             cluster: self.found.complete(cluster),
             shared: shared.clone(),
             watch,
+            passed,
         };
+        known.passed.update(&known.cluster, &self.health);
         let urgency = known.urgency().min(Urgency::Awaited);
         self.agenda.add(cluster.key.clone(), urgency);
         self.known.insert(cluster.key.clone(), known);
@@ -275,6 +284,7 @@ impl Keeper {
             return;
         }
         known.cluster = cluster;
+        known.passed.update(&known.cluster, &self.health);
         self.agenda.add(key.clone(), known.urgency());
         self.watch_on(key);
     }
@@ -365,10 +375,11 @@ impl Known {
             watch.is_some_and(|watch| watch.is_ejected(address))
         };
         // What a probe saw that is no more is of no account: nobody would correct it.
-        match &self.cluster.probe {
+        let fitness = match &self.cluster.probe {
             Some(_) => Fitness::new(&self.cluster, health, ejected),
             None => Fitness::new(&self.cluster, &HealthView::default(), ejected),
-        }
+        };
+        self.passed.apply(&self.cluster, fitness)
     }
 
     /// Ends the ejections of those that were unhealthy and are not any more, as probes say: they saw

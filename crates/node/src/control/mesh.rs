@@ -128,6 +128,11 @@ impl Live for Known<'_> {
         self.service.0.proxy.panics(&cluster.key, subset)
     }
 
+    fn is_held(&self, cluster: &Cluster, subset: Option<&Labels>, endpoint: &Endpoint) -> bool {
+        let proxy = &self.service.0.proxy;
+        proxy.is_held(&cluster.key, subset, endpoint.address)
+    }
+
     fn hashed_to(
         &self,
         cluster: &Cluster,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::tls::{self, Secrets};
 use super::time;
+use super::tls::{self, Secrets};
 use crate::compiled::{ClusterTls, Probe, ProbeKind, UpstreamHttp};
 use crate::resource::{ClusterSpec, ProbeSpec};
 
@@ -57,6 +57,7 @@ fn probe(spec: &ProbeSpec) -> Probe {
         },
         (None, None) => ProbeKind::Tcp,
     };
+    let statuses = spec.healthy_statuses.iter().flatten();
     Probe {
         kind,
         http: UpstreamHttp::H1,
@@ -69,5 +70,7 @@ fn probe(spec: &ProbeSpec) -> Probe {
         timeout: time(spec.timeout, PROBE_TIMEOUT),
         unhealthy_after: spec.unhealthy_after.unwrap_or(UNHEALTHY_AFTER),
         healthy_after: spec.healthy_after.unwrap_or(HEALTHY_AFTER),
+        healthy_statuses: statuses.map(|range| range.0.clone()).collect(),
+        hold_new_endpoints: spec.hold_new_endpoints.unwrap_or(false),
     }
 }

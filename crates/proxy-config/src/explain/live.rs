@@ -43,6 +43,11 @@ pub trait Live {
         false
     }
 
+    /// Whether the endpoint gets none of this subset's traffic because no probe has passed yet.
+    fn is_held(&self, _cluster: &Cluster, _subset: Option<&Labels>, _endpoint: &Endpoint) -> bool {
+        false
+    }
+
     /// Where the hash of a request leads in a cluster that hashes; without one: of a connection.
     fn hashed_to(
         &self,

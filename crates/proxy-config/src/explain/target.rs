@@ -132,6 +132,9 @@ pub struct ExplainedEndpoint {
     /// It is not in the subset that the route wants.
     #[serde(default)]
     pub left_out: bool,
+    /// It gets no traffic until a probe first finds it healthy (`hold_new_endpoints`).
+    #[serde(default)]
+    pub held: bool,
     /// Its health.
     pub health: EndpointHealth,
 }
@@ -182,7 +185,7 @@ impl ExplainedTarget {
         !self.endpoints.iter().any(|endpoint| {
             let health = &endpoint.health;
             let is_sound = health.verdict != Verdict::Unhealthy && health.ejected.is_none();
-            !endpoint.left_out && (is_sound || self.panic_threshold > 0)
+            !endpoint.left_out && !endpoint.held && (is_sound || self.panic_threshold > 0)
         })
     }
 }
@@ -192,8 +195,11 @@ pub(super) fn targets(
     request: Option<&Hashable<'_>>,
     live: &dyn Live,
 ) -> Vec<ExplainedTarget> {
-    let endpoint =
-        |cluster: &Cluster, chosen: Option<&Labels>, endpoint: &Endpoint| ExplainedEndpoint {
+    let target = |(target, weight): (&SplitTarget, u32)| {
+        let cluster = &live.cluster(&target.cluster);
+        let subset = target.subset.as_ref();
+        let (told, chosen) = subset.map_or((None, None), |wanted| told_subset(cluster, wanted));
+        let endpoint = |endpoint: &Endpoint| ExplainedEndpoint {
             address: endpoint.label(),
             weight: endpoint.weight,
             zone: endpoint.zone.as_deref().map(str::to_owned),
@@ -201,12 +207,9 @@ pub(super) fn targets(
             labels: endpoint.labels.to_string(),
             source: (endpoint.source != Source::Config).then(|| endpoint.source.to_string()),
             left_out: chosen.is_some_and(|chosen| !chosen.are_in(&endpoint.labels)),
+            held: live.is_held(cluster, subset, endpoint),
             health: live.health(cluster, endpoint),
         };
-    let target = |(target, weight): (&SplitTarget, u32)| {
-        let cluster = &live.cluster(&target.cluster);
-        let subset = target.subset.as_ref();
-        let (told, chosen) = subset.map_or((None, None), |wanted| told_subset(cluster, wanted));
         ExplainedTarget {
             subset: told,
             cluster: cluster.name.to_string(),
@@ -235,11 +238,7 @@ pub(super) fn targets(
             probe: cluster.probe.as_ref().map(ToString::to_string),
             outlier: cluster.outlier.as_ref().map(ToString::to_string),
             headers: ExplainedHeaders::new(&[("cluster", &cluster.headers)]),
-            endpoints: cluster
-                .endpoints
-                .iter()
-                .map(|e| endpoint(cluster, chosen, e))
-                .collect(),
+            endpoints: cluster.endpoints.iter().map(endpoint).collect(),
             origins: live.origins(cluster),
             unused: live.unused(cluster),
             hashed_to: match cluster.balance.is_hashing() {

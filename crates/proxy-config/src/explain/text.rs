@@ -267,6 +267,9 @@ impl fmt::Display for ExplainedEndpoint {
                 self.health.unhealthy_by.join(", ")
             )?;
         }
+        if self.held {
+            f.write_str(", held back until a probe passes")?;
+        }
         if let Some(share) = self.health.starting {
             write!(f, ", starting slowly ({share} % of its weight)")?;
         }

@@ -45,7 +45,7 @@ pub enum ProbeFault {
     /// The answer is not HTTP/1, or its head never ends.
     #[error("its answer is not HTTP/1")]
     NotHttp,
-    /// It answered, but not with 2xx.
+    /// It responded with a status that does not count as healthy.
     #[error("it answered {0}")]
     Status(u16),
     /// It broke the rules of HTTP/2, or reset the call.
@@ -109,12 +109,16 @@ pub(super) async fn observe(
             ProbeKind::Http { path, host } => {
                 let default = default_host(address, probe);
                 let host = host.as_deref().unwrap_or(&default);
-                match (probe.http, stream.alpn()) {
+                let status = match (probe.http, stream.alpn()) {
                     (UpstreamHttp::H2, _) | (UpstreamHttp::Auto, Some(Alpn::Http2)) => {
-                        http2::ask(stream, path, host).await
+                        http2::ask(stream, path, host).await?
                     }
-                    _ => ask(stream, path, host).await,
-                }
+                    _ => ask(stream, path, host).await?,
+                };
+                probe
+                    .accepts(status)
+                    .then_some(())
+                    .ok_or(ProbeFault::Status(status))
             }
         }
     };
@@ -156,7 +160,7 @@ fn other_end(stream: TcpStream) -> Result<TcpStream, ProbeFault> {
     Ok(stream)
 }
 
-async fn ask(mut stream: Stream, path: &str, host: &str) -> Result<(), ProbeFault> {
+async fn ask(mut stream: Stream, path: &str, host: &str) -> Result<u16, ProbeFault> {
     let request = format!(
         "GET {path} HTTP/1.1\r\nhost: {host}\r\nuser-agent: skein-probe\r\naccept: */*\r\n\
          connection: close\r\n\r\n"
@@ -167,10 +171,9 @@ async fn ask(mut stream: Stream, path: &str, host: &str) -> Result<(), ProbeFaul
     loop {
         while let Some(end) = head_end(&answer) {
             match status(&answer).ok_or(ProbeFault::NotHttp)? {
-                200..=299 => return Ok(()),
                 // An interim answer: the real one follows.
                 100 | 102..=199 => answer.drain(..end),
-                other => return Err(ProbeFault::Status(other)),
+                status => return Ok(status),
             };
         }
         if stream.read_buf(&mut answer).await? == 0 {
@@ -241,6 +244,8 @@ mod tests {
             timeout: Duration::from_secs(5),
             unhealthy_after: 1,
             healthy_after: 1,
+            healthy_statuses: Box::default(),
+            hold_new_endpoints: false,
         }
     }
 
@@ -282,6 +287,23 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn healthy_statuses_replace_the_default() {
+        let expecting = Probe {
+            healthy_statuses: [300..=399, 401..=401].into(),
+            ..http()
+        };
+        for (response, passes) in [
+            (&b"HTTP/1.1 399 X\r\n\r\n"[..], true),
+            (b"HTTP/1.1 401 X\r\n\r\n", true),
+            (b"HTTP/1.1 400 X\r\n\r\n", false),
+            (b"HTTP/1.1 200 X\r\n\r\n", false),
+        ] {
+            let result = probe(response, expecting.clone()).await.0;
+            assert_eq!(result.is_ok(), passes, "{result:?}");
+        }
+    }
+
+    #[tokio::test]
     async fn interim_answers_are_passed_over() {
         let answer = b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early\r\na: b\r\n\r\n\
             HTTP/1.1 200 OK\r\n\r\n";
@@ -312,7 +334,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_is_spoken_to_by_http2_is_probed_by_it() {
-        for (status, good) in [(204, true), (503, false)] {
+        for (status, good) in [(204, true), (404, true), (200, false), (503, false)] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
             let server = tokio::spawn(async move {
@@ -326,6 +348,7 @@ mod tests {
             });
             let probe = Probe {
                 http: UpstreamHttp::H2,
+                healthy_statuses: [204..=204, 400..=499].into(),
                 ..http()
             };
             let result = observe(address, &probe, &Callers::default()).await;

@@ -22,6 +22,8 @@ fn tcp(unhealthy_after: u32) -> Probe {
         timeout: Duration::from_secs(5),
         unhealthy_after,
         healthy_after: 2,
+        healthy_statuses: Box::default(),
+        hold_new_endpoints: false,
     }
 }
 

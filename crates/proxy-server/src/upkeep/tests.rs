@@ -232,3 +232,95 @@ async fn who_fails_in_a_row_is_ejected_until_probes_see_it_recover() {
     assert_eq!(chosen(&upstream), [0, 1]);
     assert_eq!(shared.ejections.read().active, []);
 }
+
+/// A cluster that holds new endpoints back, as its members change. Endpoints go by their ports.
+struct Holding {
+    upkeep: Upkeep,
+    config: Arc<CompiledConfig>,
+    clusters: SharedClusters,
+    _news: channel::Receiver<News>,
+}
+
+impl Holding {
+    fn config(ports: &[u16]) -> Arc<CompiledConfig> {
+        let endpoints: Vec<_> = ports
+            .iter()
+            .map(|port| format!("10.0.0.1:{port}"))
+            .collect();
+        config(&format!(
+            "{{kind: Cluster, name: web, endpoints: {endpoints:?}, \
+             probe: {{tcp: true, hold_new_endpoints: true}}}}"
+        ))
+    }
+
+    fn new() -> Self {
+        let (moved, _news) = channel::channel(News::default());
+        let config = Self::config(&[1]);
+        Self {
+            upkeep: Upkeep::start(moved).unwrap(),
+            clusters: shared(&config),
+            config,
+            _news,
+        }
+    }
+
+    async fn endpoints(&mut self, ports: &[u16]) -> Vec<u16> {
+        self.config = Self::config(ports);
+        self.in_use().await
+    }
+
+    async fn verdicts(&self, healthy: &[u16], unhealthy: &[u16]) -> Vec<u16> {
+        let healthy = healthy.iter().map(|port| (port, Health::Healthy));
+        let all = healthy.chain(unhealthy.iter().map(|port| (port, Health::Unhealthy)));
+        let verdicts = all.map(|(port, health)| (([10, 0, 0, 1], *port).into(), health));
+        self.upkeep.set_health(Arc::new(HealthView {
+            version: 1,
+            clusters: [("default/web".into(), verdicts.collect())].into(),
+        }));
+        self.in_use().await
+    }
+
+    async fn in_use(&self) -> Vec<u16> {
+        self.upkeep.adopt(&self.config, &self.clusters).await;
+        let members = self.clusters["default/web"].members.newest().unwrap();
+        let places = members.groups.group(Groups::WHOLE).unwrap().indices();
+        let endpoints = &members.cluster.endpoints;
+        places
+            .map(|place| endpoints[place].address.port())
+            .collect()
+    }
+}
+
+#[tokio::test]
+async fn a_new_endpoint_is_held_until_it_passes_and_never_again() {
+    let mut web = Holding::new();
+    assert_eq!(
+        web.endpoints(&[1, 2]).await,
+        [1, 2],
+        "nothing is known at the start"
+    );
+    assert_eq!(web.verdicts(&[1], &[]).await, [1]);
+    assert_eq!(web.verdicts(&[1, 2], &[]).await, [1, 2]);
+    assert_eq!(web.endpoints(&[1, 2, 3]).await, [1, 2]);
+    assert_eq!(
+        web.verdicts(&[], &[]).await,
+        [1, 2],
+        "verdicts that lapse hold nobody"
+    );
+    assert_eq!(web.verdicts(&[3], &[]).await, [1, 2, 3]);
+    assert_eq!(web.endpoints(&[2, 3]).await, [2, 3]);
+    assert_eq!(
+        web.endpoints(&[1, 2, 3]).await,
+        [2, 3],
+        "one that returns is new"
+    );
+    assert_eq!(web.endpoints(&[4, 5]).await, [4, 5], "there are no others");
+}
+
+#[tokio::test]
+async fn held_endpoints_neither_cause_panic_nor_are_used_in_it() {
+    let mut web = Holding::new();
+    web.endpoints(&[1, 2, 3, 4, 5]).await;
+    assert_eq!(web.verdicts(&[1], &[2, 3, 4, 5]).await, [1]);
+    assert_eq!(web.verdicts(&[], &[1, 2, 3, 4, 5]).await, [1]);
+}

@@ -37,6 +37,14 @@ pub(super) fn check(probe: &ProbeSpec, findings: &mut Findings) {
                 .into()
         },
     );
+    if let Some(statuses) = &probe.healthy_statuses {
+        findings.refuse_if(probe.http.is_none(), "probe.healthy_statuses", || {
+            "only an `http` probe gets a status; remove this field".into()
+        });
+        findings.refuse_if(statuses.is_empty(), "probe.healthy_statuses", || {
+            "no response would be healthy; list a status, or remove this field for 200-299".into()
+        });
+    }
     let hasty = |time: Time| time.0.as_millis() < PROBE_EVERY_MIN_MS;
     findings.refuse_if(probe.every.is_some_and(hasty), "probe.every", || {
         format!("too often; give at least {PROBE_EVERY_MIN_MS}ms")

@@ -140,6 +140,8 @@ mod tests {
             timeout: Duration::from_secs(5),
             unhealthy_after: 1,
             healthy_after: 1,
+            healthy_statuses: Box::default(),
+            hold_new_endpoints: false,
         };
         (
             observe(address, &probe, &Callers::default()).await,

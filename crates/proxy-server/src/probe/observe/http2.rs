@@ -11,21 +11,18 @@ use http::{Request, header};
 use super::ProbeFault;
 use crate::wire::Stream;
 
-/// `GET path`; any 2xx is good.
-pub(super) async fn ask(stream: Stream, path: &str, host: &str) -> Result<(), ProbeFault> {
+/// `GET path`; returns the status of the response.
+pub(super) async fn ask(stream: Stream, path: &str, host: &str) -> Result<u16, ProbeFault> {
     let url = url(&stream, host, path);
     on(stream, |send| get(send, url)).await
 }
 
-async fn get(send: SendRequest<Bytes>, url: String) -> Result<(), ProbeFault> {
+async fn get(send: SendRequest<Bytes>, url: String) -> Result<u16, ProbeFault> {
     let request = Request::get(url).header(header::USER_AGENT, "skein-probe");
     let request = request.header(header::ACCEPT, "*/*").body(());
     let request = request.map_err(|_| ProbeFault::NotHttp)?;
     let (response, _) = send.ready().await?.send_request(request, true)?;
-    match response.await?.status() {
-        status if status.is_success() => Ok(()),
-        status => Err(ProbeFault::Status(status.as_u16())),
-    }
+    Ok(response.await?.status().as_u16())
 }
 
 /// What is asked for, in the form that HTTP/2 wants.
@@ -35,10 +32,10 @@ pub(super) fn url(stream: &Stream, host: &str, path: &str) -> String {
 }
 
 /// Makes one call on this connection.
-pub(super) async fn on<F: Future<Output = Result<(), ProbeFault>>>(
+pub(super) async fn on<T, F: Future<Output = Result<T, ProbeFault>>>(
     stream: Stream,
     call: impl FnOnce(SendRequest<Bytes>) -> F,
-) -> Result<(), ProbeFault> {
+) -> Result<T, ProbeFault> {
     let (send, connection) = h2::client::handshake(stream).await?;
     let mut call = pin!(call(send));
     let ended = tokio::select! {
