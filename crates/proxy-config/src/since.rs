@@ -22,7 +22,18 @@ struct Addition {
 }
 
 /// All that was added since the first version.
-const ADDITIONS: &[Addition] = &[field_of_0_2("Cluster", "tls.pinned_sha256")];
+const ADDITIONS: &[Addition] = &[
+    field_of_0_2("Cluster", "forward_expect"),
+    field_of_0_2("Cluster", "limits.tunnels"),
+    field_of_0_2("Cluster", "max_response_head_size"),
+    field_of_0_2("Cluster", "max_response_headers"),
+    field_of_0_2("Cluster", "preserve_header_case"),
+    field_of_0_2("Cluster", "probe.healthy_statuses"),
+    field_of_0_2("Cluster", "probe.hold_new_endpoints"),
+    field_of_0_2("Cluster", "tls.pinned_sha256"),
+    field_of_0_2("Defaults", "lenient_urls"),
+    field_of_0_2("Listener", "lenient_urls"),
+];
 
 const fn field_of_0_2(kind: &'static str, path: &'static str) -> Addition {
     Addition {
