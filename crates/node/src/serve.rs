@@ -81,6 +81,17 @@ fn strangers(registry: &mut Registry) -> [Counter; 3] {
     ["client", "peer", "admin"].map(|port| family.get_or_create_owned(&[("port", port)]))
 }
 
+/// Adds the counters of connections that were closed for abuse: of the client port, and of the peer port.
+fn abusive(registry: &mut Registry) -> [Counter; 2] {
+    let family = Family::<[(&str, &str); 1], Counter>::default();
+    registry.register(
+        "skein_port_abusive_connections",
+        "Connections that were closed for flooding, or for holding memory that other clients need",
+        family.clone(),
+    );
+    ["client", "peer"].map(|port| family.get_or_create_owned(&[("port", port)]))
+}
+
 /// The ports that need the store for most of what they answer.
 pub(crate) struct Ports {
     parts: Arc<Parts>,
@@ -143,6 +154,7 @@ pub(crate) fn start(
     shutdown: &Shutdown,
 ) -> (Ports, Serving) {
     let [at_client, at_peer, at_admin] = strangers(&mut registry);
+    let [abusive_clients, abusive_peers] = abusive(&mut registry);
     let answers = Arc::new(NodeAnswers::new(parts, registry));
     let admin = AdminServer {
         node: answers.clone(),
@@ -165,7 +177,7 @@ pub(crate) fn start(
             tls: parts.certificates.client.clone(),
             calls_max: CLIENT_CALLS_MAX,
             strangers: at_client,
-            ..rpc::Port::plain(Speaks::Http2)
+            abusive: abusive_clients,
         },
         Arc::new(ports.client.clone()),
         shutdown,
@@ -178,7 +190,7 @@ pub(crate) fn start(
             tls: parts.certificates.peer.clone(),
             calls_max: PEER_CALLS_MAX,
             strangers: at_peer,
-            ..rpc::Port::plain(Speaks::Http2)
+            abusive: abusive_peers,
         },
         Arc::new(ports.peer.clone()),
         &peer_shutdown,
