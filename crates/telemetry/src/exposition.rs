@@ -82,6 +82,8 @@ fn to_prometheus(open_metrics: &str) -> String {
         } else if let Some((name, kind)) = rest("# TYPE ") {
             let (suffix, kind) = match kind {
                 "counter" => ("_total", kind),
+                // etcd has such gauges, which `promtool check metrics` accepts only without a type.
+                "gauge" if name.ends_with("_total") => ("", "untyped"),
                 "info" => ("_info", "gauge"),
                 "unknown" => ("", "untyped"),
                 _ => ("", kind),
@@ -131,6 +133,8 @@ mod tests {
     fn counters_are_declared_under_the_name_of_their_samples() {
         let expected = PAGE.replace(" calls ", " calls_total ");
         assert_eq!(to_prometheus(PAGE), expected);
+        let gauge = to_prometheus("# TYPE keys_total gauge\n");
+        assert_eq!(gauge, "# TYPE keys_total untyped\n");
     }
 
     #[test]
