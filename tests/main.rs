@@ -13,6 +13,7 @@ mod config;
 mod daemon;
 mod demo;
 mod differential;
+mod endpoints;
 mod envoy;
 mod etcdctl;
 mod faults;
