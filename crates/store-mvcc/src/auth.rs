@@ -257,8 +257,10 @@ impl Auth {
     }
 
     /// Gives the user `root` this password and the role `root`, adding the user if needed, and
-    /// invalidates its tokens. For offline recovery: no command in the log does this.
-    pub fn reset_root_password(&mut self, hash: Hash) {
+    /// invalidates all tokens. For offline recovery: no command in the log does this.
+    pub fn reset_root_password(&mut self, hash: Hash, key: TokenKey) {
+        // Tokens from after this state was saved have higher revisions; only a new key ends those.
+        self.token_key = self.token_key.map(|_| key);
         let mut root = self.user(ROOT).cloned().unwrap_or_default();
         self.revision += 1;
         root.password_hash = Some(hash.0);

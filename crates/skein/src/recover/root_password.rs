@@ -5,14 +5,14 @@
 
 use std::path::PathBuf;
 
-use store_mvcc::{Auth, Hash};
+use store_mvcc::{Auth, Hash, TokenKey};
 
 use super::{Answer, RecoverReport};
 use crate::failure::{Failure, Kind};
 use crate::options::password_in;
 
 /// The line of a report after a reset.
-pub(crate) const DONE: &str = "The user root has the new password; its old tokens are invalid.";
+pub(crate) const DONE: &str = "The user root has the new password; all old tokens are invalid.";
 
 /// The option that sets a new root password.
 #[derive(Debug, clap::Args)]
@@ -42,7 +42,7 @@ impl NewRootPassword {
     /// `auth` with this password for root.
     pub(crate) fn set_in(self, auth: &Auth) -> Auth {
         let mut auth = auth.clone();
-        auth.reset_root_password(self.0);
+        auth.reset_root_password(self.0, TokenKey(rand::random()));
         auth
     }
 }

@@ -473,7 +473,8 @@ fn a_reset_gives_root_a_password_and_invalidates_tokens_but_not_certificates() {
         name: name.to_owned(),
         revision: 5,
     };
-    auth.reset_root_password(Hash("new".to_owned()));
+    auth.reset_root_password(Hash("new".to_owned()), TokenKey([2; 32]));
+    assert!(auth.token_key == Some(TokenKey([2; 32])));
     let root = auth.user("root").unwrap();
     assert_eq!(root.password_hash.as_deref(), Some("new"));
     assert!(auth.is_enabled());
