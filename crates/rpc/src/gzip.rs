@@ -78,6 +78,9 @@ impl Decompressed {
     }
 }
 
+/// A message up to this size costs little more to decompress than to read.
+const SHORT_BYTES: usize = 1 << 10;
+
 impl http_body::Body for Decompressed {
     type Data = Bytes;
     type Error = Status;
@@ -91,7 +94,10 @@ impl http_body::Body for Decompressed {
             // A long run of messages that are large when decompressed must let other tasks run.
             let budget = ready!(tokio::task::coop::poll_proceed(context));
             if let Some(message) = this.next_message()? {
-                budget.made_progress();
+                // Short ones are free: a yield would end a batch of lease keep-alives.
+                if message.len() > SHORT_BYTES {
+                    budget.made_progress();
+                }
                 return Poll::Ready(Some(Ok(Frame::data(message))));
             }
             match ready!(Pin::new(&mut this.body).poll_frame(context)) {
@@ -198,6 +204,14 @@ mod tests {
             let read = read(call("gzip", &sent.concat(), piece), large.len()).await;
             assert_eq!(read.unwrap(), plain.concat(), "by {piece}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_run_of_short_messages_is_read_without_yielding() {
+        use futures_util::FutureExt as _;
+        let sent = framed(1, &gzip(b"lease")).repeat(1000);
+        let read = read(call("gzip", &sent, usize::MAX), 100).now_or_never();
+        assert_eq!(read.unwrap().unwrap(), framed(0, b"lease").repeat(1000));
     }
 
     #[tokio::test]

@@ -40,7 +40,8 @@ const STREAM_WINDOW: u32 = 1 << 20;
 /// The same for all calls of a connection: a few stalled streams hold up no other call.
 const CONNECTION_WINDOW: u32 = 16 * STREAM_WINDOW;
 /// The largest metadata of a call, counted as in RFC 9113, 6.5.2. Larger ones get status 431.
-const METADATA_BYTES_MAX: u32 = 1 << 20;
+/// An unfinished header block holds up to twice this much per connection, outside the port's limit.
+const METADATA_BYTES_MAX: u32 = 256 << 10;
 /// Response bytes that h2 queues for one stream before the call has to wait.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 /// Streams that ended early are remembered for a few seconds, at least this many. A late frame of

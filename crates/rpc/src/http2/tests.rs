@@ -308,7 +308,7 @@ async fn floods_end_the_connection_and_are_counted() {
 async fn large_metadata_is_accepted() {
     let (_served, stream) = served(200);
     let mut client = connect(stream).await;
-    for bytes in [20_000, 100_000, 1_000_000] {
+    for bytes in [20_000, 100_000, 250_000] {
         let mut request = request("/metadata");
         let value = "a".repeat(bytes).parse().unwrap();
         request.headers_mut().insert("large", value);
