@@ -32,6 +32,11 @@ pub(crate) fn raised(image: &Image) -> impl Iterator<Item = AlarmMember> {
 /// # Errors
 /// `FailedPrecondition` while the mesh has nodes that do not know alarms.
 pub(crate) fn activate(image: &Image, alarm: AlarmMember) -> Result<Command, Status> {
+    check_version(image)?;
+    Ok(Command::Put(PutOp::new(key(alarm), Bytes::new())))
+}
+
+fn check_version(image: &Image) -> Result<(), Status> {
     let mesh = image.cluster_version();
     if mesh < SINCE {
         return Err(Status::failed_precondition(format!(
@@ -39,7 +44,7 @@ pub(crate) fn activate(image: &Image, alarm: AlarmMember) -> Result<Command, Sta
              {mesh}: finish the upgrade first"
         )));
     }
-    Ok(Command::Put(PutOp::new(key(alarm), Bytes::new())))
+    Ok(())
 }
 
 /// The command that clears `alarm`, if it is raised.
@@ -67,9 +72,17 @@ pub(crate) fn is_change(command: &Command) -> bool {
 /// etcd's.
 pub(crate) fn admit(image: &Image, caller: &Caller, command: &Command) -> Result<(), Status> {
     let refusal = if is_change(command) {
-        let is_full = matches!(command, Command::Put(_)) && raised(image).count() >= ALARMS_MAX;
+        let raises = matches!(command, Command::Put(_));
+        let is_full = raises && raised(image).count() >= ALARMS_MAX;
         let denied = image.auth().check_root(caller).map_err(auth_error).err();
-        denied.or_else(|| is_full.then(too_many))
+        let too_early = || check_version(image).err().filter(|_| raises);
+        denied.or_else(too_early).or_else(|| is_full.then(too_many))
+    } else if matches!(command, Command::SetClusterVersion(op) if op.version < SINCE) {
+        // An older leader could not clear the alarm.
+        let text = "skein: clear the alarms before the downgrade, with `etcdctl alarm disarm`";
+        raised(image)
+            .next()
+            .map(|_| Status::failed_precondition(text))
     } else {
         raised(image).find_map(|alarm| match alarm.alarm() {
             AlarmType::Corrupt if uses_data(command) => Some(errors::corrupt()),

@@ -72,6 +72,9 @@ impl AuthService {
             let image = self.reads.linearizable(call.patience).await;
             let image = image.map_err(|status| Proposed::No.mark(status))?;
             let common_name = call.common_name.as_ref().map(|name| &*name.0);
+            // Nodes of version 0.1 do not authenticate by certificate.
+            let common_name =
+                common_name.filter(|_| image.cluster_version() > model::Version::FIRST);
             lockout::check(image.auth(), &op, common_name)?;
         }
         let command = Command::Auth(op);

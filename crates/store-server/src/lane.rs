@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use store_api::errors;
 use store_api::verdict::Proposed;
@@ -17,6 +18,9 @@ use crate::limits::{ADMISSIONS_MAX, LANE_WAITING_MAX};
 use crate::quota::Quota;
 use crate::refusal::Admission;
 use crate::writes::WriteError;
+
+/// How long a refused change waits for a new mesh to agree on its version.
+const FIRST_VERSION_WAIT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Lane {
     admission: Arc<dyn Admission>,
@@ -59,6 +63,7 @@ impl Lane {
         for _ in 0..ADMISSIONS_MAX {
             let image = store.image();
             let config_guard = touches_config(&command).then(|| image.config_revision());
+            let has_version = image.meta().version.is_some();
             let (admission, asked) = (self.admission.clone(), command.clone());
             // The checks go on when the caller is gone, and hold the lane as long.
             let verdict =
@@ -70,6 +75,10 @@ impl Lane {
             });
             let (verdict, held) = verdict?;
             turn = held;
+            // For its first moments a mesh counts as 0.1, and would refuse every newer field.
+            if verdict.is_err() && !has_version && agrees_on_version(store).await {
+                continue;
+            }
             let admitted = verdict.map_err(|refusal| WriteError::Final(refusal.to_status()))?;
             // As it is stored: what came from another node may be longer on its way.
             quota.admit(&admitted).map_err(WriteError::Final)?;
@@ -89,4 +98,13 @@ impl Lane {
         }
         Err(busy())
     }
+}
+
+async fn agrees_on_version(store: &Store) -> bool {
+    let mut images = store.images();
+    let agreed = images.wait_for(|image| image.meta().version.is_some());
+    matches!(
+        tokio::time::timeout(FIRST_VERSION_WAIT, agreed).await,
+        Ok(Ok(_))
+    )
 }
