@@ -147,6 +147,14 @@ pub(crate) fn roots(
     for (index, entry) in certificates(file, read, WANTED_CA)?.into_iter().enumerate() {
         let number = index + 1;
         if !purposes.iter().all(|purpose| entry.allows(*purpose)) {
+            // Leaving it out does not help: a peer that presents it still chains to the root.
+            let parsed = crate::certificate::parse(&entry.der);
+            if parsed.is_some_and(|it| it.subject().as_raw() != it.issuer().as_raw()) {
+                return Err(file.fault(
+                    format!("the trust settings of certificate {number} exclude an intermediate CA, which cannot be enforced"),
+                    "list only the intermediate CAs to trust, without their root",
+                ));
+            }
             excluded.push(number);
             continue;
         }

@@ -211,6 +211,28 @@ mod tests {
     }
 
     #[test]
+    fn a_rejected_intermediate_ca_refuses_the_file() {
+        let key = || rcgen::KeyPair::generate().unwrap();
+        let (root_key, root_parameters) = (key(), rcgen::CertificateParams::default());
+        let root = root_parameters.self_signed(&root_key).unwrap();
+        let mut parameters = rcgen::CertificateParams::default();
+        parameters
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, "intermediate");
+        let issuer = rcgen::Issuer::new(root_parameters, root_key);
+        let intermediate = parameters.signed_by(&key(), &issuer).unwrap();
+        let rejects_servers = [0x30, 12, 0xa0, 10, 6, 8, 0x2b, 6, 1, 5, 5, 7, 3, 1];
+        let rejected = block(
+            TRUSTED,
+            &[intermediate.der(), &rejects_servers[..]].concat(),
+        );
+        let text = root.pem() + &rejected;
+        let error = roots(&file(), text.as_bytes(), &[Purpose::Servers]).unwrap_err();
+        assert!(error.to_string().contains("intermediate CA"), "{error}");
+        assert!(roots(&file(), text.as_bytes(), &[Purpose::Clients]).is_ok());
+    }
+
+    #[test]
     fn one_file_may_hold_parameters_a_key_and_certificates() {
         let labels = [
             "EC PARAMETERS",
