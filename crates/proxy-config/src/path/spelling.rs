@@ -40,6 +40,14 @@ pub(super) fn escape_raw(path: &str) -> Result<Cow<'_, str>, PathFault> {
         {
             return Err(PathFault::UnicodeEscape);
         }
+        // `%%32e` becomes `%2e` in a server that decodes unreserved characters first.
+        let hides_digit = |skip: usize| {
+            let escape = bytes.get(at + skip..).and_then(leading_escape);
+            escape.is_some_and(|it| it.is_ascii_hexdigit())
+        };
+        if *byte == b'%' && starts_raw(&bytes[at..]) && (hides_digit(1) || hides_digit(2)) {
+            return Err(PathFault::BadCharacter);
+        }
         match starts_raw(&bytes[at..]) {
             true => strict.push_str(percent_encode_byte(*byte)),
             false => strict.push(char::from(*byte)),
@@ -242,6 +250,9 @@ mod tests {
         }
         let refused = RequestPath::new("/a/%u002e%u002e/b", LENIENT);
         assert_eq!(refused, Err(PathFault::UnicodeEscape));
+        for nested in ["/p/%%32e%%32e/a", "/p/%2%65%2%65/a", "/p/..%%32fa"] {
+            assert!(RequestPath::new(nested, LENIENT).is_err(), "{nested}");
+        }
     }
 
     #[test]

@@ -112,6 +112,7 @@ pub(super) async fn attempt<C: ToClient, B: FromClient>(
         from: &mut (),
         retries,
         record,
+        has_continued: false,
     };
     let (end, before) = match opened {
         Opened::Http1(connection) => over_http1(flow, upload, connection, began).await,

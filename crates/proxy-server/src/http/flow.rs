@@ -131,6 +131,8 @@ pub(super) struct Flow<'f, 'c, 'r, 'l, C, A> {
     pub(super) from: &'f mut A,
     pub(super) retries: &'f mut Retries<'r>,
     pub(super) record: &'f mut Record<'l>,
+    /// The endpoint has sent 100 Continue in this attempt.
+    pub(super) has_continued: bool,
 }
 
 impl<'f, 'c, 'r, 'l, C> Flow<'f, 'c, 'r, 'l, C, ()> {
@@ -144,6 +146,7 @@ impl<'f, 'c, 'r, 'l, C> Flow<'f, 'c, 'r, 'l, C, ()> {
             from,
             retries: self.retries,
             record: self.record,
+            has_continued: self.has_continued,
         }
     }
 }
@@ -250,6 +253,7 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
                 let unasked = HeadFault::Malformed("an upgrade nobody asked for");
                 return Err(End::NoHead(HeadEnd::Malformed(unasked)));
             }
+            self.has_continued |= answer.status == StatusCode::CONTINUE;
             // Unless `Expect` is forwarded, a client that waits for 100 Continue has had ours.
             let is_due = answer.status != StatusCode::CONTINUE
                 || (job.additions.forwards_expect
@@ -294,7 +298,14 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
         U: Future<Output = UploadFault>,
     {
         let job = self.job;
-        let reuse = reuse_after(self.client.answer, incoming);
+        // Without a 100, the upstream may take a body that was sent anyway for the next request.
+        let reuse = match job.additions.forwards_expect
+            && !self.has_continued
+            && job.head.headers.contains_key(http::header::EXPECT)
+        {
+            true => ReuseUpstream::No,
+            false => reuse_after(self.client.answer, incoming),
+        };
         let (framing, connection) = self.outgoing(incoming);
         let relayed = {
             let Client { to, timer, answer } = &mut *self.client;

@@ -172,6 +172,41 @@ async fn a_forwarded_expect_is_answered_by_the_upstream() {
 }
 
 #[tokio::test]
+async fn a_connection_is_not_reused_after_a_body_that_the_upstream_did_not_ask_for() {
+    // It never sends 100 Continue, and expects no body without one.
+    let backend = Backend::raw(|stream, _| async move {
+        let mut proxy = Client::on(stream);
+        let mut previous = String::new();
+        while let Some(head) = proxy.head().await {
+            // The response to a smuggled request is late, so that the connection looks idle.
+            let line = head.lines().next().unwrap().to_owned();
+            if line.contains("/smuggled") {
+                previous = line;
+                continue;
+            }
+            let body = if previous.is_empty() {
+                &line
+            } else {
+                &previous
+            };
+            proxy.stream.write_all(&ok(body)).await.unwrap();
+        }
+    })
+    .await;
+    let rig = Rig::start(&config("", "forward_expect: true", &[backend.address])).await;
+    let body = "GET /smuggled HTTP/1.1\r\nhost: a\r\n\r\n";
+    let length = body.len();
+    let mut client = rig.connect().await;
+    let head = "POST /first HTTP/1.1\r\nhost: a\r\nexpect: 100-continue";
+    client
+        .send(&format!("{head}\r\ncontent-length: {length}\r\n\r\n{body}"))
+        .await;
+    assert_eq!(client.response().await.text(), "POST /first HTTP/1.1");
+    client.send("GET /next HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    assert_eq!(client.response().await.text(), "GET /next HTTP/1.1");
+}
+
+#[tokio::test]
 async fn the_access_log_has_values_that_are_not_utf8_and_forwarded_addresses_with_ports() {
     let yaml = config("", "", &[crate::rig::fresh_address()])
         .replace("to: web", "respond: { status: 200 }")
