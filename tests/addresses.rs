@@ -78,6 +78,17 @@ fn a_node_that_joins_only_itself_founds_a_mesh() {
 }
 
 #[test]
+fn a_seed_node_with_an_empty_disk_waits_for_its_mesh() {
+    let mut mesh = Mesh::prepare(1);
+    let own = format!("{}:7946", mesh.nodes[0].ip);
+    mesh = mesh.with(&["--join", &own]);
+    mesh.nodes[0].start();
+    until("it waits", || {
+        mesh.nodes[0].log().contains("no mesh responds")
+    });
+}
+
+#[test]
 fn the_admin_port_speaks_tls_and_checks_client_certificates() {
     let mut mesh = Mesh::prepare(1);
     let authority = Authority::new(mesh.dir.path(), "ca");

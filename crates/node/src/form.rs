@@ -13,7 +13,7 @@ use store_disk::Promise;
 use store_raft::{Member, Store};
 use store_server::JoinError;
 
-use crate::formation::{FoundingSet, Other, Own, Step, next_step};
+use crate::formation::{FoundingSet, Other, Own, Step, Waiting, next_step};
 use crate::parts::{Parts, client_address};
 use crate::standing;
 
@@ -49,7 +49,9 @@ async fn become_member(parts: &Parts, store: &Store) {
         let known = status.wait_for(standing::was_member);
         let _ = tokio::time::timeout(MEMBERS_KNOWN, known).await;
     }
-    let has_seeds = parts.knew_peers || joins_another_node(parts).await;
+    // A seed node that lost its disk also names only itself, and must wait for its mesh.
+    let only_joins = !parts.options.join.is_empty() && !parts.options.is_bootstrap_expect_given;
+    let has_seeds = parts.knew_peers || only_joins || joins_another_node(parts).await;
     let mut listened = Duration::ZERO;
     let mut said = String::new();
     loop {
@@ -64,7 +66,7 @@ async fn become_member(parts: &Parts, store: &Store) {
         };
         let result = match next_step(&own, &others(&peers)) {
             Step::Wait(waiting) => Err(Pending {
-                why: waiting.to_string(),
+                why: reason(parts, &waiting),
                 pause: LOOK_EVERY,
             }),
             Step::Promise(set) => promise(parts, &set).await,
@@ -98,6 +100,15 @@ impl Pending {
             why: fault.to_string(),
             pause: RETRY,
         }
+    }
+}
+
+/// Why this node waits. A seed that it cannot send to explains a mesh or a founder that is missing.
+fn reason(parts: &Parts, waiting: &Waiting) -> String {
+    let is_missing_nodes = matches!(waiting, Waiting::ForMesh | Waiting::ForNodes { .. });
+    match parts.mesh.unreachable_seeds().first() {
+        Some(error) if is_missing_nodes => error.to_string(),
+        _ => waiting.to_string(),
     }
 }
 

@@ -38,6 +38,8 @@ pub struct NodeOptions {
     pub addresses: Addresses,
     /// How many nodes found the mesh together.
     pub bootstrap_expect: usize,
+    /// Whether that number was given, and is not merely the default.
+    pub is_bootstrap_expect_given: bool,
     /// Gossip addresses, `HOST:PORT`, of nodes to join.
     pub join: Vec<String>,
     /// The file with the gossip keys; the first one seals, all of them open.
@@ -265,6 +267,7 @@ impl NodeOptions {
             data_dir: PathBuf::from("./skein-data"),
             addresses: Addresses::default(),
             bootstrap_expect: 1,
+            is_bootstrap_expect_given: false,
             join: Vec::new(),
             gossip_key_file: None,
             insecure: false,

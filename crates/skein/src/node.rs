@@ -114,6 +114,7 @@ impl Node {
             addresses,
             timings,
             bootstrap_expect: merged.bootstrap_expect.unwrap_or(default.bootstrap_expect),
+            is_bootstrap_expect_given: merged.bootstrap_expect.is_some(),
             join: merged.join,
             gossip_key_file: merged.gossip_key_file,
             insecure: merged.insecure,
