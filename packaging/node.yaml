@@ -21,6 +21,8 @@ data-dir: /var/lib/skein
 #peer-addr: 0.0.0.0:2380
 #gossip-addr: 0.0.0.0:7946
 #advertise: node1.example.com
+## With an IP address here, the node starts without DNS.
+#advertise-gossip-addr: 192.0.2.1:7946
 
 ## Off loopback, the admin port serves only /ready and /metrics.
 #admin-addr: 0.0.0.0:9901

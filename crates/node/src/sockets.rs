@@ -63,14 +63,47 @@ impl Sockets {
         let gossip_bind = resolve("gossip-addr", &gossip.listen[0]).await?[0];
         let advertised = resolve("advertise-gossip-addr", &gossip.advertise).await?;
         let same_family = (advertised.iter()).find(|it| it.is_ipv4() == gossip_bind.is_ipv4());
+        let resolved = *same_family.unwrap_or(&advertised[0]);
+        let gossip_advertise =
+            reachable(&gossip.advertise, resolved, gossip_bind, default_route_ip);
+        if gossip_advertise != resolved {
+            tracing::warn!(
+                name = %gossip.advertise,
+                %resolved,
+                instead = %gossip_advertise,
+                "the advertised name resolves to loopback here; correct /etc/hosts or give --advertise-gossip-addr"
+            );
+        }
+        for (port, addresses) in addresses.by_name() {
+            if addresses.exposed().is_some() && addresses.advertise.host().is_loopback() {
+                let address = &addresses.advertise;
+                tracing::warn!(port, %address, "other machines cannot reach the advertised address; give --advertise");
+            }
+        }
         Ok(Self {
             client: bind_port("client-addr", &addresses.client).await?,
             peer: bind_port("peer-addr", &addresses.peer).await?,
             admin: bind_port("admin-addr", &addresses.admin).await?,
             gossip_bind,
-            gossip_advertise: *same_family.unwrap_or(&advertised[0]),
+            gossip_advertise,
         })
     }
+}
+
+/// The gossip address to advertise. Debian maps the machine's own name to 127.0.1.1, which would make
+/// every other node send to itself.
+fn reachable(
+    given: &HostPort,
+    resolved: SocketAddr,
+    bind: SocketAddr,
+    default_route: impl Fn() -> Option<IpAddr>,
+) -> SocketAddr {
+    if !is_loopback(&resolved) || given.host().is_loopback() || is_loopback(&bind) {
+        return resolved;
+    }
+    let bound = Some(bind.ip()).filter(|ip| !ip.is_unspecified());
+    let ip = bound.or_else(default_route);
+    ip.map_or(resolved, |ip| SocketAddr::new(ip, resolved.port()))
 }
 
 /// The address from which this machine reaches others by its default route.
@@ -117,7 +150,11 @@ async fn bind_port(
     let mut listeners = Vec::new();
     for address in addresses {
         let mut is_served = false;
-        for resolved in resolve(flag, address).await? {
+        let found = resolve(flag, address).await?;
+        if !address.host().is_loopback() && found.iter().all(is_loopback) {
+            tracing::warn!(flag, %address, "this name resolves to loopback here, so other machines cannot connect");
+        }
+        for resolved in found {
             match TcpListener::bind(resolved).await {
                 Ok(listener) => listeners.push(listener),
                 Err(error)
@@ -161,6 +198,19 @@ mod tests {
         let listen: Vec<HostPort> = addresses.iter().map(|it| it.parse().unwrap()).collect();
         let advertise = listen[0].clone();
         bind_port("client-addr", &PortAddresses { listen, advertise }).await
+    }
+
+    #[test]
+    fn a_name_that_resolves_to_loopback_is_not_gossiped_to_other_machines() {
+        let advertised = |given: &str, bind: &str| {
+            let (given, bind) = (given.parse().unwrap(), bind.parse().unwrap());
+            let resolved = "127.0.1.1:7".parse().unwrap();
+            reachable(&given, resolved, bind, || "192.0.2.9".parse().ok()).to_string()
+        };
+        assert_eq!(advertised("n1:7", "0.0.0.0:1"), "192.0.2.9:7");
+        assert_eq!(advertised("n1:7", "192.0.2.1:1"), "192.0.2.1:7");
+        assert_eq!(advertised("n1:7", "127.0.1.1:1"), "127.0.1.1:7");
+        assert_eq!(advertised("localhost:7", "0.0.0.0:1"), "127.0.1.1:7");
     }
 
     #[tokio::test]
