@@ -3,6 +3,7 @@
 //! Owns its connections, and who may read the config. Never lets a slow or hostile client hold more than
 //! its share: connections, head size and head time are bounded.
 
+use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,12 +19,12 @@ use telemetry::Exposition;
 use tls::{Credentials, ServerStream};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 
 use crate::respond::{Answers, Query, respond};
 
-/// Connections served at one time; more wait in the kernel's queue.
-const CONNECTIONS_MAX: usize = 64;
+/// Connections served at one time. One more closes the oldest, so idle ones cannot block `/ready`.
+const CONNECTIONS_MAX: usize = 128;
 /// Answers that are put together at one time; more wait.
 const ANSWERS_MAX: usize = 2;
 /// Requests in flight on one HTTP/2 connection.
@@ -53,15 +54,12 @@ pub struct AdminServer {
 impl AdminServer {
     /// Answers requests until dropped.
     pub async fn serve(self, listener: TcpListener) {
-        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let mut by_age = VecDeque::<AbortHandle>::new();
         let at_work = Arc::new(Semaphore::new(ANSWERS_MAX));
         // They end with this.
         let mut connections = JoinSet::new();
         loop {
             while connections.try_join_next().is_some() {}
-            let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
-                return; // The semaphore is never closed.
-            };
             match listener.accept().await {
                 Ok((stream, client)) => {
                     let strangers = self.strangers.clone();
@@ -70,10 +68,15 @@ impl AdminServer {
                         None => ServerStream::plain(stream),
                     };
                     let (server, at_work) = (self.clone(), Arc::clone(&at_work));
-                    connections.spawn(async move {
-                        let _permit = permit;
+                    by_age.retain(|connection| !connection.is_finished());
+                    if by_age.len() == CONNECTIONS_MAX
+                        && let Some(oldest) = by_age.pop_front()
+                    {
+                        oldest.abort();
+                    }
+                    by_age.push_back(connections.spawn(async move {
                         server.serve_connection(stream, client.ip(), at_work).await;
-                    });
+                    }));
                 }
                 Err(fault) => {
                     tracing::warn!(%fault, "cannot accept on the admin address");
@@ -245,6 +248,25 @@ mod tests {
         assert!(text.starts_with("HTTP/1.1 200 OK"), "{text}");
         // It was counted before its answer ended, and whoever is served is not.
         assert_eq!(strangers.get(), 1);
+        serving.abort();
+    }
+
+    #[tokio::test]
+    async fn a_new_connection_closes_the_oldest_idle_one() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let serving = tokio::spawn(server().serve(listener));
+        let mut idle = Vec::new();
+        for _ in 0..=CONNECTIONS_MAX {
+            let mut client = TcpStream::connect(address).await.unwrap();
+            let request = b"GET /ready HTTP/1.1\r\nhost: x\r\n\r\n";
+            client.write_all(request).await.unwrap();
+            assert!(client.read(&mut [0; 1024]).await.unwrap() > 0);
+            idle.push(client);
+        }
+        assert_eq!(idle[0].read(&mut [0]).await.unwrap(), 0);
+        let second = idle[1].try_read(&mut [0]);
+        assert!(second.is_err(), "it is still open: {second:?}");
         serving.abort();
     }
 
