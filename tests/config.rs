@@ -300,7 +300,7 @@ fn bad_values(upstream: &Upstream) -> Vec<(&'static str, Bad)> {
         bad(
             "an unknown field",
             &good.replace("\"endpoints\"", "\"endpoint\":1,\"endpoints\""),
-            &["Cluster/one", "endpoint", "did you mean"],
+            &["Cluster/one", "unknown field `endpoint`", "`endpoints"],
         ),
         bad(
             "a wrong type",

@@ -513,8 +513,7 @@ fn a_taken_port_fails_its_listener_alone_until_it_is_free() {
         failed(&status, "second") && !failed(&status, "web"),
         "{status}"
     );
-    // One listener that cannot open is no reason to keep traffic from the others.
-    assert_eq!(node.admin("/ready").unwrap().status, 200);
+    assert_eq!(node.admin("/ready").unwrap().status, 503);
 
     drop(taken);
     until("the listener opens by itself", || {

@@ -173,13 +173,15 @@ fn addresses_off_loopback_need_a_word() {
             let node = lone("n1", &subnet, 1, dir.path()).set(flag, &off);
             node.with(words).run_to_end()
         };
-        one_line(&node(&[]), 2, &[flag, &off, "loopback", "--insecure"]);
-        one_line(&node(&["--insecure"]), 1, &[&off, "assign"]);
+        // The admin port may be exposed: remote clients get only /ready and /metrics.
+        if flag != "--admin-addr" {
+            one_line(&node(&[]), 2, &[flag, &off, "loopback", "--insecure"]);
+        }
+        one_line(&node(&["--insecure"]), 1, &[flag, &off]);
     }
-    let wildcard = lone("n1", &subnet, 1, dir.path())
-        .set("--peer-addr", "0.0.0.0:2380")
-        .with(&["--insecure"]);
-    one_line(&wildcard.run_to_end(), 2, &["--peer-addr", "0.0.0.0:2380"]);
+    let advertise = ["--advertise-peer-addr", "0.0.0.0:2380"];
+    let wildcard = lone("n1", &subnet, 1, dir.path()).with(&advertise);
+    one_line(&wildcard.run_to_end(), 2, &advertise);
 }
 
 #[test]
@@ -199,12 +201,17 @@ fn misspelled_settings_are_usage_errors() {
     one_line(&with_file(), 2, &["--config", file.to_str().unwrap()]);
     std::fs::write(&file, "name: n1\nworkres: 2\n").unwrap();
     let ran = with_file().exits(2);
-    for part in [file.to_str().unwrap(), "line 2", "`workres`", "workers"] {
+    for part in [
+        file.to_str().unwrap(),
+        "node.yaml:2:",
+        "`workres`",
+        "workers",
+    ] {
         assert!(ran.stderr.contains(part), "no `{part}` in {}", ran.stderr);
     }
     std::fs::write(&file, "workers: many\n").unwrap();
     let ran = with_file().exits(2);
-    assert!(ran.stderr.contains("line 1"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("node.yaml:1:"), "{}", ran.stderr);
     assert!(!dir.path().join("n1").exists(), "nothing was begun");
 }
 
