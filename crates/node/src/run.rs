@@ -127,11 +127,15 @@ struct Assembled {
     prober: Prober,
 }
 
-async fn assemble(options: NodeOptions, earlier: Option<Earlier>) -> Result<Assembled, RunError> {
+fn open_data_dir(options: &NodeOptions) -> Result<DataDir, RunError> {
     if DataDir::finish_replacement(&options.data_dir)?.is_some() {
         tracing::warn!("{FINISHED}");
     }
-    let data = DataDir::open(&options.data_dir)?;
+    Ok(DataDir::open(&options.data_dir)?)
+}
+
+async fn assemble(options: NodeOptions, earlier: Option<Earlier>) -> Result<Assembled, RunError> {
+    let data = open_data_dir(&options)?;
     let certificates = Certificates::load(&options)?;
     let mut registry = Registry::default();
     // A port that is taken must be said before any traffic is taken.

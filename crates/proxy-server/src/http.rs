@@ -29,6 +29,7 @@ mod record;
 mod relay;
 mod retries;
 mod retry;
+mod reuse;
 mod routed;
 mod target;
 mod upgrade;

@@ -17,12 +17,13 @@ use tokio::time::Instant;
 
 use super::answer::Reason;
 use super::ends::{Asked, FromClient, HeadEnd, Responses, Sent, ToClient};
-use super::flow::{End, Flow, Late, ReuseUpstream, Sending};
+use super::flow::{End, Flow, Late, Sending};
 use super::headers::{ConnectionOption, write_request};
 use super::job::Job;
 use super::record::Record;
 use super::retries::Retries;
 use super::retry::Failure;
+use super::reuse::ReuseUpstream;
 use super::routed::told_host;
 use super::upload::Upload;
 use crate::deadline::Timer;

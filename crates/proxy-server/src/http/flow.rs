@@ -7,7 +7,6 @@ use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use http::{StatusCode, Version};
@@ -25,15 +24,12 @@ use super::job::{DRAINED, Job};
 use super::record::{Record, class_of};
 use super::relay::{RelayFault, relay};
 use super::retries::Retries;
+use super::reuse::{ReuseUpstream, reuse_after};
 use super::upload::UploadFault;
 use crate::deadline::Elapsed;
 use crate::flags::Flag;
-use crate::http1::{BodyFault, Framing, HeadFault, ResponseHead, keep_alive_timeout, wants_close};
+use crate::http1::{BodyFault, Framing, HeadFault};
 use crate::upstream::Upstream;
-
-/// A connection is retired this long before its announced keep-alive timeout, or halfway to a
-/// short one: the request needs time to get there.
-const KEEP_ALIVE_MARGIN: Duration = Duration::from_secs(1);
 
 /// How the flow between the connections ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,16 +52,6 @@ pub(super) enum End {
     BadUpload(Reason),
     /// The client is gone, and no response was begun.
     Gone,
-}
-
-/// Whether the upstream's connection can serve another request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ReuseUpstream {
-    Yes {
-        /// Shortly before the time at which the upstream announced to close it.
-        until: Option<Instant>,
-    },
-    No,
 }
 
 /// Whose time was over.
@@ -458,36 +444,6 @@ fn end_call(job: &Job<'_>, client: &mut impl Sink) -> Option<u16> {
     let (trailers, code) = grpc::late_trailers(is_deadline, details);
     client.finish(Some(trailers)).now_or_never()?.ok()?;
     Some(code)
-}
-
-/// Whether the upstream's connection can be reused after a response whose head has just arrived.
-fn reuse_after(response: &ResponseHead, framing: Framing) -> ReuseUpstream {
-    let reusable = response.version == Version::HTTP_11
-        && !response.is_repaired
-        && framing != Framing::UntilClose
-        && (matches!(framing, Framing::Length(_)) || !is_doubtful(response))
-        && !wants_close(&response.headers);
-    if !reusable {
-        return ReuseUpstream::No;
-    }
-    // Counted from the head: the upstream's timer starts when it has written the response, which can
-    // be long before a slow client has read it.
-    let until = keep_alive_timeout(&response.headers).and_then(|timeout| {
-        Instant::now().checked_add(timeout - KEEP_ALIVE_MARGIN.min(timeout / 2))
-    });
-    ReuseUpstream::Yes { until }
-}
-
-/// Whether the upstream may think that the answer ends elsewhere, so that more of it would pass for the next one: it
-/// has both framings at once, or is a 204 that announces a body.
-fn is_doubtful(answer: &ResponseHead) -> bool {
-    use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
-    let is_coded = answer.headers.contains_key(TRANSFER_ENCODING);
-    let lengths = || answer.headers.get_all(CONTENT_LENGTH).into_iter();
-    match answer.status {
-        StatusCode::NO_CONTENT => is_coded || lengths().any(|length| length != "0"),
-        _ => is_coded && lengths().next().is_some(),
-    }
 }
 
 /// What is said of a request that [`is_outlived`].

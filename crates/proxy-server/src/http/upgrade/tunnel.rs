@@ -17,10 +17,11 @@ use crate::deadline::{Progress, earlier};
 use crate::flags::Flag;
 use crate::http::attempt::Client;
 use crate::http::ends::{FromClient, FromUpstream, Sink, Source, ToClient};
-use crate::http::flow::{End, Flow, OUTLIVED, ReuseUpstream};
+use crate::http::flow::{End, Flow, OUTLIVED};
 use crate::http::headers::ConnectionOption;
 use crate::http::job::DRAINED;
 use crate::http::relay::{RelayFault, more};
+use crate::http::reuse::ReuseUpstream;
 use crate::http::upload::Standing;
 use crate::http1::{ResponseHead, Step};
 
