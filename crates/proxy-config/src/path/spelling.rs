@@ -27,6 +27,20 @@ fn starts_raw(bytes: &[u8]) -> bool {
     !bytes[0].is_ascii() || (bytes[0] == b'%' && leading_escape(bytes).is_none())
 }
 
+/// Whether `bytes` start with a bare `%` that becomes the escape of a dot or a slash in a server that
+/// decodes unreserved characters first, as `%%32e` does.
+fn hides_separator(bytes: &[u8]) -> bool {
+    fn next(rest: &[u8]) -> Option<(u8, &[u8])> {
+        let escaped = leading_escape(rest).map(|byte| (byte, &rest[3..]));
+        escaped.or_else(|| Some((*rest.first()?, &rest[1..])))
+    }
+    let hidden = || {
+        let (high, rest) = next(bytes.strip_prefix(b"%")?)?;
+        leading_escape(&[b'%', high, next(rest)?.0])
+    };
+    starts_raw(bytes) && matches!(hidden(), Some(b'.' | b'/' | b'\\'))
+}
+
 /// `path` with raw UTF-8 and bare `%` escaped, so that it matches the same routes as its strict form.
 pub(super) fn escape_raw(path: &str) -> Result<Cow<'_, str>, PathFault> {
     let bytes = path.as_bytes();
@@ -40,12 +54,7 @@ pub(super) fn escape_raw(path: &str) -> Result<Cow<'_, str>, PathFault> {
         {
             return Err(PathFault::UnicodeEscape);
         }
-        // `%%32e` becomes `%2e` in a server that decodes unreserved characters first.
-        let hides_digit = |skip: usize| {
-            let escape = bytes.get(at + skip..).and_then(leading_escape);
-            escape.is_some_and(|it| it.is_ascii_hexdigit())
-        };
-        if *byte == b'%' && starts_raw(&bytes[at..]) && (hides_digit(1) || hides_digit(2)) {
+        if hides_separator(&bytes[at..]) {
             return Err(PathFault::BadCharacter);
         }
         match starts_raw(&bytes[at..]) {
@@ -242,7 +251,7 @@ mod tests {
             ("/café", "/caf%C3%A9"),
             ("/100%", "/100%25"),
             ("/50%off/%41", "/50%25off/A"),
-            ("/%%32e", "/%252e"),
+            ("/%%34a", "/%254a"),
         ] {
             let path = RequestPath::new(given, LENIENT).unwrap();
             assert_eq!((&*path.normal, path.full()), (normal, given));
