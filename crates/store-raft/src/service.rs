@@ -303,6 +303,14 @@ struct Caller {
     id: OnceLock<NodeId>,
 }
 
+impl Drop for Caller {
+    /// When a connection is lost, its calls are dropped without reading an error. This only makes
+    /// the follower check whether the leader's port is closed, so a needless signal is harmless.
+    fn drop(&mut self) {
+        self.pulse.connection_broke();
+    }
+}
+
 /// The requests of one stream, up to its end, the first that makes no sense, or the end of this
 /// node. A stream that ends otherwise than by somebody's will is a sign that the sender died.
 fn incoming(
