@@ -21,6 +21,9 @@ use super::mailbox::Serial;
 use super::pacing::{Dispatched, Pacing};
 use super::registry::{Member, Registry};
 
+/// Events that take more copying than this are encoded while Raft's tasks run on another thread.
+const INLINE_BYTES_MAX: usize = 4 << 20;
+
 /// So many watchers read a huge revision at a time. Each takes a thread, of which there are only so many, and holds
 /// all that it encodes; others wait for their turn.
 const ASIDE_MAX: usize = 4;
@@ -264,13 +267,17 @@ impl WatchHub {
         }
         let woken = match image.changes_since(first) {
             Ok(changes) => {
-                let mut touched = HashSet::new();
+                let (mut touched, mut bytes) = (HashSet::new(), 0);
                 for change in changes {
                     for changed in &change.rows {
-                        registry.collect(change.revision, changed, &mut touched);
+                        bytes += registry.collect(change.revision, changed, &mut touched);
                     }
                 }
-                registry.hand_out(first, last, &touched)
+                // One value is a long job if many watchers each need their own copy.
+                match bytes > INLINE_BYTES_MAX {
+                    true => aside(|| registry.hand_out(first, last, &touched)),
+                    false => registry.hand_out(first, last, &touched),
+                }
             }
             // The history between is gone: whoever watches finds that out by itself.
             Err(_compacted) => {

@@ -99,18 +99,22 @@ impl Registry {
         }
     }
 
-    /// Notes a change for every group that wants it; `touched` gets where they are.
+    /// Notes a change for every group that wants it; `touched` gets where they are. Returns about how
+    /// many bytes encoding it for all of them will copy.
     pub(super) fn collect(
         &mut self,
         revision: i64,
         changed: &ChangedRow,
         touched: &mut HashSet<Spot>,
-    ) {
+    ) -> usize {
+        let prev_bytes = changed.prev.as_ref().map_or(0, |prev| prev.value.len());
+        let mut bytes = 0;
         for spot in spots(&self.lengths, &changed.row.key) {
             let groups = self.groups.get_mut(&spot).into_iter().flatten();
             let wanted = groups.filter(|(wants, _)| wants.matches(changed));
             let mut is_wanted = false;
-            for (_, group) in wanted {
+            for (wants, group) in wanted {
+                bytes += changed.row.value.len() + if wants.prev_kv { prev_bytes } else { 0 };
                 group.matched.push((revision, changed.clone()));
                 is_wanted = true;
             }
@@ -118,6 +122,7 @@ impl Registry {
                 touched.insert(spot);
             }
         }
+        bytes
     }
 
     /// Posts what was collected of these revisions. Returns how many streams that woke.
@@ -272,7 +277,9 @@ mod tests {
         let (row, prev) = (Arc::new(row), None);
         let changed = ChangedRow { row, prev };
         let mut touched = HashSet::new();
-        (0..100).for_each(|_| registry.collect(2, &changed, &mut touched));
+        for _ in 0..100 {
+            registry.collect(2, &changed, &mut touched);
+        }
         assert_eq!(touched.len(), 1);
         (registry, mailbox, touched)
     }
