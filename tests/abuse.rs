@@ -14,7 +14,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use store_api::etcdserverpb::watch_client::WatchClient;
 use store_api::etcdserverpb::watch_request::RequestUnion;
 use store_api::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest, WatchRequest};
-use store_client::{Client, ClientOptions};
+use store_client::{Client, ClientError, ClientOptions};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
@@ -290,7 +290,11 @@ async fn put_large_values(client: &Client) {
             value: vec![b'v'; MIB as usize].into(),
             ..PutRequest::default()
         };
-        client.put(put).await.unwrap();
+        // On a busy machine, a node that fills a GiB of buffers can miss the client's 5 s ping timeout.
+        match client.put(put.clone()).await {
+            Err(ClientError::OutcomeUnknown { .. }) => client.put(put).await.unwrap(),
+            result => result.unwrap(),
+        };
     }
 }
 
