@@ -152,7 +152,7 @@ fn parse(bytes: &[u8]) -> Option<AlarmMember> {
 
 #[cfg(test)]
 mod tests {
-    use store_mvcc::{Machine, Proposal};
+    use store_mvcc::{Machine, Proposal, SetVersionOp};
 
     use super::*;
 
@@ -175,12 +175,18 @@ mod tests {
     fn only_so_many_can_be_raised_and_each_can_be_cleared() {
         let mut machine = Machine::new();
         let raise = |id| Command::Put(PutOp::new(key(no_space(id)), ""));
+        let set_version =
+            |version, downgrade| Command::SetClusterVersion(SetVersionOp { version, downgrade });
+        assert!(admit(&machine.image(), &Caller::Nobody, &raise(0)).is_err());
+        let upgraded = machine.apply(&Proposal::own(set_version(SINCE, false)));
+        upgraded.result.unwrap();
         for id in 0..ALARMS_MAX as u64 {
             admit(&machine.image(), &Caller::Nobody, &raise(id)).unwrap();
             machine.apply(&Proposal::new(raise(id)));
         }
         let image = machine.image();
         assert!(admit(&image, &Caller::Nobody, &raise(u64::MAX)).is_err());
+        assert!(admit(&image, &Caller::Nobody, &set_version(Version::FIRST, true)).is_err());
         let clear = deactivate(&image, no_space(3)).unwrap();
         admit(&image, &Caller::Nobody, &clear).unwrap();
         assert_eq!(deactivate(&image, no_space(u64::MAX)), None);
