@@ -5,10 +5,10 @@
 use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
-use crate::identity::{element, said};
-use crate::pem_blocks::blocks;
-use crate::subject::common_name;
-use crate::validity::Validity;
+use crate::load::pem_blocks::blocks;
+use crate::x509::subject::common_name;
+use crate::x509::validity::Validity;
+use crate::x509::xfcc::{element, said};
 
 type Feed = fn(&[u8]);
 

@@ -4,47 +4,29 @@
 //! Owns everything that names rustls, whose types appear in no public signature. Never decides who
 //! may connect to what, and knows no protocol above TLS but the names that ALPN has for them.
 
-mod admission;
-mod advice;
-mod breach;
-mod calling;
-mod certificate;
-mod client;
-mod client_identity;
-mod credentials;
-mod files;
+mod error;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-mod handshakes;
-mod identity;
-mod listening;
-mod material;
-mod names;
-mod pem_blocks;
-mod pem_contents;
-mod pinned;
-mod reload;
-mod said;
-mod server;
-mod session;
-mod subject;
-mod trust;
-mod validity;
+mod load;
+mod port;
+mod proxy;
+mod source;
+mod verify;
 mod version;
-mod warning_limit;
+mod x509;
 
-pub use admission::Admission;
-pub use breach::{Breach, BreachClass};
-pub use calling::{Calling, CallingTerms};
-pub use client::{ClientStream, Dialer};
-pub use client_identity::ClientIdentity;
-pub use credentials::{Credentials, LOOK_EVERY, Standing, Use};
-pub use files::{Fault, Files, Named};
-pub use identity::said;
-pub use listening::{ClientTerms, Expiry, ListenerTerms, Listening};
-pub use material::{check_ca, check_pair, check_valid_at};
-pub use said::was_refused;
-pub use server::ServerStream;
-pub use session::Session;
-pub use validity::date;
+pub use error::connection::{Breach, BreachClass};
+pub use load::material::{check_ca, check_pair, check_valid_at};
+pub use port::client_identity::ClientIdentity;
+pub use port::credentials::{Credentials, LOOK_EVERY, Standing, Use};
+pub use port::dial_error::was_refused;
+pub use port::dialer::{ClientStream, Dialer};
+pub use port::server_stream::ServerStream;
+pub use proxy::client_policy::Admission;
+pub use proxy::downstream::{ClientTerms, Expiry, ListenerTerms, Listening};
+pub use proxy::session::Session;
+pub use proxy::upstream::{Calling, CallingTerms};
+pub use source::{Fault, Files, Named};
 pub use version::Version;
+pub use x509::validity::date;
+pub use x509::xfcc::said;

@@ -13,11 +13,11 @@ use std::sync::Arc;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection};
 
-use crate::breach::Breach;
+use crate::error::connection::Breach;
 #[cfg(test)]
-use crate::breach::BreachClass;
-use crate::identity::element;
-use crate::warning_limit::WarningLimit;
+use crate::error::connection::BreachClass;
+use crate::error::warning_limit::WarningLimit;
+use crate::x509::xfcc::element;
 use records::RecordPosition;
 
 /// One end of a TLS connection.

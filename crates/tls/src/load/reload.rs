@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::files::Fault;
+use crate::source::Fault;
 
 /// Where something comes from.
 pub(crate) trait Source {

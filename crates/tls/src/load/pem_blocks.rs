@@ -5,7 +5,7 @@
 
 use x509_parser::asn1_rs::{Any, FromBer, Header, Tag};
 
-use crate::certificate::parse;
+use crate::x509::certificate::parse;
 
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";

@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use crate::subject::common_name;
+use crate::x509::subject::common_name;
 
 /// The identity of the client of one connection. It is known before the first byte of a request can
 /// be read. The default is an anonymous client.

@@ -7,7 +7,7 @@ use std::io;
 
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
 
-use crate::advice::advice;
+use crate::error::advice::advice;
 
 /// How the words begin when the other end turned this end's certificate away.
 const REFUSED: &str = "not let in: ";

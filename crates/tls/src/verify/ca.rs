@@ -18,8 +18,8 @@ use rustls::{
 };
 use webpki::EndEntityCert;
 
-use crate::files::{Fault, Named};
-use crate::material::{WANTED_CA, provider};
+use crate::load::material::{WANTED_CA, provider};
+use crate::source::{Fault, Named};
 
 /// The names of which a certificate must have one.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::fmt;
 
 use rustls::{CertificateError, Error, InvalidMessage, PeerIncompatible};
 
-use crate::advice::advice;
+use crate::error::advice::advice;
 
 /// Why a TLS connection cannot go on.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,9 +6,9 @@
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::asn1_rs::{Any, Class, FromDer, Tag};
 
-use crate::certificate::elements;
-use crate::files::{Fault, Named};
-use crate::pem_blocks::{Block, PemError, blocks};
+use crate::load::pem_blocks::{Block, PemError, blocks};
+use crate::source::{Fault, Named};
+use crate::x509::certificate::elements;
 
 pub(crate) const WANTED_KEY: &str =
     "give the private key in PEM: PKCS#8, PKCS#1 or SEC1, not encrypted";
@@ -175,7 +175,7 @@ fn settings_allow(settings: &[u8], purpose: Purpose) -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::material::roots;
+    use crate::load::material::roots;
 
     fn block(label: &str, der: &[u8]) -> String {
         pem::encode(&pem::Pem::new(label, der))

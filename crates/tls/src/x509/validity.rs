@@ -5,7 +5,7 @@
 use chrono::{DateTime, Datelike, Timelike};
 use x509_parser::time::ASN1Time;
 
-use crate::certificate::parse;
+use crate::x509::certificate::parse;
 
 /// The first and the last second of a certificate, since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

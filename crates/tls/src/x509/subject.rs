@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 use x509_parser::asn1_rs::{Any, Class, FromDer, Oid, Tag};
 
-use crate::certificate::{elements, parse};
+use crate::x509::certificate::{elements, parse};
 
 const COMMON_NAME: &str = "2.5.4.3";
 

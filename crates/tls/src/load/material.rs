@@ -13,14 +13,14 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, RootCertStore};
 
-use crate::advice::REISSUE;
-use crate::certificate::is_before_v3;
-use crate::files::{Contents, Fault, Files, Named, read};
-use crate::pem_contents::{
+use crate::error::advice::REISSUE;
+use crate::load::pem_contents::{
     Entry, Purpose, WANTED_KEY, certificates, private_key, readable_certificates,
 };
-use crate::trust::{Expected, Servers, Trust};
-use crate::validity::{Validity, date};
+use crate::source::{Contents, Fault, Files, Named, read};
+use crate::verify::ca::{Expected, Servers, Trust};
+use crate::x509::certificate::is_before_v3;
+use crate::x509::validity::{Validity, date};
 
 pub(crate) const WANTED: &str = "give a certificate in PEM (-----BEGIN CERTIFICATE-----), first the own one, \
                       then those between it and its CA";
@@ -148,7 +148,7 @@ pub(crate) fn roots(
         let number = index + 1;
         if !purposes.iter().all(|purpose| entry.allows(*purpose)) {
             // Leaving it out does not help: a peer that presents it still chains to the root.
-            let parsed = crate::certificate::parse(&entry.der);
+            let parsed = crate::x509::certificate::parse(&entry.der);
             if parsed.is_some_and(|it| it.subject().as_raw() != it.issuer().as_raw()) {
                 return Err(file.fault(
                     format!("the trust settings of certificate {number} exclude an intermediate CA, which cannot be enforced"),

@@ -4,8 +4,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::breach::BreachClass;
-use crate::credentials::now;
+use crate::error::connection::BreachClass;
+use crate::port::credentials::now;
 
 /// One warning for each class of failure within this many seconds.
 const INTERVAL_SECONDS: u64 = 10;

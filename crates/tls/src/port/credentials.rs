@@ -14,14 +14,14 @@ use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::net::TcpStream;
 
-use crate::client::client_config;
-use crate::files::{Contents, Fault, Files};
-use crate::handshakes::Handshakes;
-use crate::material::{Material, check_peer, provider};
-use crate::pem_contents::Purpose;
-use crate::reload::{Reloaded, Source};
-use crate::server::ServerStream;
-use crate::trust::{Expected, Trust};
+use crate::load::material::{Material, check_peer, provider};
+use crate::load::pem_contents::Purpose;
+use crate::load::reload::{Reloaded, Source};
+use crate::port::dialer::client_config;
+use crate::port::handshake_limit::Handshakes;
+use crate::port::server_stream::ServerStream;
+use crate::source::{Contents, Fault, Files};
+use crate::verify::ca::{Expected, Trust};
 
 /// How often the files are looked at.
 pub const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -270,7 +270,7 @@ mod tests {
     use rcgen::{CertificateParams, KeyPair};
 
     use super::*;
-    use crate::files::Named;
+    use crate::source::Named;
 
     /// A new certificate and its key, in PEM.
     fn pair() -> (String, String) {

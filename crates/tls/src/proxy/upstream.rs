@@ -11,17 +11,17 @@ use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::ServerName;
 
-use crate::breach::Breach;
-use crate::credentials::now;
-use crate::files::{Fault, Named, read, system_cas};
-use crate::listening::Expiry;
-use crate::material::{provider, roots, system_roots};
-use crate::names::Pair;
-use crate::pem_contents::Purpose;
-use crate::pinned::Pinned;
-use crate::reload::{Reloaded, Source};
-use crate::session::{FailureLog, Session};
-use crate::trust::{Expected, Servers};
+use crate::error::connection::Breach;
+use crate::load::material::{provider, roots, system_roots};
+use crate::load::pem_contents::Purpose;
+use crate::load::reload::{Reloaded, Source};
+use crate::port::credentials::now;
+use crate::proxy::downstream::Expiry;
+use crate::proxy::session::{FailureLog, Session};
+use crate::proxy::sni::Pair;
+use crate::source::{Fault, Named, read, system_cas};
+use crate::verify::ca::{Expected, Servers};
+use crate::verify::pinned::Pinned;
 use crate::version::{Version, versions};
 
 /// How a cluster's endpoints are called.

@@ -21,12 +21,12 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tower_service::Service;
 
-use crate::credentials::{Credentials, now};
-use crate::files::{Contents, Fault, Files, system_cas};
-use crate::material::{Material, Own, provider, system_roots};
-use crate::pem_contents::Purpose;
-use crate::said::Call;
-use crate::trust::{Expected, Servers};
+use crate::load::material::{Material, Own, provider, system_roots};
+use crate::load::pem_contents::Purpose;
+use crate::port::credentials::{Credentials, now};
+use crate::port::dial_error::Call;
+use crate::source::{Contents, Fault, Files, system_cas};
+use crate::verify::ca::{Expected, Servers};
 
 /// The type of an alert record (RFC 8446, 5.1).
 const ALERT: u8 = 0x15;

@@ -4,7 +4,7 @@
 
 use rustls::{CertificateError, Error, OtherError, PeerMisbehaved};
 
-use crate::pinned::NotPinned;
+use crate::verify::pinned::NotPinned;
 
 /// The remedy for a certificate of version 1, or without subject alternative names.
 pub(crate) const REISSUE: &str = "make one of version 3 with subject alternative names: `openssl x509 \

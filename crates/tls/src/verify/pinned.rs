@@ -13,8 +13,8 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, Signatu
 use sha2::{Digest, Sha256};
 use webpki::RawPublicKeyEntity;
 
-use crate::certificate::parse;
-use crate::material::provider;
+use crate::load::material::provider;
+use crate::x509::certificate::parse;
 
 /// A certificate, by its fingerprint, is not among the pinned ones.
 #[derive(Debug, thiserror::Error)]

@@ -9,19 +9,19 @@ use std::sync::Arc;
 use rustls::ServerConfig;
 use rustls::server::{NoServerSessionStorage, ProducesTickets};
 
-use crate::admission::{Admission, Admitted};
-use crate::advice::REISSUE;
-use crate::breach::Breach;
-use crate::credentials::now;
-use crate::files::{Fault, Named, read};
-use crate::material::{provider, roots};
-use crate::names::{Pair, Presented};
-use crate::pem_contents::Purpose;
-use crate::reload::{Reloaded, Source};
-use crate::session::Session;
-use crate::trust::{Expected, Trust};
+use crate::error::advice::REISSUE;
+use crate::error::connection::Breach;
+use crate::error::warning_limit::WarningLimit;
+use crate::load::material::{provider, roots};
+use crate::load::pem_contents::Purpose;
+use crate::load::reload::{Reloaded, Source};
+use crate::port::credentials::now;
+use crate::proxy::client_policy::{Admission, Admitted};
+use crate::proxy::session::Session;
+use crate::proxy::sni::{Pair, Presented};
+use crate::source::{Fault, Named, read};
+use crate::verify::ca::{Expected, Trust};
 use crate::version::{Version, versions};
-use crate::warning_limit::WarningLimit;
 
 /// How a listener speaks TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]

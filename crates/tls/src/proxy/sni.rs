@@ -12,10 +12,10 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use webpki::EndEntityCert;
 
-use crate::certificate::has_alt_names;
-use crate::files::{Fault, Named};
-use crate::material::{WANTED, key_of};
-use crate::validity::date;
+use crate::load::material::{WANTED, key_of};
+use crate::source::{Fault, Named};
+use crate::x509::certificate::has_alt_names;
+use crate::x509::validity::date;
 
 /// A certificate with its key, checked.
 pub(crate) struct Pair {

@@ -7,9 +7,9 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 
 use super::*;
-use crate::certificate::{is_before_v3, parse};
-use crate::material::provider;
-use crate::pinned::fingerprint;
+use crate::load::material::provider;
+use crate::verify::pinned::fingerprint;
+use crate::x509::certificate::{is_before_v3, parse};
 use crate::{Calling, CallingTerms, Named, Version};
 
 /// A self-signed certificate that names its host only in the Common Name.
@@ -31,8 +31,8 @@ fn version_1(key: &KeyPair) -> Vec<u8> {
     };
     let v3 = common_name_only(key);
     let parsed = parse(&v3).unwrap();
-    let body = crate::certificate::elements(parsed.tbs_certificate.as_ref()).unwrap();
-    let fields = crate::certificate::elements(body[0].data).unwrap();
+    let body = crate::x509::certificate::elements(parsed.tbs_certificate.as_ref()).unwrap();
+    let fields = crate::x509::certificate::elements(body[0].data).unwrap();
     // From the serial number to the public key.
     let kept = [0x02, 0x30, 0x30, 0x30, 0x30, 0x30]
         .into_iter()

@@ -9,8 +9,8 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
-use crate::pinned::fingerprint;
-use crate::subject::distinguished_name;
+use crate::verify::pinned::fingerprint;
+use crate::x509::subject::distinguished_name;
 
 /// The characters that could end a field or the line. Header edits insert names without quotes.
 const DELIMITERS: &AsciiSet = &CONTROLS

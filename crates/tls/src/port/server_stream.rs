@@ -18,10 +18,10 @@ use tokio::time::Sleep;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::{FallibleAccept, TlsStream};
 
-use crate::breach::Breach;
-use crate::client_identity::ClientIdentity;
-use crate::handshakes::Place;
-use crate::warning_limit::WarningLimit;
+use crate::error::connection::Breach;
+use crate::error::warning_limit::WarningLimit;
+use crate::port::client_identity::ClientIdentity;
+use crate::port::handshake_limit::Place;
 
 /// How long a handshake may take, and after a failed one the last word.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(10);

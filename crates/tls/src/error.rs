@@ -1,0 +1,5 @@
+//! TLS connection errors: their classes, advice on common misconfigurations, and log rate limits.
+
+pub(crate) mod advice;
+pub(crate) mod connection;
+pub(crate) mod warning_limit;

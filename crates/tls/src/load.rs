@@ -1,0 +1,6 @@
+//! Loading of certificates, keys and CA bundles from PEM: parsing, validation and hot reload.
+
+pub(crate) mod material;
+pub(crate) mod pem_blocks;
+pub(crate) mod pem_contents;
+pub(crate) mod reload;

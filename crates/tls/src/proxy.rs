@@ -1,0 +1,7 @@
+//! TLS for the proxy: downstream and upstream contexts, and sessions that do no I/O themselves.
+
+pub(crate) mod client_policy;
+pub(crate) mod downstream;
+pub(crate) mod session;
+pub(crate) mod sni;
+pub(crate) mod upstream;
