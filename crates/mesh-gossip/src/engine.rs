@@ -16,9 +16,9 @@ use chitchat::{
 use model::NodeId;
 use tokio::sync::{Notify, watch};
 
-use crate::link::{Link, SealedTransport};
-use crate::reports::{LEASE_KEY, Writes};
-use crate::roster::Sighting;
+use crate::health_reports::{LEASE_KEY, Writes};
+use crate::membership::Sighting;
+use crate::transport::socket::{Link, SealedTransport};
 
 /// What all nodes of all meshes say: meshes are told apart by key and by mesh id.
 const CLUSTER: &str = "skein";
@@ -223,8 +223,8 @@ mod tests {
     use tokio::net::UdpSocket;
 
     use super::*;
-    use crate::counters::Counters;
-    use crate::keys::KeyRing;
+    use crate::crypto::keys::KeyRing;
+    use crate::metrics::Counters;
 
     #[tokio::test]
     async fn the_end_of_the_engine_is_noticed_and_another_one_can_take_the_link() {

@@ -7,12 +7,12 @@ use std::time::Instant;
 use mesh_health::Report;
 use tokio::net::UdpSocket;
 
-use crate::counters::Counters;
-use crate::facts::Facts;
-use crate::keys::KeyRing;
-use crate::link::{Link, SealedSocket};
-use crate::pieces::{MESSAGE_MAX, cut};
-use crate::seal::{BootId, Nonce, seal};
+use crate::crypto::datagram::{BootId, Nonce, seal};
+use crate::crypto::keys::KeyRing;
+use crate::metadata::Facts;
+use crate::metrics::Counters;
+use crate::transport::fragment::{MESSAGE_MAX, cut};
+use crate::transport::socket::{Link, SealedSocket};
 
 type Feed = fn(&[u8]);
 

@@ -4,34 +4,27 @@
 //! liveness, every node's facts and health reports. Never decides on config, Raft or routing, and
 //! never carries anything that must not be lost.
 
-mod acquaintances;
-mod addresses;
-mod counters;
+mod crypto;
+mod discovery;
+mod driver;
 mod engine;
-mod facts;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-mod heart;
-mod keys;
-mod letter;
-mod link;
-mod mesh;
+mod handle;
+mod health_reports;
+mod membership;
+mod metadata;
+mod metrics;
 mod peers;
-mod pieces;
-mod replay;
-mod reports;
-mod roster;
-mod seal;
-mod seeds;
-mod throttle;
+mod transport;
 
-pub use addresses::SeedError;
-pub use counters::{Counters, DropReason};
-pub use facts::{
+pub use crypto::keys::{KEYS_MAX, KeyError, KeyFault, KeyRing};
+pub use discovery::addresses::SeedError;
+pub use driver::{HEARD_WITHIN_INTERVALS, SEED_CALLS_MAX};
+pub use handle::{GOSSIP_INTERVAL, GossipConfig, Mesh, StartError, WrongKey};
+pub use metadata::{
     FACT_BYTES_MAX, Facts, Identity, LISTENERS_MAX, ListenerFact, NamedAddrs, NodeState, Promised,
     PublishError, REFUSED_MAX, RefusedResource, Warning,
 };
-pub use heart::{HEARD_WITHIN_INTERVALS, SEED_CALLS_MAX};
-pub use keys::{KEYS_MAX, KeyError, KeyFault, KeyRing};
-pub use mesh::{GOSSIP_INTERVAL, GossipConfig, Mesh, StartError, WrongKey};
+pub use metrics::{Counters, DropReason};
 pub use peers::{Liveness, Peer, Peers};

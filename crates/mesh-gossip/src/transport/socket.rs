@@ -16,12 +16,12 @@ use chitchat::{ChitchatMessage, Deserializable, Serializable};
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
 
-use crate::counters::{Counters, DropReason};
-use crate::keys::{KeyId, KeyRing};
-use crate::pieces::{Assembly, Joined, MESSAGE_MAX, cut};
-use crate::replay::Senders;
-use crate::seal::{self, BootId, DATAGRAM_MAX, Datagram, Nonce, OpenFault};
-use crate::throttle::Throttle;
+use crate::crypto::datagram::{self, BootId, DATAGRAM_MAX, Datagram, Nonce, OpenFault};
+use crate::crypto::keys::{KeyId, KeyRing};
+use crate::crypto::replay::Senders;
+use crate::metrics::{Counters, DropReason};
+use crate::transport::fragment::{Assembly, Joined, MESSAGE_MAX, cut};
+use crate::transport::rate_limit::Throttle;
 
 /// Rejects that wait to be looked at; more are dropped: one is enough to know.
 const REJECTS_MAX: usize = 8;
@@ -104,7 +104,7 @@ impl Link {
                 boot: self.boot,
                 counter,
             };
-            seal::seal(self.keys.sealing(), nonce, &[&header, bytes], datagram);
+            datagram::seal(self.keys.sealing(), nonce, &[&header, bytes], datagram);
             if !self.has_heard() {
                 self.remember_destination(counter, to);
             }
@@ -247,7 +247,7 @@ impl SealedSocket {
                 .counters
                 .count_dropped(DropReason::Incomplete, expired);
         }
-        match seal::recognize(&self.inbound[..length]) {
+        match datagram::recognize(&self.inbound[..length]) {
             Some(Datagram::Sealed { key, nonce }) => match self.unseal(length, key, nonce, now) {
                 Ok(message) => return message,
                 Err(reason) => {
@@ -278,12 +278,11 @@ impl SealedSocket {
         if nonce.boot == self.link.boot {
             return Err(DropReason::Own);
         }
-        let piece = seal::open(&self.link.keys, key, nonce, &mut self.inbound[..length]).map_err(
-            |fault| match fault {
+        let piece = datagram::open(&self.link.keys, key, nonce, &mut self.inbound[..length])
+            .map_err(|fault| match fault {
                 OpenFault::UnknownKey => DropReason::UnknownKey,
                 OpenFault::Forged => DropReason::Forged,
-            },
-        )?;
+            })?;
         if !self.senders.admit(nonce, now) {
             return Err(DropReason::Replayed);
         }
@@ -306,7 +305,7 @@ impl SealedSocket {
         if self
             .link
             .socket
-            .try_send_to(&seal::reject(nonce), to)
+            .try_send_to(&datagram::reject(nonce), to)
             .is_ok()
         {
             self.link.counters.rejects.inc();

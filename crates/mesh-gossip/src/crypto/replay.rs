@@ -10,7 +10,7 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
-use crate::seal::{BootId, Nonce};
+use crate::crypto::datagram::{BootId, Nonce};
 
 /// So many datagrams of a sender may overtake each other; older ones count as replayed.
 const WINDOW: u64 = 1024;

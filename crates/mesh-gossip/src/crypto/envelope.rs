@@ -11,7 +11,7 @@
 use chacha20poly1305::XNonce;
 use chacha20poly1305::aead::{Aead, Payload};
 
-use crate::keys::{KeyId, KeyRing};
+use crate::crypto::keys::{KeyId, KeyRing};
 
 impl KeyRing {
     /// Seals `text` for whoever has the gossip key, as a letter of this kind.

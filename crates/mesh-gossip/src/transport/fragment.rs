@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use crate::seal::{BootId, DATAGRAM_MAX, OVERHEAD};
+use crate::crypto::datagram::{BootId, DATAGRAM_MAX, OVERHEAD};
 
 /// The longest message; chitchat's own limit for one is 65,507 bytes and a few.
 pub(crate) const MESSAGE_MAX: usize = 64 * 1024;

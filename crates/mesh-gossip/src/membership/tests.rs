@@ -1,7 +1,7 @@
 //! The rules of the roster, without a network.
 
 use super::*;
-use crate::facts::tests::facts;
+use crate::metadata::tests::facts;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 

@@ -15,16 +15,16 @@ use model::MeshId;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 
-use crate::addresses::{Addresses, SeedError};
-use crate::counters::Counters;
+use crate::crypto::keys::KeyRing;
+use crate::discovery::addresses::{Addresses, SeedError};
+use crate::discovery::seeds::{self, Seeds};
+use crate::driver::{Channels, Heart};
 use crate::engine::Life;
-use crate::facts::{Facts, PublishError};
-use crate::heart::{Channels, Heart};
-use crate::keys::KeyRing;
-use crate::link::Link;
+use crate::health_reports::Published;
+use crate::metadata::{Facts, PublishError};
+use crate::metrics::Counters;
 use crate::peers::Peers;
-use crate::reports::Published;
-use crate::seeds::{self, Seeds};
+use crate::transport::socket::Link;
 
 /// The time between two rounds of gossip. After a death its last heartbeats still make the round,
 /// which takes several intervals: the shorter these are, the more patient the detector may be.

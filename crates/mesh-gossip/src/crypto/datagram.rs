@@ -14,7 +14,7 @@
 
 use chacha20poly1305::{AeadInPlace, Tag, XNonce};
 
-use crate::keys::{Key, KeyId, KeyRing};
+use crate::crypto::keys::{Key, KeyId, KeyRing};
 
 /// The longest datagram: fits every path's MTU, so that no piece is fragmented by IP.
 pub(crate) const DATAGRAM_MAX: usize = 1200;

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant, SystemTime};
 use chitchat::{ChitchatId, NodeState};
 use model::{MeshId, NodeId};
 
-use crate::facts::{Facts, IDENTITY_KEY, STATE_KEY};
+use crate::health_reports::Inbox;
+use crate::metadata::{Facts, IDENTITY_KEY, STATE_KEY};
 use crate::peers::{Liveness, Peer, Peers};
-use crate::reports::Inbox;
 
 /// The gossip key by which a node says that it leaves.
 pub(crate) const LEFT_KEY: &str = "left";

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::addresses::{Addresses, SeedError};
+use crate::discovery::addresses::{Addresses, SeedError};
 
 /// While a name does not resolve, it is tried so often.
 const RETRY_EVERY: Duration = Duration::from_secs(2);

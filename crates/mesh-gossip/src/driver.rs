@@ -12,15 +12,15 @@ use rand::seq::IndexedRandom;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
-use crate::acquaintances::Acquaintances;
-use crate::counters::Counters;
+use crate::discovery::known_peers::Acquaintances;
+use crate::discovery::seeds::Seeds;
 use crate::engine::{Engine, Event, Life};
-use crate::link::Link;
-use crate::mesh::{Said, WrongKey};
+use crate::handle::{Said, WrongKey};
+use crate::health_reports::{Outbox, Published};
+use crate::membership::{LEFT_KEY, Moment, Roster};
+use crate::metrics::Counters;
 use crate::peers::{Liveness, Peer, Peers};
-use crate::reports::{Outbox, Published};
-use crate::roster::{LEFT_KEY, Moment, Roster};
-use crate::seeds::Seeds;
+use crate::transport::socket::Link;
 
 /// A pause of this node's own of more than so many intervals is late...
 const LATE_INTERVALS: u32 = 3;

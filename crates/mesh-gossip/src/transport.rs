@@ -1,0 +1,5 @@
+//! The encrypted UDP transport under chitchat: sockets, fragmentation and rate limits.
+
+pub(crate) mod fragment;
+pub(crate) mod rate_limit;
+pub(crate) mod socket;
