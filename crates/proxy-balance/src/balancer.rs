@@ -8,11 +8,11 @@ use proxy_config::compiled::{Balance, Cluster, SlowStart};
 use rand::{Rng, RngExt};
 
 use crate::Eligible;
+use crate::consistent_hash::Table;
+use crate::edf::{ORDINARY, Schedule};
 use crate::eligible::Level;
 use crate::hosts::{Host, Hosts};
-use crate::schedule::{ORDINARY, Schedule};
 use crate::slow_start::{WHOLE, factor};
-use crate::table::Table;
 
 /// Chooses endpoints of one cluster.
 #[derive(Debug)]

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use proxy_config::compiled::{Balance, Cluster, Endpoint};
 use rand::{Rng, RngExt};
 
-use crate::fitness::Fitness;
+use crate::consistent_hash::{Entry, Table};
 use crate::hash::hash;
+use crate::health::Fitness;
 use crate::hosts::Hosts;
-use crate::levels::{Census, shares};
-use crate::table::{Entry, Table};
+use crate::priority::{Census, shares};
 
 /// The endpoints of one cluster that may be chosen, as of one config and one health view. Cheap to
 /// clone.

@@ -6,23 +6,23 @@
 //! connection, never judges health, never adds an endpoint.
 
 mod balancer;
+mod consistent_hash;
+mod edf;
 mod eligible;
 mod ewma;
-mod fitness;
-mod groups;
 mod hash;
+mod health;
 mod hosts;
-mod levels;
 mod outlier;
-mod schedule;
+mod priority;
 mod slow_start;
-mod table;
+mod subsets;
 
 pub use balancer::{Ask, Balancer, Load};
 pub use eligible::Eligible;
 pub use ewma::Ewma;
-pub use fitness::Fitness;
-pub use groups::Groups;
 pub use hash::hash;
+pub use health::Fitness;
 pub use outlier::{Ejection, OutlierKind, Outliers, Tally};
 pub use slow_start::slow_start_share;
+pub use subsets::Groups;
