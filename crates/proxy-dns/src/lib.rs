@@ -5,14 +5,14 @@
 //! proxy worker, and never knows what the endpoints are used for.
 
 mod client;
+mod discovery;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-mod known;
 mod message;
-mod names;
+mod name_state;
 mod resolver;
 mod settings;
 
-pub use known::Times;
-pub use names::{Kept, Names, Standing};
+pub use discovery::{Kept, Names, Standing};
+pub use name_state::Times;
 pub use resolver::{Found, Resolver};

@@ -15,7 +15,7 @@ use proxy_config::compiled::{Endpoint, Labels, Origin, Source};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
-use crate::known::{Known, Times};
+use crate::name_state::{Known, Times};
 use crate::resolver::{Answer, Found, Resolver, Unanswered};
 
 /// So many names are asked at a time; the others wait for their turn.
