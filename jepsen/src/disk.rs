@@ -7,7 +7,7 @@
 
 mod content;
 mod events;
-mod watched;
+mod traced;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, DirBuilder, OpenOptions};
@@ -21,7 +21,7 @@ use rand::{RngExt, SeedableRng};
 
 use content::Content;
 pub(crate) use events::Event;
-pub(crate) use watched::{Library, Trouble, Watched};
+pub(crate) use traced::{Library, Trouble, Watched};
 
 /// What a disk writes whole or not at all.
 const SECTOR: u64 = 512;

@@ -11,8 +11,8 @@ use std::io::{BufWriter, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::check::append::Micro;
-use crate::check::linearizable::{Answer, Ask};
+use crate::checker::append::Micro;
+use crate::checker::linearizable::{Answer, Ask};
 use crate::history::{Call, End};
 
 /// An input that Jepsen knows, with outputs of type `O`.

@@ -5,9 +5,9 @@
 use anyhow::Context;
 use store_api::etcdserverpb::MemberListRequest;
 
-use crate::check::Violation;
-use crate::finished::Verdict;
-use crate::mesh::Mesh;
+use crate::checker::Violation;
+use crate::cluster::Mesh;
+use crate::verdict::Verdict;
 
 /// The highest term that any node is in.
 pub(crate) async fn term(mesh: &Mesh) -> anyhow::Result<u64> {

@@ -4,26 +4,23 @@
 //! Owns the arguments, and the namespaces in which a run is apart from the host. The run itself is `run`.
 
 mod builds;
-mod check;
+mod checker;
+mod client;
 mod clock;
-mod crash_points;
+mod cluster;
 mod disk;
 mod edn;
 mod elections;
-mod failing_disk;
-mod faults;
-mod finished;
 mod history;
 mod http;
-mod mesh;
+mod nemesis;
 mod network;
-mod plan;
+mod planted_bugs;
 mod report;
-mod room;
 mod run;
-mod store;
+mod sweep;
 mod timeline;
-mod trial;
+mod verdict;
 mod workload;
 
 use std::path::PathBuf;
@@ -36,7 +33,7 @@ use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
-use plan::Kind;
+use nemesis::schedule::Kind;
 use planted::Bug;
 use workload::Workload;
 
@@ -101,7 +98,7 @@ pub(crate) struct Arguments {
     ///
     /// Needs a program built with `--features planted-bugs`. Exits with 1 if one escapes.
     #[arg(long, value_name = "BUG,…", num_args = 0.., value_delimiter = ',')]
-    #[arg(value_parser = trial::bugs(), conflicts_with_all = ["faults", "workloads", "latency"])]
+    #[arg(value_parser = planted_bugs::bugs(), conflicts_with_all = ["faults", "workloads", "latency"])]
     planted: Option<Vec<Bug>>,
 
     /// Where histories, logs and the timeline go [default: jepsen-results/SECONDS-PROCESS, by the clock]
@@ -137,9 +134,9 @@ pub(crate) struct Sweep {
 enum Instead {
     /// Records what one node does to its disk, and opens its store on what a power loss may leave at
     /// each point of that
-    CrashPoints(crash_points::Options),
+    CrashPoints(sweep::crash_points::Options),
     /// Lets each write and each sync of one node fail in turn, then takes its power, and looks what is there
-    FailingDisk(failing_disk::Options),
+    FailingDisk(sweep::failing_disk::Options),
 }
 
 impl Arguments {
@@ -225,7 +222,7 @@ fn begin(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         .map_or(&arguments.program, |sweep| &sweep.program);
     builds::refresh(program, arguments.planted.is_some())?;
     match arguments.planted {
-        Some(_) => trial::run(arguments),
+        Some(_) => planted_bugs::run(arguments),
         None => enter(),
     }
 }
@@ -264,8 +261,8 @@ async fn start(arguments: Arguments) -> anyhow::Result<ExitCode> {
     let folder = arguments.folder()?;
     let run = async {
         match &arguments.instead {
-            Some(Instead::CrashPoints(options)) => crash_points::run(options, &folder).await,
-            Some(Instead::FailingDisk(options)) => failing_disk::run(options, &folder).await,
+            Some(Instead::CrashPoints(options)) => sweep::crash_points::run(options, &folder).await,
+            Some(Instead::FailingDisk(options)) => sweep::failing_disk::run(options, &folder).await,
             None => run::run(&arguments, &folder).await,
         }
     };

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 
 use crate::Arguments;
 use crate::builds::{Build, Builds};
-use crate::faults::Happened;
-use crate::finished::Verdict;
+use crate::nemesis::Happened;
 use crate::timeline::{self, Band, Outcome, Timeline};
+use crate::verdict::Verdict;
 
 /// The page shows at most so many operations; of those that went well, some are left out.
 const BARS_MAX: usize = 50_000;

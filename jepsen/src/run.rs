@@ -15,17 +15,17 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::Arguments;
 use crate::builds::Builds;
-use crate::check::{Violation, revisions};
+use crate::checker::{Violation, revisions};
+use crate::client::{Ledger, lock};
 use crate::clock::Clock;
+use crate::cluster::{self, Damage, Mesh, Node, unnoticed};
 use crate::disk::Library;
 use crate::elections;
-use crate::faults::{self, Happened};
-use crate::finished::{Finished, Verdict};
-use crate::mesh::{self, Damage, Mesh, Node, unnoticed};
+use crate::nemesis::schedule::{Kind, plan};
+use crate::nemesis::{self, Happened};
 use crate::network::Network;
-use crate::plan::{Kind, plan};
 use crate::report;
-use crate::store::{Ledger, lock};
+use crate::verdict::{Finished, Verdict};
 use crate::workload::{Place, Workload, World};
 
 /// How long the nodes may take to found a mesh, …
@@ -74,7 +74,7 @@ pub(crate) async fn run(arguments: &Arguments, folder: &Path) -> anyhow::Result<
     let steps = plan(arguments.seed, &kinds, nodes, arguments.time);
     let mut happened = Vec::new();
     // From here on no fault of ours ends the run: what the clients saw is judged all the same.
-    let played = faults::play(&steps, &mut mesh, clock, arguments.time, &mut happened).await;
+    let played = nemesis::play(&steps, &mut mesh, clock, arguments.time, &mut happened).await;
     clock.reach(arguments.time).await;
     let revived = mesh.revive();
     let whole = mesh.whole(HEALED_WITHIN).await;
@@ -106,7 +106,7 @@ pub(crate) async fn run(arguments: &Arguments, folder: &Path) -> anyhow::Result<
 /// Starts the nodes, equipped for these faults, and waits until they are one mesh.
 async fn bootstrap(arguments: &Arguments, kinds: &[Kind], folder: &Path) -> anyhow::Result<Mesh> {
     let nodes = usize::from(arguments.nodes);
-    let faketime = mesh::faketime().filter(|_| kinds.contains(&Kind::Clock));
+    let faketime = cluster::faketime().filter(|_| kinds.contains(&Kind::Clock));
     let spare = usize::from(kinds.contains(&Kind::Members));
     let round_trip = arguments.latency.unwrap_or_default();
     let network = Network::with_latency(nodes + spare, arguments.seed, round_trip)?;
@@ -157,7 +157,7 @@ fn kinds(arguments: &Arguments) -> anyhow::Result<Vec<Kind>> {
     let needs = [
         (
             Kind::Clock,
-            mesh::faketime().is_some(),
+            cluster::faketime().is_some(),
             "the fault `clock` needs libfaketime (Debian: apt install libfaketime)",
         ),
         (
@@ -276,7 +276,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::check::linearizable::{Answer, Ask};
+    use crate::checker::linearizable::{Answer, Ask};
     use crate::history::Call;
 
     #[test]

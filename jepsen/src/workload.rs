@@ -25,10 +25,10 @@ use store_client::{Client, ClientOptions};
 use tokio::sync::watch as told;
 use tokio::time::sleep;
 
+use crate::client::{Ledger, Store};
 use crate::clock::Clock;
-use crate::finished::Finished;
 use crate::history::{Call, End};
-use crate::store::{Ledger, Store};
+use crate::verdict::Finished;
 
 /// How long a call may take. Longer than an election, and short enough that many calls meet a fault.
 const DEADLINE: Duration = Duration::from_secs(3);

@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::check::copies::{Local, Rows};
-use crate::check::generations::{InForce, Seen};
-use crate::check::lease::{Held, Leased};
-use crate::check::revisions::Stamped;
-use crate::check::watch::{Acknowledged, Event, Observer};
+use crate::checker::config::{InForce, Seen};
+use crate::checker::lease::{Held, Leased};
+use crate::checker::local_reads::{Local, Rows};
+use crate::checker::revisions::Stamped;
+use crate::checker::watch::{Acknowledged, Event, Observer};
 
 /// Something that a checker judges.
 pub(crate) trait Evidence {
@@ -235,8 +235,8 @@ mod tests {
     use serde_json::Deserializer;
 
     use super::*;
-    use crate::check::watch::{Batch, Filter, Session};
-    use crate::check::{Violation, copies, watch};
+    use crate::checker::watch::{Batch, Filter, Session};
+    use crate::checker::{Violation, local_reads, watch};
 
     /// What a file says, read by its text alone.
     fn written(evidence: &impl Evidence) -> Vec<Value> {
@@ -424,7 +424,7 @@ mod tests {
             });
         }
         assert_eq!((&read_copies, &read_truth), (&copies, &truth));
-        let fault = copies::check(&read_copies, &[0, 0], &read_truth, &BTreeMap::new());
+        let fault = local_reads::check(&read_copies, &[0, 0], &read_truth, &BTreeMap::new());
         let fault = fault.err().map(|Violation { what, .. }| what);
         assert_eq!(fault.as_deref(), Some("a copy is of no state that was"));
     }

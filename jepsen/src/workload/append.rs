@@ -14,11 +14,11 @@ use store_api::etcdserverpb::{
 use store_api::mvccpb::KeyValue;
 
 use super::{Process, Workload, World, together};
-use crate::check::append::{self, Micro};
-use crate::check::seen_at_last;
-use crate::finished::Finished;
+use crate::checker::append::{self, Micro};
+use crate::checker::seen_at_last;
+use crate::client::{ROOT, Store};
 use crate::history::{Call, End};
-use crate::store::{ROOT, Store};
+use crate::verdict::Finished;
 
 /// So many lists are in use at a time, and others from then on.
 const LISTS: u32 = 5;

@@ -17,12 +17,12 @@ use tokio::sync::watch as told;
 use tokio::time::sleep;
 
 use super::{Place, Process, Workload, World, pause, together};
-use crate::check::generations::{self, InForce, Seen};
+use crate::checker::config::{self, InForce, Seen};
+use crate::client::Store;
 use crate::edn::Edn;
-use crate::finished::Finished;
 use crate::history::End;
 use crate::http;
-use crate::store::Store;
+use crate::verdict::Finished;
 
 const PORT: u16 = 8080;
 const ADMIN_PORT: u16 = 9901;
@@ -82,8 +82,8 @@ pub(super) async fn run(world: World) -> anyhow::Result<Finished> {
         process.into_calls(),
         told,
         move |_, (seen, in_force), _| {
-            generations::check_alike(in_force, nodes)?;
-            generations::check(seen, nodes, generation)
+            config::check_alike(in_force, nodes)?;
+            config::check(seen, nodes, generation)
         },
     ))
 }
@@ -283,7 +283,7 @@ async fn ask(at: usize, node: Place, world: World, last: told::Receiver<Option<u
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Ledger;
+    use crate::client::Ledger;
 
     #[tokio::test]
     async fn a_mesh_without_a_quorum_at_the_end_is_given_up_and_judged() {

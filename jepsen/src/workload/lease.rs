@@ -13,12 +13,12 @@ use store_client::{Client, ClientError, prefix_end};
 use tokio::time::sleep;
 
 use super::{Process, Workload, World, together};
-use crate::check::Violation;
-use crate::check::lease::{self, Leased};
+use crate::checker::Violation;
+use crate::checker::lease::{self, Leased};
+use crate::client::{ROOT, Store};
 use crate::edn::Edn;
-use crate::finished::Finished;
 use crate::history::End;
-use crate::store::{ROOT, Store};
+use crate::verdict::Finished;
 
 /// Between two looks at a key.
 const LOOK_EVERY_MS: u64 = 150;

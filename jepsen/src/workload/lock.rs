@@ -14,11 +14,11 @@ use store_client::ClientError;
 use tokio::time::{interval, sleep};
 
 use super::{Process, Workload, World, together};
-use crate::check::lease::{self, Held};
+use crate::checker::lease::{self, Held};
+use crate::client::{ROOT, Store};
 use crate::edn::Edn;
-use crate::finished::Finished;
 use crate::history::End;
-use crate::store::{ROOT, Store};
+use crate::verdict::Finished;
 
 const LOCKS: u32 = 2;
 /// The time to live of a holder's lease: short, so that a fault outlasts it.

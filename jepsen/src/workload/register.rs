@@ -15,12 +15,12 @@ use store_api::etcdserverpb::{
 use store_api::mvccpb::KeyValue;
 
 use super::{Process, Workload, World, together};
-use crate::check::linearizable::{self, Answer, Ask, Register};
-use crate::check::{Violation, seen_at_last};
+use crate::checker::linearizable::{self, Answer, Ask, Register};
+use crate::checker::{Violation, seen_at_last};
+use crate::client::{ROOT, Store, lock};
 use crate::edn::Edn;
-use crate::finished::Finished;
 use crate::history::{Call, End};
-use crate::store::{ROOT, Store, lock};
+use crate::verdict::Finished;
 
 /// So many registers are in use at a time, …
 const REGISTERS: u32 = 4;

@@ -13,12 +13,12 @@ use store_api::mvccpb::KeyValue;
 use store_client::{ClientError, prefix_end};
 
 use super::{Place, Process, Workload, World, pause, together};
-use crate::check::copies::{self, Local, Rows};
-use crate::check::watch::Acknowledged;
+use crate::checker::local_reads::{self, Local, Rows};
+use crate::checker::watch::Acknowledged;
+use crate::client::ROOT;
 use crate::edn::Edn;
-use crate::finished::Finished;
 use crate::history::Call;
-use crate::store::ROOT;
+use crate::verdict::Finished;
 
 const KEYS: u32 = 4;
 /// A full disk has room again, and no majority answers: see docs/guarantees.md.
@@ -60,7 +60,7 @@ pub(super) async fn run(world: World) -> anyhow::Result<Finished> {
         move |_, (copies, truth), ledger| {
             let excused = world.nodes.iter().map(|node| excused(&node.log));
             let excused: Vec<usize> = excused.collect();
-            copies::check(copies, &excused, truth, &acknowledged(&ledger.writes))
+            local_reads::check(copies, &excused, truth, &acknowledged(&ledger.writes))
         },
     ))
 }

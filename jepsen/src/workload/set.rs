@@ -7,11 +7,11 @@ use store_api::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
 use store_client::prefix_end;
 
 use super::{Process, Workload, World, together};
-use crate::check::{seen_at_last, set};
+use crate::checker::{seen_at_last, set};
+use crate::client::{ROOT, Store};
 use crate::edn::{self, Edn};
-use crate::finished::Finished;
 use crate::history::{Call, End};
-use crate::store::{ROOT, Store};
+use crate::verdict::Finished;
 
 const PAUSE_MS: u64 = 100;
 /// One call of so many is a read: they grow with the set.

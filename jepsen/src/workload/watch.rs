@@ -13,13 +13,13 @@ use store_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequ
 use tokio::sync::watch as told;
 
 use super::{Process, Workload, World, together};
-use crate::check::Violation;
-use crate::check::watch;
+use crate::checker::Violation;
+use crate::checker::watch;
+use crate::client::{ROOT, Store};
 use crate::edn::Edn;
 use crate::edn::evidence::Form;
-use crate::finished::Finished;
 use crate::history::{Call, End};
-use crate::store::{ROOT, Store};
+use crate::verdict::Finished;
 use observer::{Kind, observe};
 
 /// The writers' own keys: few, so that rows have a past.

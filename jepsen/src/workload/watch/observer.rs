@@ -24,8 +24,8 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, Streaming};
 
 use super::super::{Workload, World};
-use crate::check::watch::{Batch, Event, Filter, Observer, Session};
-use crate::store::ROOT;
+use crate::checker::watch::{Batch, Event, Filter, Observer, Session};
+use crate::client::ROOT;
 
 /// Between two tries to reach a node.
 const RETRY_AFTER: Duration = Duration::from_millis(200);

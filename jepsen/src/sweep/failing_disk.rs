@@ -19,8 +19,8 @@ use tokio::time::sleep;
 
 use crate::Sweep;
 use crate::builds::Builds;
+use crate::cluster::Mesh;
 use crate::disk::{Disk, Event, Library, Loss, Trouble};
-use crate::mesh::Mesh;
 use crate::network::Network;
 use crate::report::{say, say_progress};
 

@@ -3,10 +3,10 @@
 //! Owns the rules and the form of a verdict. Never talks to a node and reads no clock.
 
 pub(crate) mod append;
-pub(crate) mod copies;
-pub(crate) mod generations;
+pub(crate) mod config;
 pub(crate) mod lease;
 pub(crate) mod linearizable;
+pub(crate) mod local_reads;
 pub(crate) mod revisions;
 pub(crate) mod set;
 pub(crate) mod watch;

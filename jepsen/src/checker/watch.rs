@@ -4,12 +4,12 @@
 //! resumable, bookmarkable, previous values, creations, filters. `truth` holds what all of them
 //! and the acknowledged writes say together. Never assumes how often anybody hears.
 
-mod truth;
+mod changelog;
 
 use std::collections::HashSet;
 
 use super::Violation;
-use truth::Truth;
+use changelog::Truth;
 
 /// One watcher with all its sessions. All observers watch the same keys.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,9 +3,9 @@
 //! Owns the shapes of partitions. Never cuts the clients off.
 
 use super::names;
-use crate::mesh::Mesh;
+use crate::cluster::Mesh;
+use crate::nemesis::schedule::{Cut, Target, Weather};
 use crate::network::Link;
-use crate::plan::{Cut, Target, Weather};
 
 /// Whom a cut names, if it names anybody.
 pub(super) fn target(cut: Cut) -> Option<Target> {

@@ -14,10 +14,10 @@ use store_mvcc::KeyRange;
 use store_raft::{Store, StoreConfig, Timings};
 use tokio::time::{Instant, sleep};
 
-use super::recorded::{PATIENCE, Recorded};
+use super::record::{PATIENCE, Recorded};
+use crate::client::ROOT;
+use crate::cluster::{LOG_FILE_BYTES, Mesh};
 use crate::disk::{Disk, Loss};
-use crate::mesh::{LOG_FILE_BYTES, Mesh};
-use crate::store::ROOT;
 
 /// One member alone need not wait for others.
 const TIMINGS: Timings = Timings {

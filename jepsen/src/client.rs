@@ -15,8 +15,8 @@ use store_api::etcdserverpb::{
 };
 use store_client::{Client, ClientError};
 
-use crate::check::revisions::Stamped;
-use crate::check::watch::Acknowledged;
+use crate::checker::revisions::Stamped;
+use crate::checker::watch::Acknowledged;
 use crate::clock::Clock;
 use crate::edn::evidence;
 use crate::history::End;

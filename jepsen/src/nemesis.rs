@@ -3,10 +3,11 @@
 //! Owns the mesh while the workloads run: it alone starts, ends and cuts off nodes. Never decides what
 //! comes when; that is the plan. A new kind of fault is an arm in [`strike`] and one in [`heal`].
 
-mod disks;
-mod links;
-mod members;
-mod versions;
+mod disk;
+mod membership;
+mod network;
+pub(crate) mod schedule;
+mod upgrade;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,9 +21,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::clock::Clock;
+use crate::cluster::{Mesh, Node};
 use crate::disk::{Loss, Trouble};
-use crate::mesh::{Mesh, Node};
-use crate::plan::{Fault, Kind, Step, Target};
+use crate::nemesis::schedule::{Fault, Kind, Step, Target};
 
 /// Between two compactions, while they are the fault.
 const COMPACT_EVERY: Duration = Duration::from_millis(200);
@@ -148,8 +149,8 @@ async fn strike(fault: Fault, mesh: &mut Mesh, alone: bool) -> anyhow::Result<(S
             }
             (named("pause"), Remedy::Thaw(struck))
         }
-        Fault::Partition(cut) => (links::sever(cut, &struck, mesh), Remedy::Join),
-        Fault::Network(weather) => (links::disturb(weather, mesh), Remedy::Calm),
+        Fault::Partition(cut) => (network::sever(cut, &struck, mesh), Remedy::Join),
+        Fault::Network(weather) => (network::disturb(weather, mesh), Remedy::Calm),
         Fault::Resize if !alone => {
             // Whom another fault struck must be there when that ends.
             let what = "as many members as before: there is another fault";
@@ -164,14 +165,14 @@ async fn strike(fault: Fault, mesh: &mut Mesh, alone: bool) -> anyhow::Result<(S
             // Only one disk may be lost at a time: a majority of them is the mesh.
             let patience = if alone { WHOLE_WITHIN } else { Duration::ZERO };
             match mesh.whole(patience).await {
-                Ok(()) => members::change(fault, &struck, mesh).await?,
+                Ok(()) => membership::change(fault, &struck, mesh).await?,
                 Err(fault) => {
                     let what = format!("members left as they are: {fault:#}");
                     (what, Remedy::Missed)
                 }
             }
         }
-        Fault::Upgrade { first } => versions::roll(first, mesh).await?,
+        Fault::Upgrade { first } => upgrade::roll(first, mesh).await?,
         Fault::Compact => {
             let everybody: Vec<usize> = (0..mesh.nodes.len()).collect();
             let compacted = Arc::clone(&mesh.compacted);
@@ -189,7 +190,7 @@ async fn strike(fault: Fault, mesh: &mut Mesh, alone: bool) -> anyhow::Result<(S
             )
         }
         Fault::DiskFull(_) | Fault::Power { .. } | Fault::Disk { .. } => {
-            disks::strike(fault, struck, mesh).await?
+            disk::strike(fault, struck, mesh).await?
         }
     })
 }
@@ -229,8 +230,8 @@ fn heal(remedy: Remedy, mesh: &mut Mesh) -> anyhow::Result<()> {
                 mesh.start(at)?;
             }
         }
-        Remedy::Join => links::join(mesh),
-        Remedy::Calm => links::calm(mesh),
+        Remedy::Join => network::join(mesh),
+        Remedy::Calm => network::calm(mesh),
         Remedy::Clocks(nodes) => {
             for at in nodes {
                 mesh.nodes[at].set_clock(0)?;
@@ -282,7 +283,7 @@ fn is_felt(fault: Fault, struck: &[usize], runs: &[bool]) -> bool {
         | Fault::Power { .. }
         | Fault::Disk { .. }
         | Fault::DiskFull(_) => struck.iter().any(|&at| runs[at]),
-        Fault::Partition(cut) => links::parts(cut, struck, runs),
+        Fault::Partition(cut) => network::parts(cut, struck, runs),
         // These look for themselves, or are for all.
         Fault::Network(_)
         | Fault::Replace(_)
@@ -318,7 +319,7 @@ async fn struck(fault: Fault, mesh: &Mesh) -> Vec<usize> {
         | Fault::Power { target, .. }
         | Fault::Disk { target, .. }
         | Fault::DiskFull(target) => resolve(target, mesh).await,
-        Fault::Partition(cut) => match links::target(cut) {
+        Fault::Partition(cut) => match network::target(cut) {
             Some(target) => resolve(target, mesh).await,
             None => Vec::new(),
         },
@@ -367,7 +368,7 @@ async fn compact(client: Client, compacted: Arc<AtomicI64>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::Cut;
+    use crate::nemesis::schedule::Cut;
 
     #[test]
     fn nobody_feels_what_strikes_nodes_that_do_not_run() {

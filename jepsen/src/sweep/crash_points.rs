@@ -5,8 +5,8 @@
 //! just there may leave. Owns the order of this, and what it says. The run is [`recorded`], the openings
 //! are [`reopened`].
 
-mod recorded;
-mod reopened;
+mod record;
+mod recover;
 
 use std::path::Path;
 use std::time::Instant;
@@ -18,7 +18,7 @@ use rand::{RngExt, SeedableRng};
 use crate::Sweep;
 use crate::disk::{Disk, Event, Loss};
 use crate::report::{say, say_progress};
-use recorded::Recorded;
+use record::Recorded;
 
 /// So many of the points are tried with a process, too, which takes a second each.
 const PROCESSES: usize = 5;
@@ -40,7 +40,7 @@ pub(crate) struct Options {
 
 /// Tries them; whether all promises were kept.
 pub(crate) async fn run(options: &Options, folder: &Path) -> anyhow::Result<bool> {
-    let recording = recorded::record(
+    let recording = record::record(
         &options.sweep.program,
         options.sweep.seed,
         options.writes,
@@ -76,14 +76,14 @@ pub(crate) async fn run(options: &Options, folder: &Path) -> anyhow::Result<bool
         for loss in losses(event, rng.random()) {
             let place = folder.join(format!("point-{point}-{loss:?}"));
             opened += 1;
-            if let Err(fault) = reopened::open(&place, &disk, loss, &recorded).await {
+            if let Err(fault) = recover::open(&place, &disk, loss, &recorded).await {
                 faults.push(format!("{}: {fault:#}", place.display()));
             }
         }
         if tried % count.div_ceil(PROCESSES) == 0 {
             let mut left = disk.clone();
             left.lose_power(Loss::Some(rng.random()));
-            let started = reopened::start(&mut mesh, left, &recorded, disk.seen).await;
+            let started = recover::start(&mut mesh, left, &recorded, disk.seen).await;
             if let Err(fault) = started {
                 faults.push(format!("a node started at point {point}: {fault:#}"));
             }
@@ -118,7 +118,7 @@ async fn would_see(recorded: &Recorded, folder: &Path) -> anyhow::Result<()> {
         }
     }
     let place = folder.join("without-syncs");
-    match reopened::open(&place, &disk, Loss::All, recorded).await {
+    match recover::open(&place, &disk, Loss::All, recorded).await {
         Ok(()) => anyhow::bail!("a store that does not sync would not be found out"),
         Err(fault) => say(&format!("Without the last {UNSYNCED} syncs: {fault:#}")),
     }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::{Remedy, names};
+use crate::cluster::Mesh;
 use crate::disk::Trouble;
-use crate::mesh::Mesh;
-use crate::plan::Fault;
+use crate::nemesis::schedule::Fault;
 
 /// How late syncs are just before the power goes.
 const LATE: Duration = Duration::from_millis(300);

@@ -10,7 +10,7 @@ use store_api::etcdserverpb::downgrade_request::DowngradeAction;
 use tokio::time::{Instant, sleep};
 
 use super::Remedy;
-use crate::mesh::Mesh;
+use crate::cluster::Mesh;
 
 /// How long a node may take to learn that the mesh went back.
 const TOLD_WITHIN: Duration = Duration::from_secs(5);

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use anyhow::Context;
 
-use crate::check::Violation;
+use crate::checker::Violation;
+use crate::client::Ledger;
 use crate::edn::evidence::{self, Evidence};
 use crate::edn::{self, Edn};
 use crate::history::{Call, End};
-use crate::store::Ledger;
 use crate::timeline::Bar;
 
 /// How calls ended.
@@ -118,7 +118,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::check::linearizable::{Answer, Ask};
+    use crate::checker::linearizable::{Answer, Ask};
 
     #[test]
     fn a_workload_in_which_no_call_succeeded_is_no_pass() {

@@ -156,9 +156,9 @@ mod tests {
 
     use super::*;
     use crate::builds::Builds;
-    use crate::check::Violation;
-    use crate::finished::Verdict;
+    use crate::checker::Violation;
     use crate::report;
+    use crate::verdict::Verdict;
 
     #[test]
     fn a_checker_that_gave_up_has_not_found_a_bug() {

@@ -11,8 +11,8 @@ use store_client::{Client, ClientError};
 use tokio::time::{sleep, timeout};
 
 use super::Remedy;
-use crate::mesh::Mesh;
-use crate::plan::Fault;
+use crate::cluster::Mesh;
+use crate::nemesis::schedule::Fault;
 
 /// A node with an empty disk is a learner within so long, unless another fault keeps it from that.
 const LEARNS_WITHIN: Duration = Duration::from_secs(10);

@@ -3,7 +3,8 @@
 //! Owns how they are started, signalled and ended, their disks, and what they say of themselves.
 //! Never decides when; knows no workload.
 
-mod damage;
+mod corruption;
+pub(crate) mod tmpfs;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::ExitStatusExt;
@@ -20,13 +21,13 @@ use store_api::etcdserverpb::MemberListRequest;
 use store_client::{Client, ClientOptions};
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::damage::{Damage, unnoticed};
+pub(crate) use self::corruption::{Damage, unnoticed};
 use crate::builds::Builds;
+use crate::cluster::tmpfs::Room;
 use crate::disk::{Disk, Library, Loss, Trouble, Watched};
 use crate::http;
 use crate::network::{Link, Network};
 use crate::report::say;
-use crate::room::Room;
 
 /// The size of each file of the log: four times as many bytes make a snapshot, and a purge behind it.
 pub(crate) const LOG_FILE_BYTES: u64 = 4 * 1024;

@@ -253,7 +253,7 @@ fn a_search_without_end_is_given_up_and_no_pass() {
 }
 
 /// Whether any order of the calls explains them: tries all.
-pub(in crate::check) fn explained<M: Model>(
+pub(crate) fn explained<M: Model>(
     calls: &[Call<M::Input, M::Output>],
     state: &M::State,
     left: &mut Vec<usize>,

@@ -14,12 +14,12 @@ use store_api::etcdserverpb::{CompactionRequest, PutRequest};
 use tokio::time::sleep;
 
 use crate::builds::Builds;
+use crate::client::{Change, Ledger, ROOT, Store, lock};
 use crate::clock::Clock;
+use crate::cluster::Mesh;
 use crate::disk::{Event, Library};
 use crate::history::End;
-use crate::mesh::Mesh;
 use crate::network::Network;
-use crate::store::{Change, Ledger, ROOT, Store, lock};
 
 /// Clients at the same time, so that the log has batches of several entries.
 const CLIENTS: usize = 4;
