@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use crate::figures::{Durations, cpu_seconds};
+use crate::stats::{Durations, cpu_seconds};
 use crate::store::connect;
 
 /// How long a connection rests between two questions: the resolution of the figures.

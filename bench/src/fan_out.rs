@@ -17,7 +17,7 @@ use tokio_stream::StreamExt;
 use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::figures::Durations;
+use crate::stats::Durations;
 use crate::store::connect;
 
 const PREFIX: &str = "fan-out/";

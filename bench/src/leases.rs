@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::task::LocalSet;
 use tonic::transport::Channel;
 
-use crate::figures::cpu_seconds;
+use crate::stats::cpu_seconds;
 use crate::store::connect;
 
 /// Grants in flight per stream while the leases are made.

@@ -7,13 +7,13 @@ mod abuse;
 mod config;
 mod failover;
 mod fan_out;
-mod figures;
 mod fill;
 mod handshakes;
 mod leader;
 mod leases;
 mod origin;
 mod requests;
+mod stats;
 mod store;
 mod watch;
 

@@ -16,8 +16,8 @@ use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
 use serde_json::{Value, json};
 
-use crate::figures::Durations;
 use crate::origin::Origin;
+use crate::stats::Durations;
 
 /// The last answers take no longer, or the measurement fails.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -19,7 +19,7 @@ use store_api::etcdserverpb::{
 use tokio::task::LocalSet;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::figures::Durations;
+use crate::stats::Durations;
 
 /// A request that takes longer counts as failed.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

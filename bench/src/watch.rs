@@ -20,7 +20,7 @@ use tokio::task::LocalSet;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use crate::figures::Durations;
+use crate::stats::Durations;
 use crate::store::connect;
 
 /// How long events may take to arrive after the last put.
