@@ -3,8 +3,8 @@
 //! Owns the HTTP of it. Never knows what it serves: the node answers through [`Answers`]. Read-only:
 //! nothing here changes anything, so a stray request cannot hurt.
 
-mod respond;
-mod serve;
+mod pages;
+mod server;
 
-pub use respond::{Answers, Readiness};
-pub use serve::AdminServer;
+pub use pages::{Answers, Readiness};
+pub use server::AdminServer;

@@ -21,7 +21,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::respond::{Answers, Query, respond};
+use crate::pages::{Answers, Query, respond};
 
 /// Connections served at one time. One more closes the oldest, so idle ones cannot block `/ready`.
 const CONNECTIONS_MAX: usize = 128;
