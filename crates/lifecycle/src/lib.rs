@@ -3,15 +3,15 @@
 //!
 //! Owns nothing of the product's meaning. Never decides what to drain or in which order.
 
-mod aside;
-mod background;
+mod blocking;
 mod executor;
+mod priority;
 mod shutdown;
 pub mod supervisor;
 mod tasks;
 
-pub use aside::aside;
-pub use background::{background, yield_to_others};
+pub use blocking::aside;
 pub use executor::Executor;
+pub use priority::{background, yield_to_others};
 pub use shutdown::{Shutdown, ShutdownTrigger, ignore_reload_signals, terminate_signal};
 pub use tasks::{TaskFault, Tasks};
