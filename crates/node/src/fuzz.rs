@@ -2,9 +2,9 @@
 //!
 //! Owns these claims; a claim that does not hold panics. Not part of the product.
 
-use crate::data_keys::reads_again;
 use crate::last_known_good::changes::{self, first_line, line_of};
 use crate::last_known_good::{DiskCopy, FILE, HEADER, LastKnownGood, framed};
+use crate::secrets::data_keys::reads_again;
 
 type Feed = fn(&[u8]);
 

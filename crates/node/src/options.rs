@@ -2,6 +2,8 @@
 //!
 //! Owns the defaults and the rules that hold among the settings. Never reads a file or a flag.
 
+pub(crate) mod addresses;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -12,7 +14,7 @@ use store_raft::{COMPARE_EVERY, Timings};
 use store_server::{LEASE_TTL_MIN, Limits, QUOTA_BYTES, REQUEST_BYTES, TXN_OPS};
 use tls::{Files, Named};
 
-use crate::addresses::Addresses;
+use crate::options::addresses::Addresses;
 
 /// How long requests under way get when the node stops. With what comes after it, less than what supervisors
 /// wait for.

@@ -1,0 +1,170 @@
+//! Rewrites values that etcd clients put as YAML, or with lenient spellings, to the stored form.
+//!
+//! Only the stored form is readable by every version, so nothing else may reach the log. A value
+//! that already has that form is kept byte for byte.
+
+use model::ENDPOINT_PREFIX;
+use proxy_config::{Fault, canonical_registration, check_registration, parse_put, parse_value};
+use store_mvcc::{Command, Op, PutOp, TxnOp};
+
+use super::is_config;
+use crate::secrets::data_keys::DataKeys;
+
+/// The command with its config and registrations in the stored form; `None` if they all had it.
+///
+/// # Errors
+/// The errors of the first config value that is not a valid resource in any spelling.
+pub(super) fn rewrite(
+    keys: &DataKeys,
+    mut command: Command,
+) -> Result<Option<Command>, Vec<Fault>> {
+    let changed = match &mut command {
+        Command::Put(put) => rewrite_put(keys, put)?,
+        Command::Txn(txn) => rewrite_txn(keys, txn)?,
+        _ => false,
+    };
+    Ok(changed.then_some(command))
+}
+
+fn rewrite_txn(keys: &DataKeys, txn: &mut TxnOp) -> Result<bool, Vec<Fault>> {
+    let mut changed = false;
+    for op in txn.success.iter_mut().chain(&mut txn.failure) {
+        changed |= match op {
+            Op::Put(put) => rewrite_put(keys, put)?,
+            Op::Txn(nested) => rewrite_txn(keys, nested)?,
+            Op::Range(_) | Op::Delete(_) => false,
+        };
+    }
+    Ok(changed)
+}
+
+fn rewrite_put(keys: &DataKeys, put: &mut PutOp) -> Result<bool, Vec<Fault>> {
+    let is_registration = put.key.starts_with(ENDPOINT_PREFIX.as_bytes());
+    let stored = if put.ignore_value {
+        None
+    } else if is_config(&put.key) && put.lease == 0 {
+        stored_resource(keys, put)?
+    } else if is_registration && check_registration(&put.key, &put.value).is_some() {
+        canonical_registration(&put.value)
+    } else {
+        None
+    };
+    Ok(stored.map(|value| put.value = value.into()).is_some())
+}
+
+/// The canonical JSON of a resource that is not in the stored form. A private key in it is still
+/// to be sealed.
+fn stored_resource(keys: &DataKeys, put: &PutOp) -> Result<Option<Vec<u8>>, Vec<Fault>> {
+    let key = String::from_utf8_lossy(&put.key);
+    // A value that a follower forwarded is encrypted. If it cannot be opened, sealing reports that.
+    let Ok(opened) = keys.open_parcel(&key, &put.value).transpose() else {
+        return Ok(None);
+    };
+    let value = opened.as_deref().unwrap_or(&put.value);
+    if parse_value(&key, value).is_ok() {
+        return Ok(None);
+    }
+    Ok(Some(parse_put(&key, value)?.canonical_json()))
+}
+
+#[cfg(test)]
+mod tests {
+    use store_mvcc::Machine;
+    use store_server::Admission;
+
+    use super::*;
+    use crate::config::admission::ConfigAdmission;
+    use crate::config::cache::Committed;
+
+    const KEY: &str = "/skein/config/default/Cluster/x";
+    const STORED: &str = r#"{"schema":1,"kind":"Cluster","name":"x","endpoints":["10.0.0.1:80"],"connect_timeout":"250ms"}"#;
+    const YAML: &str = "endpoints: [10.0.0.1:80]\nconnect_timeout: 0.25s\n";
+
+    /// What is stored for a put, or why it is refused; the same whether or not it was forwarded.
+    fn admit(key: &'static str, value: &str) -> [Result<String, String>; 2] {
+        let admission = ConfigAdmission::new(Committed::default(), DataKeys::for_test());
+        let direct = Command::Put(PutOp::new(key, value.to_owned()));
+        [admission.conceal(direct.clone()), direct].map(|command| {
+            match admission.admit(&Machine::new().image(), command) {
+                Ok(Command::Put(put)) => Ok(String::from_utf8(put.value.to_vec()).unwrap()),
+                Ok(other) => panic!("{other:?}"),
+                Err(refusal) => Err(refusal.message),
+            }
+        })
+    }
+
+    #[test]
+    fn yaml_and_lenient_json_are_stored_as_canonical_json() {
+        for value in [YAML, &STORED.replace("250ms", "0.25s")] {
+            for stored in admit(KEY, value) {
+                assert_eq!(stored.unwrap(), STORED);
+            }
+        }
+    }
+
+    #[test]
+    fn json_that_every_version_reads_is_stored_as_it_was_sent() {
+        let value = STORED.replace("250ms", "60s").replace(',', ", ");
+        for stored in admit(KEY, &value) {
+            assert_eq!(stored.unwrap(), value);
+        }
+    }
+
+    #[test]
+    fn a_refusal_is_about_the_yaml_and_what_it_refers_to() {
+        for refusal in admit(KEY, &format!("{YAML}lb_policy: x")) {
+            assert!(
+                refusal
+                    .unwrap_err()
+                    .ends_with("here it is `balance` (value:3:1)")
+            );
+        }
+        let host = "domains: ['*']\nroutes: [{to: nowhere}]";
+        for refusal in admit("/skein/config/default/VirtualHost/x", host) {
+            assert!(refusal.unwrap_err().contains("`nowhere`"));
+        }
+    }
+
+    #[test]
+    fn the_private_key_of_a_yaml_secret_is_sealed() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let parameters = rcgen::CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
+        let (chain, pem) = (
+            parameters.self_signed(&key).unwrap().pem(),
+            key.serialize_pem(),
+        );
+        let yaml = format!("certificate_chain: {chain:?}\nprivate_key: {pem:?}\n");
+        for stored in admit("/skein/config/default/Secret/x", &yaml) {
+            let stored = stored.unwrap();
+            assert!(
+                stored.contains("private_key") && !stored.contains(pem.lines().nth(1).unwrap())
+            );
+        }
+    }
+
+    #[test]
+    fn both_branches_of_a_transaction_and_registrations_are_rewritten() {
+        const ENDPOINT: &str = "/skein/endpoints/default/web/1";
+        let txn = Command::Txn(TxnOp {
+            compares: Vec::new(),
+            success: vec![Op::Put(PutOp::new(
+                ENDPOINT,
+                "address: 10.0.0.1:80\nweight: '2'",
+            ))],
+            failure: vec![Op::Put(PutOp::new(KEY, YAML))],
+        });
+        let admission = ConfigAdmission::new(Committed::default(), DataKeys::for_test());
+        let Ok(Command::Txn(txn)) = admission.admit(&Machine::new().image(), txn) else {
+            panic!("the transaction is valid");
+        };
+        assert_eq!(txn.failure, [Op::Put(PutOp::new(KEY, STORED))]);
+        let [Op::Put(registration)] = &txn.success[..] else {
+            panic!("{txn:?}");
+        };
+        assert!(
+            registration
+                .value
+                .starts_with(br#"{"address":"10.0.0.1:80","weight":2,"#)
+        );
+    }
+}

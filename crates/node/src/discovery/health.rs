@@ -1,0 +1,327 @@
+//! Shared health: this node's probes out, everybody's reports in, one view to the balancers.
+//!
+//! Owns the link between gossip, prober and proxy. Never judges: `mesh-health` merges.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use mesh_health::{EndpointKey, Health, Merger, Probed};
+use model::NodeId;
+use proxy_config::Verdict;
+use proxy_config::compiled::{Cluster, CompiledConfig, Endpoint, Probe};
+use proxy_server::probe::Prober;
+use tokio::sync::watch;
+use tokio::task::coop::consume_budget;
+
+use crate::runtime::parts::Parts;
+
+/// The longest time between two rounds: reports expire, and this node's lease needs renewing.
+const MERGE_EVERY: Duration = Duration::from_secs(1);
+
+/// The shortest time between two rounds. Changes that come faster are handled together, so that a
+/// cluster of many endpoints is not encoded and merged once for each of them.
+const BATCH: Duration = Duration::from_millis(20);
+
+/// Probes, reports and merges for as long as this node runs. A round costs what changed since the one
+/// before; only a change of the live nodes concerns every probed cluster.
+pub(crate) async fn share(parts: Arc<Parts>, prober: Prober) {
+    let mut in_force = parts.in_force.subscribe();
+    let mut peers = parts.mesh.peers();
+    let mut reports = parts.reports.clone();
+    let mut moves = parts.proxy.moves();
+    let mut shares = Shares::new(parts.node_id, prober);
+    loop {
+        let config = in_force.borrow_and_update().compiled.config.clone();
+        let known = peers.borrow_and_update().clone();
+        let moved = moves.take();
+        let stale = shares.advance(config, known.alive_ids(), moved.is_none());
+        for key in &stale {
+            shares.reassign(key, probes_of(&parts, key));
+            consume_budget().await;
+        }
+        for key in BTreeSet::from_iter(moved.unwrap_or_default()).difference(&stale) {
+            shares.take_move(key, probes_of(&parts, key));
+            consume_budget().await;
+        }
+        let own = reports.borrow_and_update().clone();
+        parts.mesh.publish_reports(&own);
+        let merger = &mut shares.merger;
+        let version = merger.view().version;
+        merger.set_own(&own);
+        merger.set_peers(known.reports());
+        merger.merge(Instant::now());
+        if merger.view().version != version {
+            let view = Arc::new(merger.view().clone());
+            parts.proxy.set_health(Arc::clone(&view));
+            parts.health.send_replace(view);
+        }
+        tokio::time::sleep(BATCH).await;
+        tokio::select! {
+            () = news(&mut in_force, &mut peers, &mut reports) => {}
+            true = moves.changed() => {}
+        }
+    }
+}
+
+/// Who probes what, kept in step between the prober and the merger.
+struct Shares {
+    own: NodeId,
+    config: Arc<CompiledConfig>,
+    /// The live nodes, this one included.
+    live: BTreeSet<NodeId>,
+    prober: Prober,
+    merger: Merger,
+}
+
+impl Shares {
+    fn new(own: NodeId, prober: Prober) -> Self {
+        Self {
+            own,
+            config: Arc::default(),
+            live: BTreeSet::from([own]),
+            prober,
+            merger: Merger::new(own),
+        }
+    }
+
+    /// Takes the current config and live peers. Returns the clusters that must be reassigned: all
+    /// that are probed if the peers changed or `all_moved`, and those that differ in the config.
+    fn advance(
+        &mut self,
+        config: Arc<CompiledConfig>,
+        mut live: BTreeSet<NodeId>,
+        all_moved: bool,
+    ) -> BTreeSet<Arc<str>> {
+        live.insert(self.own);
+        let changes = config.clusters.changed_since(&self.config.clusters);
+        let changed = changes.filter_map(|change| change.now.or(change.before));
+        let mut stale: BTreeSet<_> = changed.map(|cluster| cluster.key.clone()).collect();
+        if all_moved || live != self.live {
+            let probed = config.clusters.values().filter(|it| it.probe.is_some());
+            stale.extend(probed.map(|cluster| cluster.key.clone()));
+        }
+        (self.config, self.live) = (config, live);
+        stale
+    }
+
+    /// Takes over the endpoints of one cluster, which may be the same as before: probers are chosen
+    /// again only if the addresses differ.
+    fn take_move(&mut self, key: &Arc<str>, probes: BTreeMap<EndpointKey, Probe>) {
+        let addresses = probes.keys().map(|endpoint| endpoint.address);
+        if self.merger.assignment().addresses(key).eq(addresses) {
+            // Another host may be there, which is asked for by its own name.
+            self.probe_share(key, probes);
+        } else {
+            self.reassign(key, probes);
+        }
+    }
+
+    /// Chooses the probers of one cluster again.
+    fn reassign(&mut self, key: &Arc<str>, probes: BTreeMap<EndpointKey, Probe>) {
+        let endpoints = probes.iter().map(|(endpoint, probe)| Probed {
+            address: endpoint.address,
+            is_shared: probe.is_shared,
+        });
+        self.merger
+            .assign(key, &Vec::from_iter(endpoints), &self.live);
+        self.probe_share(key, probes);
+    }
+
+    /// Probes what is this node's share of one cluster.
+    fn probe_share(&mut self, key: &Arc<str>, mut probes: BTreeMap<EndpointKey, Probe>) {
+        let assignment = self.merger.assignment();
+        probes.retain(|endpoint, _| {
+            assignment
+                .probers(key, endpoint.address)
+                .contains(&self.own)
+        });
+        self.prober.assign_cluster(key, probes);
+    }
+}
+
+/// The probes of one cluster as it is served.
+fn probes_of(parts: &Parts, key: &str) -> BTreeMap<EndpointKey, Probe> {
+    let cluster = parts.proxy.cluster(key);
+    let endpoints = cluster.iter().flat_map(|cluster| cluster.endpoints.iter());
+    endpoints
+        .filter_map(|endpoint| probe(cluster.as_deref()?, endpoint))
+        .collect()
+}
+
+/// Waits for anything that changes the view, at most [`MERGE_EVERY`]. While the node drains, gossip
+/// has ended and probes go on: a closed channel only ends its own branch.
+async fn news<A, B, C>(
+    in_force: &mut watch::Receiver<A>,
+    peers: &mut watch::Receiver<B>,
+    reports: &mut watch::Receiver<C>,
+) {
+    tokio::select! {
+        Ok(()) = in_force.changed() => {}
+        Ok(()) = peers.changed() => {}
+        Ok(()) = reports.changed() => {}
+        () = tokio::time::sleep(MERGE_EVERY) => {}
+    }
+}
+
+/// The probe of one endpoint, if its cluster has any.
+fn probe(cluster: &Cluster, endpoint: &Endpoint) -> Option<(EndpointKey, Probe)> {
+    let probe = cluster.probe.clone()?;
+    let key = EndpointKey {
+        cluster: Arc::clone(&cluster.key),
+        address: endpoint.address,
+    };
+    let (socket, hostname) = (endpoint.socket.clone(), endpoint.hostname.clone());
+    let probe = Probe {
+        // A Unix socket is each node's own: what one finds there says nothing to others.
+        is_shared: probe.is_shared && socket.is_none(),
+        socket,
+        hostname,
+        ..probe
+    };
+    Some((key, probe))
+}
+
+/// A health as explanations tell it.
+pub(crate) fn verdict(health: Health) -> Verdict {
+    match health {
+        Health::Unknown => Verdict::Unknown,
+        Health::Healthy => Verdict::Healthy,
+        Health::Unhealthy => Verdict::Unhealthy,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proxy_config::compiled::ProbeKind;
+    use tokio::io::{AsyncBufReadExt, BufReader};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    fn config(text: &str) -> Arc<CompiledConfig> {
+        let set = proxy_config::parse_documents("in", text).unwrap();
+        let target = proxy_config::compiled::Target {
+            node: "n".parse().unwrap(),
+            labels: BTreeMap::new(),
+            proxy_ip: [127, 0, 0, 1].into(),
+        };
+        let set = set.into_iter().collect();
+        proxy_config::compile(&set, &target, None, model::ConfigRevision(1)).config
+    }
+
+    /// The test never yields, so no probe is sent.
+    #[tokio::test]
+    async fn sockets_are_probed_by_every_node_for_itself() {
+        let text = "{kind: Cluster, name: a, endpoints: ['unix:/run/a', '127.0.0.1:1'], probe: {tcp: true}}";
+        let config = config(text);
+        let cluster = config.clusters.values().next().unwrap();
+        let endpoints = cluster.endpoints.iter();
+        let probes: BTreeMap<_, _> = endpoints.filter_map(|it| probe(cluster, it)).collect();
+        let share = |node| {
+            let mut shares = Shares::new(NodeId(node), Prober::new());
+            shares.advance(config.clone(), (1..=9).map(NodeId).collect(), false);
+            shares.reassign(&cluster.key, probes.clone());
+            shares.merger.assignment().share(NodeId(node)).collect()
+        };
+        let shares: Vec<Vec<EndpointKey>> = (1..=9).map(share).collect();
+        let is_socket = |key: &&EndpointKey| probes[key].socket.is_some();
+        let sockets = shares
+            .iter()
+            .map(|share| share.iter().filter(is_socket).count());
+        assert_eq!(sockets.collect::<Vec<_>>(), [1; 9]);
+        let shared = shares
+            .iter()
+            .flatten()
+            .filter(|key| !is_socket(key))
+            .count();
+        assert_eq!(shared, 3);
+    }
+
+    #[test]
+    fn clusters_are_reassigned_only_when_the_config_or_the_live_nodes_change() {
+        let config = config(
+            "{kind: Cluster, name: a, endpoints: ['127.0.0.1:1'], probe: {tcp: true}}\n---\n\
+             {kind: Cluster, name: b, endpoints: ['127.0.0.1:1']}",
+        );
+        let mut shares = Shares::new(NodeId(1), Prober::new());
+        let mut stale = |config: &Arc<CompiledConfig>, peer, all_moved| {
+            let stale = shares.advance(config.clone(), [NodeId(peer)].into(), all_moved);
+            Vec::from_iter(stale).join(" ")
+        };
+        assert_eq!(stale(&config, 2, false), "default/a default/b");
+        assert_eq!(stale(&config, 2, false), "");
+        assert_eq!(stale(&config, 3, false), "default/a");
+        assert_eq!(stale(&config, 3, true), "default/a");
+        assert_eq!(stale(&Arc::default(), 3, false), "default/a default/b");
+    }
+
+    #[tokio::test]
+    async fn a_new_host_at_an_address_is_probed_by_its_own_name() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let key: Arc<str> = "default/a".into();
+        let endpoint = EndpointKey {
+            cluster: key.clone(),
+            address,
+        };
+        let probe = |hostname: &str| Probe {
+            kind: ProbeKind::Http {
+                path: "/".into(),
+                host: None,
+            },
+            http: proxy_config::compiled::UpstreamHttp::H1,
+            tls: None,
+            socket: None,
+            hostname: Some(hostname.into()),
+            proxy_protocol: None,
+            is_shared: true,
+            every: Duration::from_millis(10),
+            timeout: Duration::from_secs(1),
+            unhealthy_after: 1,
+            healthy_after: 1,
+            healthy_statuses: Box::default(),
+            hold_new_endpoints: false,
+        };
+        let mut shares = Shares::new(NodeId(1), Prober::new());
+        for name in ["old.example", "new.example"] {
+            let probes = BTreeMap::from([(endpoint.clone(), probe(name))]);
+            shares.take_move(&key, probes);
+            let asked = async {
+                let host = format!("\r\nhost: {name}\r\n");
+                let mut head = String::new();
+                while !head.contains(&host) {
+                    let (stream, _) = listener.accept().await.unwrap();
+                    head.clear();
+                    let mut lines = BufReader::new(stream);
+                    while !head.ends_with("\r\n\r\n") {
+                        lines.read_line(&mut head).await.unwrap();
+                    }
+                }
+            };
+            let asked = tokio::time::timeout(Duration::from_secs(10), asked).await;
+            asked.unwrap_or_else(|_| panic!("nobody asks for {name}"));
+        }
+    }
+
+    #[tokio::test]
+    async fn while_the_node_drains_the_loop_neither_spins_nor_ends() {
+        let (in_force, mut config_changed) = watch::channel(0);
+        let (gossip, mut peers) = watch::channel(0);
+        let (probes, mut reports) = watch::channel(0);
+        // Gossip was left; what remains are the probes and the clock.
+        drop(gossip);
+        let began = Instant::now();
+        news(&mut config_changed, &mut peers, &mut reports).await;
+        assert!(began.elapsed() >= MERGE_EVERY, "it spins");
+        for source in [&probes, &in_force] {
+            source.send_modify(|value| *value += 1);
+            news(&mut config_changed, &mut peers, &mut reports).await;
+            assert!(!config_changed.has_changed().unwrap() && !reports.has_changed().unwrap());
+        }
+        drop((in_force, probes));
+        let began = Instant::now();
+        news(&mut config_changed, &mut peers, &mut reports).await;
+        assert!(began.elapsed() >= MERGE_EVERY, "it spins");
+    }
+}

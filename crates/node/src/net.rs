@@ -1,0 +1,4 @@
+//! The sockets and TLS certificates of the node's own ports.
+
+pub(crate) mod certificates;
+pub(crate) mod sockets;

@@ -1,0 +1,272 @@
+//! What ends in the control plane ends no traffic, and is told.
+
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+
+use admin::{Answers, Readiness};
+use mesh_health::Health;
+use model::ConfigRevision;
+use proxy_config::ConfigSet;
+use rpc::{Answer, Answering, Call};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::Notify;
+use tonic::body::Body;
+use tonic::codegen::http;
+
+use super::*;
+use crate::api::admin_pages::NodeAnswers;
+use crate::{Addresses, PortAddresses};
+
+/// A node on ports of the system's choice, with a listener in its last-known-good config.
+fn options(folder: &std::path::Path) -> NodeOptions {
+    let resource = |kind: &str, fields: &str| {
+        let json = format!(
+            r#"{{"schema":1,"kind":"{kind}","namespace":"default","name":"web",{fields}}}"#
+        );
+        (format!("/skein/config/default/{kind}/web"), json)
+    };
+    // Free a moment ago; a config cannot leave the choice to the system.
+    let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let bind = free.local_addr().unwrap();
+    let (key, json) = resource("Listener", &format!(r#""bind":"{bind}","protocol":"http""#));
+    let kept = ConfigSet::from_pairs([(key, json, 0)]);
+    let copy = DiskCopy::new(folder.to_owned());
+    copy.save(&kept, (None, ConfigRevision(3))).unwrap();
+    drop(free);
+    let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    NodeOptions {
+        data_dir: folder.to_owned(),
+        addresses: Addresses {
+            client: PortAddresses::at(any),
+            peer: PortAddresses::at(any),
+            gossip: PortAddresses::at(any),
+            admin: PortAddresses::at(any),
+        },
+        workers: 1,
+        ..NodeOptions::new("n1".parse().unwrap())
+    }
+}
+
+/// Whether the proxy answers: that no host is configured, but it answers.
+fn answers(address: SocketAddr) -> bool {
+    let mut stream = TcpStream::connect(address).unwrap();
+    let request = b"GET / HTTP/1.1\r\nhost: any\r\nconnection: close\r\n\r\n";
+    stream.write_all(request).unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    answer.starts_with("HTTP/1.1 404 ")
+}
+
+#[test]
+fn an_exchange_of_the_data_directory_that_was_interrupted_is_finished() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path();
+    let old = DataDir::open(path).unwrap().identity();
+    std::fs::write(path.join("REPLACING"), "out kept\n").unwrap();
+    let runtime = control_runtime(1).unwrap();
+    let assembled = runtime.block_on(assemble(options(path), None)).unwrap();
+    assert_ne!(assembled.parts.node_id, old.node_id);
+    assert_eq!(DataDir::open(path.join("kept")).unwrap().identity(), old);
+}
+
+#[test]
+fn a_panic_of_a_control_task_is_told_and_the_workers_outlive_the_control_runtime() {
+    let folder = tempfile::tempdir().unwrap();
+    let runtime = control_runtime(1).unwrap();
+    let assembled = runtime
+        .block_on(assemble(options(folder.path()), None))
+        .unwrap();
+    let parts = Arc::clone(&assembled.parts);
+    let address = *parts.in_force.borrow().listeners[0]
+        .result
+        .as_ref()
+        .unwrap();
+    assert!(answers(address));
+
+    runtime.block_on(async {
+        let doomed = async { panic!("out of luck") };
+        parts.tasks.spawn("doomed", doomed);
+        parts.tasks.ended().await;
+    });
+    let told = "the task `doomed` ended: it panicked: out of luck; restart this node";
+    assert_eq!(parts.status().nodes[0].store_fault, told);
+    let admin = NodeAnswers::new(&parts, assembled.registry);
+    let fault = Some(told.to_owned());
+    assert_eq!(admin.readiness(), Readiness::Ready { fault });
+    assert!(admin.metrics().contains("skein_task_faults 1"));
+    assert!(answers(address));
+
+    // Worse than any panic: nothing of the control plane runs any more.
+    runtime.shutdown_background();
+    assert!(answers(address));
+}
+
+/// The file of names may be lost, or older than the config.
+#[test]
+fn the_names_of_the_last_config_are_asked_for_before_the_store_is_open() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = options(folder.path());
+    let key = "/skein/config/default/Cluster/shop";
+    let json = r#"{"schema":1,"kind":"Cluster","namespace":"default","name":"shop",
+        "endpoints":["shop.test:80"]}"#;
+    let copy = DiskCopy::new(folder.path().to_owned());
+    let kept = ConfigSet::from_pairs([(key, json, 0)]);
+    copy.save(&kept, (None, ConfigRevision(3))).unwrap();
+    let runtime = control_runtime(1).unwrap();
+    let assembled = runtime.block_on(assemble(options, None)).unwrap();
+    let name = "shop.test:80".parse().unwrap();
+    assert!(assembled.parts.names.standing(&name).is_some());
+}
+
+/// Waits until all endpoints of the cluster `shop` are used, because so few are healthy, or not.
+async fn panics(proxy: &ProxyServer, wanted: bool) {
+    let panics = async {
+        while proxy.panics("default/shop", None) != wanted {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    let seen = tokio::time::timeout(Duration::from_secs(20), panics).await;
+    seen.unwrap_or_else(|_| panic!("never {wanted}"));
+}
+
+#[test]
+fn what_was_found_unhealthy_no_longer_counts_when_the_next_life_cannot_begin() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = options(folder.path());
+    let key = "/skein/config/default/Cluster/shop";
+    let json = r#"{"schema":1,"kind":"Cluster","namespace":"default","name":"shop",
+        "endpoints":["127.0.0.1:1"],"probe":{"tcp":true}}"#;
+    let copy = DiskCopy::new(folder.path().to_owned());
+    let kept = ConfigSet::from_pairs([(key, json, 0)]);
+    copy.save(&kept, (None, ConfigRevision(3))).unwrap();
+    control_runtime(1).unwrap().block_on(async {
+        let assembled = restart::begin(&options, None).await.unwrap();
+        let proxy = &assembled.parts.proxy;
+        let endpoints = [("127.0.0.1:1".parse().unwrap(), Health::Unhealthy)].into();
+        proxy.set_health(Arc::new(HealthView {
+            version: 1,
+            clusters: [("default/shop".into(), endpoints)].into(),
+        }));
+        panics(proxy, true).await;
+        let earlier = Earlier {
+            traffic: assembled.parts.traffic(),
+            applied: 0,
+        };
+        // The data directory is in use.
+        assert!(restart::begin(&options, Some(&earlier)).await.is_err());
+        panics(proxy, false).await;
+    });
+}
+
+/// Tells that it was called, and answers once the gate is open.
+struct Gated {
+    called: Arc<Notify>,
+    gate: watch::Receiver<bool>,
+}
+
+impl Answer for Gated {
+    fn answer(&self, _: Call) -> Answering {
+        let mut gate = self.gate.clone();
+        self.called.notify_one();
+        Box::pin(async move {
+            gate.wait_for(|open| *open).await.unwrap();
+            http::Response::new(Body::empty())
+        })
+    }
+}
+
+#[test]
+fn a_call_from_before_the_store_was_open_is_answered_by_who_knows_the_users() {
+    let folder = tempfile::tempdir().unwrap();
+    control_runtime(1).unwrap().block_on(async {
+        let assembled = assemble(options(folder.path()), None).await.unwrap();
+        let parts = Arc::clone(&assembled.parts);
+        let (_stop, shutdown) = ShutdownTrigger::new();
+        let (sockets, registry) = (assembled.sockets, assembled.registry);
+        let (ports, _serving) = ports::start(&parts, sockets, registry, &shutdown);
+        let graph = || {
+            let empty = Body::new("\0\0\0\0\0".to_owned());
+            let call = http::Request::post("/skein.v1.Mesh/Graph");
+            ports.call(call.body(empty).unwrap())
+        };
+        let told = |answer: http::Response<Body>| answer.headers().contains_key("content-type");
+        assert!(told(graph().await), "nobody is asked yet");
+        let begun = graph();
+        let gated = Gated {
+            called: Arc::default(),
+            gate: watch::channel(true).1,
+        };
+        ports.answer_clients(Arc::new(gated));
+        assert!(!told(begun.await));
+        parts.tasks.stop();
+    });
+}
+
+#[test]
+fn a_call_to_a_store_that_does_not_open_is_refused_while_its_caller_still_waits() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut options = options(folder.path());
+    options.limits.leader_wait = Duration::from_secs(3_600);
+    control_runtime(1).unwrap().block_on(async {
+        let assembled = assemble(options, None).await.unwrap();
+        let parts = Arc::clone(&assembled.parts);
+        let (_stop, shutdown) = ShutdownTrigger::new();
+        let (sockets, registry) = (assembled.sockets, assembled.registry);
+        let (ports, _serving) = ports::start(&parts, sockets, registry, &shutdown);
+        let call = http::Request::post("/etcdserverpb.KV/Put")
+            .header("content-type", "application/grpc")
+            .header("grpc-timeout", "80m");
+        let refused = ports.call(call.body(Body::empty()).unwrap());
+        let refused = tokio::time::timeout(Duration::from_secs(20), refused).await;
+        let refused = refused.expect("it is refused");
+        assert_eq!(refused.headers()["grpc-status"], "14", "unavailable");
+        parts.tasks.stop();
+    });
+}
+
+async fn accepts(address: SocketAddr) -> bool {
+    tokio::net::TcpStream::connect(address).await.is_ok()
+}
+
+#[test]
+fn clients_are_answered_before_other_nodes_are_hung_up_on() {
+    let folder = tempfile::tempdir().unwrap();
+    let free = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let [client, peer] = [free(), free()].map(|free| free.local_addr().unwrap());
+    let mut options = options(folder.path());
+    options.addresses.client = PortAddresses::at(client);
+    options.addresses.peer = PortAddresses::at(peer);
+    control_runtime(1).unwrap().block_on(async {
+        let assembled = assemble(options, None).await.unwrap();
+        let parts = Arc::clone(&assembled.parts);
+        let (stop, shutdown) = ShutdownTrigger::new();
+        let (sockets, registry) = (assembled.sockets, assembled.registry);
+        let (ports, serving) = ports::start(&parts, sockets, registry, &shutdown);
+        let (open, gate) = watch::channel(false);
+        let called = Arc::<Notify>::default();
+        let gated = Gated {
+            called: Arc::clone(&called),
+            gate,
+        };
+        ports.answer_clients(Arc::new(gated));
+        let mut call = tokio::net::TcpStream::connect(client).await.unwrap();
+        let request = b"POST /gated/call HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n";
+        call.write_all(request).await.unwrap();
+        called.notified().await;
+        let ending = tokio::spawn({
+            let parts = Arc::clone(&parts);
+            async move { end_ports(&parts, &stop, serving, false).await }
+        });
+        while accepts(client).await {
+            tokio::task::yield_now().await;
+        }
+        assert!(accepts(peer).await, "the other nodes are still needed");
+        open.send_replace(true);
+        let mut answer = String::new();
+        call.read_to_string(&mut answer).await.unwrap();
+        assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
+        ending.await.unwrap();
+        assert!(!accepts(peer).await);
+        parts.tasks.stop();
+    });
+}

@@ -1,0 +1,370 @@
+//! What becomes of a Secret before it is stored: checked, and its private key sealed.
+//!
+//! Owns the way from what people write to what may be read by everybody, by way of the leader. Whoever
+//! judges or plans a change goes through here; apply never does, and opens nothing.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use model::CONFIG_PREFIX;
+use proxy_config::resource::{SecretSpec, Spec};
+use proxy_config::{Kind, PrivateKey, Resource, ResourceId, parse_value};
+use proxy_server::PrivateKeys;
+use store_mvcc::{Command, Image, Op, PutOp, TxnOp};
+use store_server::Refusal;
+use tls::Named;
+
+use crate::secrets::data_keys::DataKeys;
+
+/// What a change is made ready for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// To be proposed.
+    Store,
+    /// To be judged alone.
+    DryRun,
+}
+
+/// The command with every private key in it sealed, after a look at each Secret. What cannot be read
+/// stays as it is: it is refused by whoever reads it next.
+///
+/// # Errors
+/// The reason why a Secret is no good; nothing of a key is in it.
+pub(crate) fn sealed(
+    keys: &DataKeys,
+    image: &Image,
+    mut command: Command,
+    purpose: Purpose,
+) -> Result<Command, Refusal> {
+    match &mut command {
+        Command::Put(put) => seal_put(keys, image, put, purpose)?,
+        Command::Txn(txn) => {
+            for op in txn.success.iter_mut().chain(&mut txn.failure) {
+                if let Op::Put(put) = op {
+                    seal_put(keys, image, put, purpose)?;
+                }
+            }
+        }
+        _ => {}
+    }
+    Ok(command)
+}
+
+/// The command as it travels to the leader: all config in it is sealed, for a private key may stand anywhere
+/// in what nobody has read yet.
+pub(crate) fn concealed(keys: &DataKeys, mut command: Command) -> Command {
+    match &mut command {
+        Command::Put(put) => conceal_put(keys, put),
+        Command::Txn(txn) => conceal_txn(keys, txn),
+        _ => {}
+    }
+    command
+}
+
+fn conceal_txn(keys: &DataKeys, txn: &mut TxnOp) {
+    for op in txn.success.iter_mut().chain(&mut txn.failure) {
+        match op {
+            Op::Put(put) => conceal_put(keys, put),
+            Op::Txn(nested) => conceal_txn(keys, nested),
+            Op::Range(_) | Op::Delete(_) => {}
+        }
+    }
+}
+
+fn conceal_put(keys: &DataKeys, put: &mut PutOp) {
+    if put.key.starts_with(CONFIG_PREFIX.as_bytes()) && !put.ignore_value {
+        let key = String::from_utf8_lossy(&put.key);
+        put.value = keys.parcel(&key, &put.value).into();
+    }
+}
+
+fn seal_put(
+    keys: &DataKeys,
+    image: &Image,
+    put: &mut PutOp,
+    purpose: Purpose,
+) -> Result<(), Refusal> {
+    if !put.key.starts_with(CONFIG_PREFIX.as_bytes()) || put.ignore_value {
+        return Ok(());
+    }
+    let key = String::from_utf8_lossy(&put.key);
+    if let Some(value) = keys.open_parcel(&key, &put.value) {
+        let refused = |why| Refusal {
+            message: format!("{key}: {why}"),
+        };
+        put.value = value.map_err(refused)?.into();
+    }
+    if ResourceId::from_key(&key).is_none_or(|id| id.kind != Kind::Secret) {
+        return Ok(());
+    }
+    let Ok(secret) = parse_value(&key, &put.value) else {
+        return Ok(());
+    };
+    let mut secret = settled(keys, secret, image.get(&put.key).map(|row| &row.value))?;
+    let name = secret.name();
+    if let Spec::Secret(spec) = &mut secret.spec
+        && let Some(key) = &mut spec.private_key
+        && let Some(pem) = &keys.to_be_sealed(&name, key)
+    {
+        *key = match purpose {
+            Purpose::Store => keys.seal(&name, pem).ok_or_else(|| Refusal {
+                message: format!(
+                    "Secret/{name}: private_key: it cannot be sealed, as fewer than most members have \
+                     the mesh's data key; see that they run, and try again"
+                ),
+            })?,
+            Purpose::DryRun => DataKeys::seal_for_show(&name, pem),
+        };
+    }
+    // The canonical form alone: a value as it was sent may hold more than was understood.
+    put.value = Bytes::from(secret.canonical_json());
+    Ok(())
+}
+
+/// A Secret that was looked at, with the private key that the mesh has for its certificate already, if
+/// it has one.
+///
+/// # Errors
+/// The reason why it is no good.
+pub(crate) fn settled(
+    keys: &DataKeys,
+    secret: Resource,
+    before: Option<&Bytes>,
+) -> Result<Resource, Refusal> {
+    let Spec::Secret(spec) = &secret.spec else {
+        return Ok(secret);
+    };
+    let before = before.and_then(|value| parse_value(&secret.key(), value).ok());
+    let unchanged = |before: &Resource| before.spec == secret.spec;
+    // Also where nobody can open it: what was exported can be applied again as a whole.
+    if before.as_ref().is_some_and(unchanged) {
+        return Ok(secret);
+    }
+    let refused = |fault: tls::Fault| Refusal {
+        message: fault.to_string(),
+    };
+    let can_open = |secret: &Resource| match &secret.spec {
+        Spec::Secret(secret) => secret
+            .private_key
+            .as_ref()
+            .is_some_and(|key| keys.can_open(key)),
+        _ => false,
+    };
+    let is_sealed = spec
+        .private_key
+        .as_ref()
+        .is_some_and(|key| key.pem().is_none());
+    let before = before.filter(can_open);
+    // What was exported before the data key was changed: the mesh has the same key, sealed anew.
+    let secret = match &before {
+        Some(before) if is_sealed && !can_open(&secret) => secret.with_key_of(before),
+        _ => secret,
+    };
+    if let Spec::Secret(spec) = &secret.spec {
+        let open = |key: &PrivateKey| keys.open(&secret.name(), key).map(Some);
+        check(&secret, spec, open).map_err(refused)?;
+    }
+    Ok(match before {
+        Some(before) => secret.with_key_of(&before),
+        None => secret,
+    })
+}
+
+/// Looks at a Secret as the leader will, as far as that is possible without the mesh: a sealed private
+/// key passes. Other resources do, too.
+///
+/// # Errors
+/// What is wrong; nothing of a key is in it.
+pub fn check_secret(resource: &Resource) -> Result<(), tls::Fault> {
+    match &resource.spec {
+        Spec::Secret(spec) => check(resource, spec, |key| Ok(key.pem().cloned())),
+        _ => Ok(()),
+    }
+}
+
+/// What is odd about a Secret and keeps nobody from storing it: its certificate is not valid at `now`, in
+/// seconds since the Unix epoch.
+pub fn doubt_secret(resource: &Resource, now: u64) -> Option<tls::Fault> {
+    let Spec::Secret(spec) = &resource.spec else {
+        return None;
+    };
+    let chain = spec.certificate_chain.as_ref()?.text().clone();
+    let chain = Named::held("certificate_chain", &resource.id().to_string(), chain);
+    tls::check_valid_at(now, &chain).err()
+}
+
+/// `open` gives the private key in PEM, or nothing where it is not to be looked at.
+fn check(
+    secret: &Resource,
+    spec: &SecretSpec,
+    open: impl FnOnce(&PrivateKey) -> Result<Option<Arc<str>>, tls::Fault>,
+) -> Result<(), tls::Fault> {
+    let resource = secret.id().to_string();
+    if let (Some(chain), Some(key)) = (&spec.certificate_chain, &spec.private_key)
+        && let Some(pem) = open(key)?
+    {
+        let chain = Named::held("certificate_chain", &resource, chain.text().clone());
+        let key = Named::held("private_key", &resource, pem);
+        tls::check_pair(&chain, &key)?;
+    }
+    if let Some(ca) = &spec.trusted_ca {
+        let ca = Named::held("trusted_ca", &resource, ca.text().clone());
+        tls::check_ca(&ca)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use store_mvcc::{DeleteOp, KeyRange, Machine, Proposal};
+
+    use super::*;
+
+    const KEY: &str = "/skein/config/default/Secret/shop";
+
+    /// A new certificate and its key, in PEM.
+    fn pair() -> (String, String) {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let parameters = rcgen::CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
+        let certificate = parameters.self_signed(&key).unwrap();
+        (certificate.pem(), key.serialize_pem())
+    }
+
+    fn put(chain: &str, key: &str) -> PutOp {
+        let value = serde_json::json!({
+            "schema": 1, "kind": "Secret", "namespace": "default", "name": "shop",
+            "certificate_chain": format!("a word before\n{chain}"), "private_key": key,
+        });
+        PutOp::new(KEY, value.to_string())
+    }
+
+    fn value(command: &Command) -> Bytes {
+        match command {
+            Command::Put(put) => put.value.clone(),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn text(bytes: &Bytes) -> String {
+        String::from_utf8(bytes.to_vec()).unwrap()
+    }
+
+    #[test]
+    fn every_branch_is_sealed_and_the_same_certificate_keeps_its_key() {
+        let (keys, mut machine) = (DataKeys::for_test(), Machine::new());
+        let (chain, key) = pair();
+        let line = key.lines().nth(1).unwrap().to_owned();
+        let seal = |image: &Image, command| sealed(&keys, image, command, Purpose::Store).unwrap();
+        let txn = Command::Txn(TxnOp {
+            success: vec![Op::Put(put(&chain, &key))],
+            failure: vec![
+                Op::Delete(DeleteOp::new(KeyRange::key(KEY))),
+                Op::Put(put(&chain, &key)),
+            ],
+            ..TxnOp::default()
+        });
+        let shown = format!("{:?}", seal(&machine.image(), txn));
+        assert_eq!(shown.matches("sealed:").count(), 2, "{shown}");
+        assert!(
+            !shown.contains(&line) && !shown.contains("a word before"),
+            "{shown}"
+        );
+
+        let first = seal(&machine.image(), Command::Put(put(&chain, &key)));
+        let stored = value(&first);
+        let outcome = machine.apply(&Proposal {
+            config_guard: Some(machine.image().config_revision()),
+            ..Proposal::new(first)
+        });
+        outcome.result.unwrap();
+        let image = machine.image();
+        assert_eq!(
+            value(&seal(&image, Command::Put(put(&chain, &key)))),
+            stored
+        );
+        // What is read back is taken back.
+        let back = PutOp::new(KEY, stored.clone());
+        assert_eq!(value(&seal(&image, Command::Put(back.clone()))), stored);
+        // Another node without the key can say no more than that nothing changed.
+        let stranger = DataKeys::for_test();
+        let same = sealed(&stranger, &image, Command::Put(back), Purpose::Store).unwrap();
+        assert_eq!(value(&same), stored);
+        let renewed = sealed(
+            &stranger,
+            &image,
+            Command::Put(put(&chain, &key)),
+            Purpose::Store,
+        );
+        let renewed = value(&renewed.unwrap());
+        assert!(
+            renewed != stored && !text(&renewed).contains(&line),
+            "sealed anew"
+        );
+    }
+
+    #[test]
+    fn no_private_key_can_be_read_on_its_way_to_the_leader() {
+        let (keys, image) = (DataKeys::for_test(), Machine::new().image());
+        let (chain, key) = pair();
+        let line = key.lines().nth(1).unwrap().to_owned();
+        let txn = TxnOp {
+            failure: vec![Op::Txn(Box::new(TxnOp {
+                success: vec![Op::Put(put(&chain, &key))],
+                ..TxnOp::default()
+            }))],
+            // A value that is not even JSON is refused by the leader, who has to get it first.
+            success: vec![Op::Put(PutOp::new(KEY, key.clone()))],
+            ..TxnOp::default()
+        };
+        let travelling = concealed(&keys, Command::Txn(txn));
+        assert!(!format!("{travelling:?}").contains(&line));
+
+        let arrives = |keys: &DataKeys, command| sealed(keys, &image, command, Purpose::Store);
+        let travelling = concealed(&keys, Command::Put(put(&chain, &key)));
+        assert!(!format!("{travelling:?}").contains(&line));
+        let stored = text(&value(&arrives(&keys, travelling.clone()).unwrap()));
+        assert!(stored.contains("\"private_key\":\"sealed:"), "{stored}");
+        // Under another name it is worth nothing.
+        let Command::Put(mut moved) = travelling else {
+            unreachable!("it was a put")
+        };
+        moved.key = KEY.replace("shop", "blog").into();
+        let refused = arrives(&keys, Command::Put(moved)).unwrap_err().message;
+        assert!(refused.contains("--gossip-key-file"), "{refused}");
+    }
+
+    #[test]
+    fn what_does_not_fit_is_refused() {
+        let (keys, image) = (DataKeys::for_test(), Machine::new().image());
+        let ((chain, key), (other, _)) = (pair(), pair());
+        let refused = |put: PutOp| {
+            let refused = sealed(&keys, &image, Command::Put(put), Purpose::DryRun);
+            refused.unwrap_err().message
+        };
+        let message = refused(put(&other, &key));
+        assert!(
+            message.starts_with("Secret/shop: private_key: it is not the key"),
+            "{message}"
+        );
+        // Sealed for another Secret, or elsewhere.
+        let good = sealed(
+            &keys,
+            &image,
+            Command::Put(put(&chain, &key)),
+            Purpose::Store,
+        )
+        .unwrap();
+        let copied = text(&value(&good)).replace("\"shop\"", "\"blog\"");
+        let message = refused(PutOp::new(KEY.replace("shop", "blog"), copied));
+        assert!(
+            message.contains("sealed for a Secret of another name"),
+            "{message}"
+        );
+        let strange = sealed(&DataKeys::for_test(), &image, good, Purpose::Store);
+        let message = strange.unwrap_err().message;
+        assert!(
+            message.contains("which this node does not have"),
+            "{message}"
+        );
+    }
+}
