@@ -2,13 +2,13 @@
 
 #![allow(clippy::too_many_lines, reason = "lists of cases are long")]
 
-mod answers;
+mod responses;
 mod bodies;
-mod guarded;
-mod lasting;
+mod limits;
+mod long_lived;
 
 use super::upstream::{Behind, Script};
-pub(super) use lasting::GOES_OVER;
+pub(super) use long_lived::GOES_OVER;
 
 /// What an upstream says unless a case says otherwise.
 const OK: &str = "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 2\r\n\r\nok";
@@ -125,13 +125,13 @@ pub(super) fn all() -> Vec<Case> {
         bodies::framing(),
         bodies::chunked(),
         bodies::conversations(),
-        answers::whole(),
-        answers::broken(),
-        answers::left_alone(),
-        lasting::upgrades(),
-        lasting::silences(),
+        responses::whole(),
+        responses::broken(),
+        responses::left_alone(),
+        long_lived::upgrades(),
+        long_lived::silences(),
         to_http2(),
-        guarded::all(),
+        limits::all(),
     ];
     parts.concat()
 }

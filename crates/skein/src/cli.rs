@@ -3,6 +3,8 @@
 //! Owns names and examples. Never does a command's work.
 
 mod access;
+pub(crate) mod completions;
+pub(crate) mod man;
 
 use std::ffi::{OsStr, OsString};
 use std::process::ExitCode;
@@ -10,32 +12,32 @@ use std::process::ExitCode;
 use clap::{Args, Parser, Subcommand};
 
 use self::access::{AuthCommand, RoleCommand, UserCommand};
-use crate::apply::Apply;
-use crate::completions::Completions;
-use crate::config;
+use crate::cli::completions::Completions;
+use crate::cli::man::Man;
+use crate::client::options::Options;
+use crate::client::session::{self, MeshCommand};
+use crate::cmd::backup::recover::Recover;
+use crate::cmd::backup::snapshot::SnapshotCommand;
+use crate::cmd::config::apply::Apply;
+use crate::cmd::config::resources;
+use crate::cmd::config::validate::{self, Validate};
+use crate::cmd::inspect::explain::Explain;
+use crate::cmd::inspect::graph::GraphCommand;
+use crate::cmd::inspect::peers::Peers;
+use crate::cmd::inspect::status::Status;
+use crate::cmd::keygen::Keygen;
+use crate::cmd::kv::keys::{Del, Get, Put};
+use crate::cmd::kv::watch::Watch;
+use crate::cmd::member::change;
+use crate::cmd::member::downgrade::DowngradeCommand;
+use crate::cmd::member::list::Members;
+use crate::cmd::node::Node;
+use crate::cmd::register::Register;
+use crate::cmd::secret::SecretCommand;
 use crate::demo::Demo;
 use crate::demo::upstream::Upstream;
-use crate::downgrade::DowngradeCommand;
-use crate::explain::Explain;
-use crate::failure::Failure;
-use crate::graph::GraphCommand;
-use crate::keygen::Keygen;
-use crate::keys::{Del, Get, Put};
-use crate::man::Man;
-use crate::member;
-use crate::members::Members;
-use crate::node::Node;
-use crate::options::Options;
+use crate::error::Failure;
 use crate::output::{Format, Output};
-use crate::peers::Peers;
-use crate::recover::Recover;
-use crate::register::Register;
-use crate::secret::SecretCommand;
-use crate::session::{self, MeshCommand};
-use crate::snapshot::SnapshotCommand;
-use crate::status::Status;
-use crate::validate::{self, Validate};
-use crate::watch::Watch;
 
 /// A mesh of plain machines that stores its config, shares its health and proxies its traffic
 #[derive(Debug, Parser)]
@@ -260,20 +262,20 @@ Examples:
   skein config get VirtualHost shop
   skein config get Cluster/api
   skein config get cluster api --namespace team-a -o json")]
-    Get(Remote<config::Get>),
+    Get(Remote<resources::Get>),
 
     /// List the resources
     #[command(after_help = "\
 Examples:
   skein config list
   skein config list cluster --namespace team-a")]
-    List(Remote<config::List>),
+    List(Remote<resources::List>),
 
     /// Delete one resource; refused when another still refers to it
     #[command(after_help = "\
 Example:
   skein config delete Cluster api")]
-    Delete(Remote<config::Delete>),
+    Delete(Remote<resources::Delete>),
 
     /// Show what applying documents would change, by comparing only
     #[command(after_help = "\
@@ -281,14 +283,14 @@ Example:
   skein config diff -f config/
 
 `skein apply --dry-run` also checks the documents against the mesh.")]
-    Diff(Remote<config::Diff>),
+    Diff(Remote<resources::Diff>),
 
     /// Write all resources as YAML that `skein apply` takes back
     #[command(after_help = "\
 Examples:
   skein config export > mesh.yaml
   skein config export --namespace team-a > team-a.yaml")]
-    Export(Remote<config::Export>),
+    Export(Remote<resources::Export>),
 
     /// Check documents without a mesh, as if they were the whole config
     #[command(after_help = "\
@@ -321,13 +323,13 @@ Example:
     #[command(after_help = "\
 Example:
   skein member add n4.example.com:2380")]
-    Add(Remote<member::Add>),
+    Add(Remote<change::Add>),
 
     /// Change the peer address at which the others reach a member
     #[command(after_help = "\
 Example:
   skein member update n2 n2.example.com:2380")]
-    Update(Remote<member::Update>),
+    Update(Remote<change::Update>),
 
     /// Remove a member for good; refused where the others could not write without it
     #[command(after_help = "\
@@ -338,19 +340,19 @@ Examples:
 A node that lives goes on serving the config that it has. Its id never becomes a member again: with an
 empty data directory it joins as a new one. The leader hands over before it is removed. A dead node
 that comes back empty under its old name takes its place by itself: nothing is to be removed then.")]
-    Remove(Remote<member::Remove>),
+    Remove(Remote<change::Remove>),
 
     /// Give a learner its vote; learners that have caught up get it by themselves
     #[command(after_help = "\
 Example:
   skein member promote n4")]
-    Promote(Remote<member::Promote>),
+    Promote(Remote<change::Promote>),
 
     /// Hand leadership to another voter
     #[command(after_help = "\
 Example:
   skein member move-leader n2          # before work on the machine that leads")]
-    MoveLeader(Remote<member::MoveLeader>),
+    MoveLeader(Remote<change::MoveLeader>),
 }
 
 impl Command {

@@ -11,21 +11,21 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use tempfile::TempDir;
 
-use crate::failure::Failure;
+use crate::error::Failure;
 use crate::output::Output;
+use deployment::Stage;
 use layout::Layout;
 use ports::Ports;
-use stage::Stage;
 
-pub(crate) mod children;
+mod deployment;
 mod layout;
 mod ports;
+pub(crate) mod process;
 mod screen;
-mod stage;
-mod story;
+mod smoke;
 mod traffic;
 pub(crate) mod upstream;
-mod writes;
+mod writer;
 
 /// How long the mesh may take to form and to apply its first config.
 const START_MAX: Duration = Duration::from_secs(60);
@@ -96,7 +96,7 @@ impl Demo {
 
 async fn act(smoke: bool, stage: &mut Stage, output: &mut Output<'_>) -> Result<(), Failure> {
     if smoke {
-        story::play(stage, output).await?;
+        smoke::play(stage, output).await?;
         output.note("the story went as it should");
         return Ok(());
     }

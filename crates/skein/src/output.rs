@@ -3,16 +3,20 @@
 //! Owns the two formats and what a failure looks like in each. Never knows what is reported: each
 //! command brings a [`Report`].
 
-mod escaping;
+pub(crate) mod age;
+pub(crate) mod escape;
+pub(crate) mod key_value;
+pub(crate) mod line_diff;
+pub(crate) mod table;
+mod writer;
 
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
 use serde::Serialize;
 
-use self::escaping::{JsonWriter, TextWriter};
-use crate::escape;
-use crate::failure::{Failure, FaultLine, Kind};
+use self::writer::{JsonWriter, TextWriter};
+use crate::error::{Failure, FaultLine, Kind};
 
 /// How results and errors are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]

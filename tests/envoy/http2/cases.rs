@@ -101,7 +101,7 @@ pub(super) fn post(name: &str, fields: &[(&str, &str)], body: &[u8]) -> Case {
     Case::new(name, &[head, last(1, body)])
 }
 
-pub(in super::super) fn all() -> Vec<Case> {
+pub(crate) fn all() -> Vec<Case> {
     [
         ordinary(),
         lasting(),

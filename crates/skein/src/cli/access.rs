@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 use super::Remote;
-use crate::{auth, role, user};
+use crate::cmd::auth::{role, toggle, user};
 
 /// Every command about auth itself.
 #[derive(Debug, Subcommand)]
@@ -23,19 +23,19 @@ Example:
 Every command then needs a user: --user, SKEIN_USER, or a client certificate (--cert) whose Common Name
 is the user's name. Refused if no user with the role root has a password, unless --cert is that of one.
 For a lost root password, see `skein recover --help`.")]
-    Enable(Remote<auth::Enable>),
+    Enable(Remote<toggle::Enable>),
 
     /// From now on ask nobody
     #[command(after_help = "\
 Example:
   skein auth disable --user root --password-file root.password")]
-    Disable(Remote<auth::Disable>),
+    Disable(Remote<toggle::Disable>),
 
     /// Show whether callers are asked
     #[command(after_help = "\
 Example:
   skein auth status -o json")]
-    Status(Remote<auth::Status>),
+    Status(Remote<toggle::Status>),
 }
 
 /// Every command about users.

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::ports::{FreePorts, Ports};
-use crate::failure::Failure;
+use crate::error::Failure;
 
 /// Nodes of the demo.
 pub(crate) const NODES: u8 = 3;

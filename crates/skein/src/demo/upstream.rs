@@ -26,7 +26,7 @@ pub(crate) struct Upstream {
 impl Upstream {
     /// Serves until the process ends.
     pub(crate) fn run(self) -> std::io::Result<()> {
-        super::children::end_with_parent();
+        super::process::end_with_parent();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;

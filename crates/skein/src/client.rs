@@ -1,0 +1,4 @@
+//! Connecting to a mesh: the connection options, the session and the command runner.
+
+pub(crate) mod options;
+pub(crate) mod session;

@@ -1,0 +1,5 @@
+//! Commands that manage authentication, users and roles.
+
+pub(crate) mod role;
+pub(crate) mod toggle;
+pub(crate) mod user;

@@ -1,0 +1,68 @@
+//! `--reset-root-password`: the way back from a lost root password.
+//!
+//! It changes the state from which `recover` or `snapshot restore` makes a new mesh, so it needs a
+//! data directory or a snapshot file. A running node offers nothing like it.
+
+use std::path::PathBuf;
+
+use store_mvcc::{Auth, Hash, TokenKey};
+
+use super::recover::{Answer, RecoverReport};
+use crate::client::options::password_in;
+use crate::error::{Failure, Kind};
+
+/// The line of a report after a reset.
+pub(crate) const DONE: &str = "The user root has the new password; all old tokens are invalid.";
+
+/// The option that sets a new root password.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ResetRootPassword {
+    /// Set the password of the user `root` to the first line of FILE (`-`: standard input). Keys,
+    /// other users and roles are kept, and auth stays enabled
+    #[arg(long, value_name = "FILE")]
+    reset_root_password: Option<PathBuf>,
+}
+
+/// A new root password, hashed.
+pub(crate) struct NewRootPassword(Hash);
+
+impl ResetRootPassword {
+    /// Reads the new password, if the option was given.
+    pub(crate) fn read(&self) -> Result<Option<NewRootPassword>, Failure> {
+        let Some(file) = &self.reset_root_password else {
+            return Ok(None);
+        };
+        let hash = node::hash_password(&password_in(file)?)
+            .map_err(|error| Failure::usage(format!("--reset-root-password: {error}")))?;
+        Ok(Some(NewRootPassword(hash)))
+    }
+}
+
+impl NewRootPassword {
+    /// `auth` with this password for root.
+    pub(crate) fn set_in(self, auth: &Auth) -> Auth {
+        let mut auth = auth.clone();
+        auth.reset_root_password(self.0, TokenKey(rand::random()));
+        auth
+    }
+}
+
+/// Refuses while another voter runs: it could go on with the old mesh and accept writes that the new
+/// one lacks.
+pub(super) fn check_all_stopped(report: &RecoverReport, has_leader: bool) -> Result<(), Failure> {
+    let running: Vec<&str> = report
+        .voters
+        .iter()
+        .filter(|voter| matches!(voter.answer, Answer::Member | Answer::Unclear))
+        .map(|voter| voter.name.as_str())
+        .collect();
+    let reason = match (running.is_empty(), has_leader) {
+        (true, false) => return Ok(()),
+        (true, true) => "a member still knows a leader".to_owned(),
+        (false, _) => format!("other voters still run ({})", running.join(", ")),
+    };
+    Err(Failure::new(
+        Kind::Refused,
+        format!("{reason}; stop every node before --reset-root-password. Nothing was changed"),
+    ))
+}

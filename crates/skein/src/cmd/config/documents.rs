@@ -1,0 +1,422 @@
+//! Config documents from files, folders and standard input.
+//!
+//! Owns which files are read, that no resource comes twice, and where each field is written. Never sends
+//! anything: what is wrong with a document is told before the mesh hears of it.
+
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use node::doubt_secret;
+use proxy_config::{
+    DEFAULT_NAMESPACE, Fault, INPUT_BYTES_MAX, Name, Resource, Written, decode_text, parse_sources,
+};
+
+use crate::error::{Failure, FaultLine};
+
+/// The name that stands for standard input.
+const STDIN: &str = "-";
+
+/// How the names of the files in a folder end.
+const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
+
+/// The deepest folder that is searched below a named one.
+const DEPTH_MAX: usize = 16;
+
+/// How much of one input is read: just enough to know that it is too large.
+const READ_BYTES_MAX: u64 = INPUT_BYTES_MAX as u64 + 1;
+
+/// The most files of one command; more are refused.
+const FILES_MAX: usize = 10_000;
+
+/// Where the documents are.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Inputs {
+    /// A file (YAML or JSON, any number of documents), a folder (every .yaml, .yml and .json file
+    /// in it and below, but nothing hidden) or `-` for standard input; may be given several times
+    #[arg(short = 'f', long = "file", value_name = "FILE|DIR|-", required = true)]
+    inputs: Vec<PathBuf>,
+}
+
+/// What the inputs held.
+#[derive(Debug)]
+pub(crate) struct Documents {
+    pub(crate) resources: Vec<Resource>,
+    /// The inputs by name.
+    texts: Vec<(String, String)>,
+}
+
+impl Documents {
+    /// Adds to faults that are known by their text alone the places where their fields are written.
+    pub(crate) fn locate(&self, mut failure: Failure) -> Failure {
+        self.locate_lines(&mut failure.faults);
+        failure
+    }
+
+    /// What is odd and refused by nobody, as of `now`, in seconds since the Unix epoch.
+    pub(crate) fn warnings(&self, now: u64) -> Vec<FaultLine> {
+        let doubts = self.resources.iter();
+        let doubts = doubts.filter_map(|resource| doubt_secret(resource, now));
+        let mut lines: Vec<_> = doubts
+            .map(|doubt| FaultLine::of(doubt.to_string()))
+            .collect();
+        self.locate_lines(&mut lines);
+        lines
+    }
+
+    fn locate_lines(&self, faults: &mut [FaultLine]) {
+        let mut read: HashMap<&str, Written> = HashMap::new();
+        for fault in faults.iter_mut().filter(|fault| fault.line.is_none()) {
+            let about = |resource: &Resource| {
+                let rest = fault.text.strip_prefix(&resource.id().to_string())?;
+                rest.strip_prefix(": ").map(str::to_owned)
+            };
+            let mut resources = self.resources.iter();
+            let found = resources.find_map(|resource| Some((resource, about(resource)?)));
+            let Some((resource, rest)) = found else {
+                continue;
+            };
+            fault.resource = Some(resource.id().to_string());
+            let Some(document) = &resource.location else {
+                continue;
+            };
+            // Where the fault is of no field, these are words that none is called by.
+            let path = rest.split_once(": ").map_or("", |(path, _)| path);
+            let mut texts = self.texts.iter();
+            let field =
+                texts
+                    .find(|(name, _)| **name == *document.file)
+                    .and_then(|(name, text)| {
+                        let written = read.entry(name).or_insert_with(|| Written::new(name, text));
+                        written.locate(document, path)
+                    });
+            let place = field.as_ref().unwrap_or(document);
+            fault.text = format!("{} ({place})", fault.text);
+            fault.file = Some(place.file.to_string());
+            (fault.line, fault.column) = (Some(place.line), Some(place.column));
+        }
+    }
+}
+
+impl Inputs {
+    /// Reads all documents; no resource comes twice. Resources of the namespace `default`, which is
+    /// also that of those that say none, get `namespace` if it is given.
+    pub(crate) fn load(&self, namespace: Option<&str>) -> Result<Documents, Failure> {
+        let namespace = namespace.map(parse_namespace).transpose()?;
+        if self.inputs.iter().filter(|path| is_stdin(path)).count() > 1 {
+            return Err(Failure::usage(
+                "-f - may be given once: standard input can be read only once",
+            ));
+        }
+        let mut files = Vec::new();
+        for path in &self.inputs {
+            find_files(path, &mut files)?;
+        }
+        let mut texts = Vec::with_capacity(files.len());
+        for path in files {
+            texts.push((path.display().to_string(), read(&path)?));
+        }
+        let sources = texts.iter().map(|(source, text)| (&**source, &**text));
+        let mut resources = parse_sources(sources).map_err(|faults| Failure::invalid(&faults))?;
+        if let Some(namespace) = namespace {
+            for metadata in resources.iter_mut().map(|resource| &mut resource.metadata) {
+                if metadata.namespace.as_str() == DEFAULT_NAMESPACE {
+                    metadata.namespace = namespace.clone();
+                }
+            }
+        }
+        let piped = texts
+            .iter()
+            .filter(|(source, _)| is_stdin(Path::new(source)));
+        let nothing = piped.clone().any(|(_, text)| text.trim().is_empty());
+        if resources.is_empty() || nothing {
+            let all = texts
+                .iter()
+                .filter(|(source, _)| !nothing || is_stdin(Path::new(source)));
+            let all = all.map(|(source, _)| &**source);
+            return Err(Failure::failed(format!(
+                "there is no document in {}; what writes it may have failed",
+                all.collect::<Vec<_>>().join(", ")
+            )));
+        }
+        Ok(Documents { resources, texts })
+    }
+}
+
+fn parse_namespace(text: &str) -> Result<Name, Failure> {
+    text.parse()
+        .map_err(|error| Failure::usage(format!("--namespace: {error}")))
+}
+
+fn is_stdin(path: &Path) -> bool {
+    path.as_os_str() == STDIN
+}
+
+/// Adds `path`, or the files in it when it is a folder, in the order of their names.
+fn find_files(path: &Path, files: &mut Vec<PathBuf>) -> Result<(), Failure> {
+    if is_stdin(path) || !path.is_dir() {
+        files.push(path.to_owned());
+        return Ok(());
+    }
+    let before = files.len();
+    search(path, DEPTH_MAX, files)?;
+    if files.len() == before {
+        let folder = path.display();
+        return Err(Failure::failed(format!(
+            "{folder} holds no .yaml, .yml or .json file"
+        )));
+    }
+    Ok(())
+}
+
+fn search(folder: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<(), Failure> {
+    let unreadable =
+        |error: io::Error| Failure::failed(format!("cannot read {}: {error}", folder.display()));
+    let entries: Result<Vec<_>, _> = fs::read_dir(folder).map_err(unreadable)?.collect();
+    let mut entries = entries.map_err(unreadable)?;
+    entries.sort_by_key(fs::DirEntry::file_name);
+    for entry in entries {
+        let path = entry.path();
+        if entry.file_name().as_encoded_bytes().starts_with(b".") {
+            continue;
+        }
+        // The kind of the entry itself: links to folders are not followed, they may be loops.
+        if entry.file_type().map_err(unreadable)?.is_dir() {
+            if depth == 0 {
+                let text = format!(
+                    "{} is nested deeper than {DEPTH_MAX} folders",
+                    path.display()
+                );
+                return Err(Failure::failed(text));
+            }
+            search(&path, depth - 1, files)?;
+        } else if path
+            .extension()
+            .is_some_and(|end| EXTENSIONS.iter().any(|known| end == *known))
+        {
+            files.push(path);
+        }
+        if files.len() > FILES_MAX {
+            let text = format!(
+                "{} holds more than {FILES_MAX} files; apply it in parts",
+                folder.display()
+            );
+            return Err(Failure::failed(text));
+        }
+    }
+    Ok(())
+}
+
+fn read(path: &Path) -> Result<String, Failure> {
+    let mut bytes = Vec::new();
+    let result = if is_stdin(path) {
+        io::stdin()
+            .lock()
+            .take(READ_BYTES_MAX)
+            .read_to_end(&mut bytes)
+    } else {
+        File::open(path).and_then(|file| file.take(READ_BYTES_MAX).read_to_end(&mut bytes))
+    };
+    let name = path.display();
+    result.map_err(|error| Failure::failed(format!("cannot read {name}: {error}")))?;
+    match decode_text(&name.to_string(), &bytes) {
+        Ok(text) => Ok(text.into_owned()),
+        Err(faults) => Err(invalid_file(&faults, path)),
+    }
+}
+
+/// A failure whose errors name their file, even those that have no line.
+fn invalid_file(faults: &[Fault], path: &Path) -> Failure {
+    let line = |fault| FaultLine {
+        file: Some(path.display().to_string()),
+        resource: None,
+        ..FaultLine::from(fault)
+    };
+    Failure::invalid_lines(faults.iter().map(line).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cmd::config::manifest;
+    use crate::error::Kind;
+
+    const CLUSTER: &str = "kind: Cluster\nname: api\nendpoints: [\"10.0.0.1:80\"]\n";
+
+    fn load(paths: &[&Path], namespace: Option<&str>) -> Result<Vec<Resource>, Failure> {
+        let inputs = paths.iter().map(|path| (*path).to_owned()).collect();
+        Ok(Inputs { inputs }.load(namespace)?.resources)
+    }
+
+    fn keys(resources: &[Resource]) -> Vec<String> {
+        resources.iter().map(Resource::key).collect()
+    }
+
+    #[test]
+    fn a_folder_is_read_in_order_and_without_what_is_hidden() {
+        let dir = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
+        fs::create_dir_all(dir.path().join("b/deeper")).unwrap();
+        write("c.yml", &CLUSTER.replace("api", "last"));
+        let json = r#"{"kind": "Cluster", "name": "middle", "endpoints": ["10.0.0.1:80"]}"#;
+        write("b/deeper/x.json", json);
+        write("a.yaml", CLUSTER);
+        write(".hidden.yaml", "this: is not read");
+        write("README.md", "neither is this");
+        std::os::unix::fs::symlink(dir.path(), dir.path().join("b/loop")).unwrap();
+        let keys = keys(&load(&[dir.path()], None).unwrap());
+        let expected =
+            ["api", "middle", "last"].map(|name| format!("/skein/config/default/Cluster/{name}"));
+        assert_eq!(keys, expected);
+    }
+
+    #[test]
+    fn the_namespace_asked_for_is_given_to_those_that_say_none() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.yaml");
+        fs::write(&path, format!("{CLUSTER}---\nnamespace: other\n{CLUSTER}")).unwrap();
+        let keys = keys(&load(&[&path], Some("team")).unwrap());
+        assert_eq!(
+            keys,
+            [
+                "/skein/config/team/Cluster/api",
+                "/skein/config/other/Cluster/api"
+            ]
+        );
+        assert_eq!(load(&[&path], Some("a/b")).unwrap_err().kind, Kind::Usage);
+    }
+
+    #[test]
+    fn broken_documents_are_refused_with_their_places() {
+        let dir = tempfile::tempdir().unwrap();
+        let (one, two) = (dir.path().join("one.yaml"), dir.path().join("two.yaml"));
+        fs::write(
+            &one,
+            "kind: Cluster\nname: api\nendpoints: []\ncolour: red\n",
+        )
+        .unwrap();
+        fs::write(&two, "kind: [\n").unwrap();
+        let failure = load(&[&one, &two], None).unwrap_err();
+        assert_eq!(failure.kind, Kind::Refused);
+        let colour = failure
+            .faults
+            .iter()
+            .find(|fault| fault.text.contains("colour"))
+            .unwrap();
+        assert_eq!((colour.line, colour.column), (Some(4), Some(1)));
+        assert_eq!(colour.file.as_deref(), one.to_str());
+        assert!(
+            failure
+                .faults
+                .iter()
+                .any(|fault| fault.file.as_deref() == two.to_str())
+        );
+    }
+
+    #[test]
+    fn one_resource_in_two_files_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let (one, two) = (dir.path().join("one.yaml"), dir.path().join("two.yaml"));
+        fs::write(&one, CLUSTER).unwrap();
+        fs::write(&two, CLUSTER).unwrap();
+        let failure = load(&[&one, &two], None).unwrap_err();
+        assert_eq!((failure.kind, failure.faults.len()), (Kind::Refused, 1));
+        assert!(
+            failure.faults[0].text.contains("one.yaml"),
+            "{}",
+            failure.faults[0].text
+        );
+    }
+
+    #[test]
+    fn what_cannot_be_read_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let missing = load(&[&dir.path().join("nothing.yaml")], None).unwrap_err();
+        assert_eq!(missing.kind, Kind::Failed);
+        assert!(missing.message.contains("nothing.yaml"));
+        let empty = load(&[dir.path()], None).unwrap_err();
+        assert!(empty.message.contains("no .yaml"), "{}", empty.message);
+        let binary = dir.path().join("b.yaml");
+        fs::write(&binary, b"kind: \xff").unwrap();
+        assert_eq!(load(&[&binary], None).unwrap_err().kind, Kind::Refused);
+        let twice = load(&[Path::new("-"), Path::new("-")], None).unwrap_err();
+        assert_eq!(twice.kind, Kind::Usage);
+    }
+
+    #[test]
+    fn a_huge_input_is_refused_not_loaded() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("huge.yaml");
+        fs::write(&path, "é".repeat(10 << 20)).unwrap();
+        let failure = load(&[&path], None).unwrap_err();
+        assert_eq!(failure.kind, Kind::Refused);
+        let cause = "huge.yaml: the input is larger than the limit of 8 MiB; split it";
+        assert!(
+            failure.faults[0].text.ends_with(cause),
+            "{}",
+            failure.faults[0].text
+        );
+    }
+
+    #[test]
+    fn what_is_found_without_the_text_is_told_with_the_line_of_its_field() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x.yaml");
+        fs::write(
+            &path,
+            format!("{CLUSTER}---\n{}", CLUSTER.replace("api", "api-b")),
+        )
+        .unwrap();
+        let inputs = vec![path.clone()];
+        let written = Inputs { inputs }.load(None).unwrap();
+        let located = |text: &str| {
+            let failure = written.locate(Failure::refused(vec![FaultLine::of(text)]));
+            failure.faults.into_iter().next().unwrap()
+        };
+        let path = path.display();
+        for (text, line, column) in [
+            ("Cluster/api-b: endpoints[0]: it is odd; do: so", 7, 13),
+            ("Cluster/api-b: endpoints[0].weight: it is odd", 7, 13),
+            ("Cluster/api-b: name: it is odd", 6, 7),
+            ("Cluster/api-b: it is odd: all of it", 5, 1),
+            ("Cluster/api: it is odd", 1, 1),
+        ] {
+            let fault = located(text);
+            assert_eq!(fault.text, format!("{text} ({path}:{line}:{column})"));
+            assert_eq!((fault.line, fault.column), (Some(line), Some(column)));
+        }
+        let other = "Listener/edge: x: y; z";
+        assert_eq!(located(other), FaultLine::of(other));
+    }
+
+    #[test]
+    fn a_certificate_out_of_its_time_is_warned_of() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut parameters = rcgen::CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
+        parameters.not_before = rcgen::date_time_ymd(1971, 1, 1);
+        parameters.not_after = rcgen::date_time_ymd(1973, 1, 1);
+        let certificate = parameters.self_signed(&key).unwrap();
+        let secret = serde_json::json!({
+            "certificate_chain": certificate.pem(), "private_key": key.serialize_pem(),
+        });
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x.yaml");
+        fs::write(
+            &path,
+            format!("kind: Secret\nname: shop\n{}", manifest::yaml(&secret)),
+        )
+        .unwrap();
+        let written = Inputs { inputs: vec![path] }.load(None).unwrap();
+        let year = 365 * 86_400;
+        assert!(written.warnings(2 * year).is_empty());
+        let [warning] = &*written.warnings(4 * year) else {
+            panic!("there is one certificate");
+        };
+        let fault =
+            "Secret/shop: certificate_chain: the certificate expired on 1973-01-01 00:00 UTC";
+        assert!(warning.text.starts_with(fault), "{}", warning.text);
+        // Where the text begins, behind the field's name.
+        assert_eq!((warning.line, warning.column), (Some(4), Some(3)));
+    }
+}

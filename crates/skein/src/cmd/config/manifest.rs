@@ -1,0 +1,158 @@
+//! A resource as people write it.
+//!
+//! Owns the YAML form of canonical JSON. Never judges a resource: `proxy-config` does.
+
+use proxy_config::DEFAULT_NAMESPACE;
+use serde_json::{Map, Value};
+
+use crate::error::Failure;
+use crate::output::escape;
+
+/// The resource in the store's canonical JSON.
+pub(crate) fn parse(json: &[u8]) -> Result<Value, Failure> {
+    serde_json::from_slice(json).map_err(|error| {
+        Failure::failed(format!(
+            "the mesh holds a resource that is no JSON: {error}"
+        ))
+    })
+}
+
+/// How a resource is called: `Cluster/api`, or `Cluster/team/api` outside of `default`.
+pub(crate) fn label(kind: &str, namespace: &str, name: &str) -> String {
+    match namespace {
+        DEFAULT_NAMESPACE | "" => format!("{kind}/{name}"),
+        _ => format!("{kind}/{namespace}/{name}"),
+    }
+}
+
+/// The YAML document for a resource: its name first, and nothing that goes without saying.
+pub(crate) fn yaml(resource: &Value) -> String {
+    let Value::Object(fields) = resource else {
+        return to_yaml(resource);
+    };
+    let mut ordered = Map::new();
+    for first in ["kind", "namespace", "name"] {
+        if let Some(value) = fields.get(first) {
+            ordered.insert(first.to_owned(), value.clone());
+        }
+    }
+    for (field, value) in fields {
+        ordered.entry(field).or_insert_with(|| value.clone());
+    }
+    ordered.shift_remove("schema");
+    if ordered
+        .get("namespace")
+        .is_some_and(|namespace| namespace == DEFAULT_NAMESPACE)
+    {
+        ordered.shift_remove("namespace");
+    }
+    to_yaml(&Value::Object(ordered))
+}
+
+/// YAML that is safe on a terminal and reads back as `value`. The serializer leaves bidirectional
+/// controls as they are, so it gets a placeholder for each string with an unprintable character, and
+/// the string is then put there in JSON's quoted form, which is YAML too.
+fn to_yaml(value: &Value) -> String {
+    // No string of the resource can be mistaken for a placeholder that is drawn at random.
+    let nonce: u128 = rand::random();
+    let mut quoted = Vec::new();
+    let value = map_strings(value.clone(), &mut |text| {
+        if escape::multiline(&text) == text {
+            return text;
+        }
+        let placeholder = format!("q{nonce:x}x{}x", quoted.len());
+        let json = escape::json(&Value::String(text).to_string()).into_owned();
+        quoted.push((placeholder.clone(), json));
+        placeholder
+    });
+    let mut yaml = serialize(&value);
+    for (placeholder, json) in quoted {
+        yaml = yaml.replacen(&placeholder, &json, 1);
+    }
+    yaml
+}
+
+/// `value` with each string and each field name replaced by `change`.
+pub(crate) fn map_strings(value: Value, change: &mut impl FnMut(String) -> String) -> Value {
+    match value {
+        Value::String(text) => Value::String(change(text)),
+        Value::Array(items) => items
+            .into_iter()
+            .map(|item| map_strings(item, change))
+            .collect(),
+        Value::Object(fields) => fields
+            .into_iter()
+            .map(|(name, value)| (change(name), map_strings(value, change)))
+            .collect(),
+        other => other,
+    }
+}
+
+fn serialize(value: &Value) -> String {
+    // A text has the lines that it had (`|`) and no others, so that a diff shows which one changed.
+    let options = serde_saphyr::ser_options! { folded_wrap_chars: usize::MAX };
+    serde_saphyr::to_string_with_options(value, options).expect("any JSON value has a YAML form")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_name_comes_first_and_what_goes_without_saying_is_left_out() {
+        let resource = json!({
+            "schema": 1, "balance": "random", "name": "api",
+            "namespace": "default", "kind": "Cluster",
+        });
+        assert_eq!(
+            yaml(&resource),
+            "kind: Cluster\nname: api\nbalance: random\n"
+        );
+        let other = json!({"kind": "Cluster", "namespace": "team", "name": "api"});
+        assert_eq!(yaml(&other), "kind: Cluster\nnamespace: team\nname: api\n");
+    }
+
+    #[test]
+    fn text_that_yaml_would_read_as_something_else_is_quoted() {
+        let resource = json!({"name": "no", "port": ":8080", "n": "1", "long": "x ".repeat(80)});
+        let read: Value = serde_saphyr::from_str(&yaml(&resource)).unwrap();
+        assert_eq!(read, resource);
+        assert!(!yaml(&resource).contains('>'));
+    }
+
+    #[test]
+    fn unprintable_characters_are_escaped_and_read_back() {
+        let resource = json!({
+            "name": "shop",
+            "labels": {"a\u{202e}": "\x1b[2J\\d", "b\u{202e}": "two\nlines\u{2066}\n"},
+            "routes": ["\u{9b}\"", "\r", "\u{7f}\u{2028}"],
+        });
+        let text = yaml(&resource);
+        assert!(
+            text.chars().all(|c| matches!(c, ' '..='~' | '\n')),
+            "{text:?}"
+        );
+        assert_eq!(serde_saphyr::from_str::<Value>(&text).unwrap(), resource);
+    }
+
+    #[test]
+    fn a_text_of_several_lines_is_shown_in_lines() {
+        let resource = json!({
+            "name": "shop",
+            "certificate_chain": "-----BEGIN CERTIFICATE-----\nMIIB+/==\n-----END CERTIFICATE-----\n",
+            "routes": [{"body": "  first\nno\n\n"}],
+        });
+        let text = yaml(&resource);
+        assert!(
+            text.contains("certificate_chain: |\n  -----BEGIN CERTIFICATE-----\n  MIIB+/==\n"),
+            "{text}"
+        );
+        assert_eq!(
+            serde_saphyr::from_str::<Value>(&text).unwrap(),
+            resource,
+            "{text}"
+        );
+    }
+}

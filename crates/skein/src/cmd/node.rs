@@ -1,0 +1,259 @@
+//! `skein node`: the flags of a node, merged with its bootstrap file.
+//!
+//! Owns the defaults and their order (flag, then file, then default). Never starts anything
+//! itself: that is the crate `node`.
+
+mod addresses;
+mod flags;
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use model::NodeName;
+use node::{
+    AddressFlags, Addresses, HistoryLimits, Limits, NodeOptions, SnapshotSchedule, TlsFiles,
+};
+use proxy_config::{Size, Time};
+use store_raft::Timings;
+use telemetry::LogFormat;
+
+pub(crate) use self::flags::Node;
+use crate::allocator;
+use crate::client::options::duration;
+use crate::error::Failure;
+use crate::output::Output;
+
+/// The default time between two scheduled snapshots, and how many are kept.
+const SNAPSHOT_EVERY: Duration = Duration::from_secs(3_600);
+const SNAPSHOT_KEEP: usize = 24;
+
+/// A time; `None` stands for never.
+fn or_never(
+    flag: &str,
+    text: Option<&str>,
+    default: Option<Duration>,
+) -> Result<Option<Duration>, Failure> {
+    match text {
+        None => Ok(default),
+        Some(text) if text.trim().eq_ignore_ascii_case("never") => Ok(None),
+        Some(text) => match duration(text) {
+            Ok(time) => Ok(Some(time)),
+            Err(error) => Err(Failure::usage(format!(
+                "{flag} {text}: {error}, or `never`"
+            ))),
+        },
+    }
+}
+
+/// The store's default limits, raised where they must outlast an election.
+fn default_limits(timings: &Timings) -> Limits {
+    let default = Limits::default();
+    let longer = timings.request.saturating_sub(Timings::default().request);
+    let election_seconds = timings.election_max.as_millis().div_ceil(1000) as i64;
+    Limits {
+        request_deadline: default.request_deadline + longer,
+        leader_wait: default.leader_wait + longer,
+        lease_ttl_min: default.lease_ttl_min.max(election_seconds),
+        ..default
+    }
+}
+
+/// A duration; a bare number counts milliseconds.
+fn millis(flag: &str, text: Option<&str>) -> Result<Option<Duration>, Failure> {
+    let parse = |text: &str| match text.parse() {
+        Ok(millis) => Ok(Duration::from_millis(millis)),
+        Err(_) => duration(text).map_err(|error| Failure::usage(format!("{flag} {text}: {error}"))),
+    };
+    text.map(parse).transpose()
+}
+
+impl Node {
+    /// Runs the node until it is told to stop.
+    pub(crate) fn run(self, output: &mut Output<'_>) -> ExitCode {
+        crate::demo::process::end_with_parent();
+        allocator::without_huge_pages();
+        allocator::give_back();
+        let result = self.resolve().and_then(|(options, log_format)| {
+            telemetry::init_logging(log_format)
+                .map_err(|error| Failure::usage(error.to_string()))?;
+            node::run(options).map_err(|error| Failure::failed(error.to_string()))
+        });
+        if !telemetry::flush_log() {
+            // Writing the error would block, too.
+            return result.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+        }
+        output.finish(result)
+    }
+
+    fn resolve(self) -> Result<(NodeOptions, LogFormat), Failure> {
+        let file = self
+            .config
+            .as_deref()
+            .map(read)
+            .transpose()?
+            .unwrap_or_default();
+        let merged = self.over(file);
+        let (addresses, timings) = (merged.addresses(), merged.timings()?);
+        let limits = merged.limits(default_limits(&timings))?;
+        let snapshots = merged.schedule()?;
+        let name = match merged.name {
+            Some(name) => name,
+            None => host_name()?,
+        };
+        let format = merged.log_format.as_deref().unwrap_or("text");
+        let format = format
+            .to_ascii_lowercase()
+            .parse()
+            .map_err(|error: telemetry::LoggingError| Failure::usage(error.to_string()))?;
+        let default = NodeOptions::new(name);
+        let compare_every = merged.compare_every.as_deref();
+        let compare_every = or_never("--compare-every", compare_every, default.compare_every)?;
+        let options = NodeOptions {
+            data_dir: merged.data_dir.unwrap_or(default.data_dir),
+            addresses,
+            timings,
+            bootstrap_expect: merged.bootstrap_expect.unwrap_or(default.bootstrap_expect),
+            is_bootstrap_expect_given: merged.bootstrap_expect.is_some(),
+            join: merged.join,
+            gossip_key_file: merged.gossip_key_file,
+            insecure: merged.insecure,
+            zone: merged.zone,
+            labels: merged.labels,
+            workers: merged.workers.unwrap_or(default.workers),
+            control_threads: merged.control_threads.unwrap_or(default.control_threads),
+            proxy_ip: merged.proxy_ip.unwrap_or(default.proxy_ip),
+            dns_servers: merged.dns_servers,
+            compare_every,
+            drain_delay: merged
+                .drain_delay
+                .map_or(default.drain_delay, |time| time.0),
+            drain_time: merged.drain_time.map_or(default.drain_time, |time| time.0),
+            log_file_bytes: merged.log_file.map(|size| size.0),
+            limits,
+            client_tls: TlsFiles {
+                cert: merged.client_cert_file,
+                key: merged.client_key_file,
+                trusted_ca: merged.client_trusted_ca_file,
+            },
+            snapshots,
+            peer_tls: TlsFiles {
+                cert: merged.peer_cert_file,
+                key: merged.peer_key_file,
+                trusted_ca: merged.peer_trusted_ca_file,
+            },
+            admin_tls: TlsFiles {
+                cert: merged.admin_cert_file,
+                key: merged.admin_key_file,
+                trusted_ca: merged.admin_trusted_ca_file,
+            },
+            name: default.name,
+        };
+        options
+            .check()
+            .map_err(|error| Failure::usage(error.to_string()))?;
+        Ok((options, format))
+    }
+
+    fn addresses(&self) -> Addresses {
+        use addresses::port;
+        let flags = AddressFlags {
+            client: port(
+                self.client_addr.as_ref(),
+                self.advertise_client_addr.as_ref(),
+            ),
+            peer: port(self.peer_addr.as_ref(), self.advertise_peer_addr.as_ref()),
+            gossip: port(
+                self.gossip_addr.as_ref(),
+                self.advertise_gossip_addr.as_ref(),
+            ),
+            admin: port(self.admin_addr.as_ref(), self.advertise_admin_addr.as_ref()),
+            advertise: self.advertise.clone(),
+        };
+        flags.complete(node::default_route_ip)
+    }
+
+    fn timings(&self) -> Result<Timings, Failure> {
+        let heartbeat = millis("--heartbeat-interval", self.heartbeat_interval.as_deref())?;
+        let election = millis("--election-timeout", self.election_timeout.as_deref())?;
+        let timings = Timings::new(
+            heartbeat.unwrap_or(Timings::HEARTBEAT_INTERVAL),
+            election.unwrap_or(Timings::ELECTION_TIMEOUT),
+        );
+        timings.map_err(|error| {
+            Failure::usage(format!("--heartbeat-interval, --election-timeout: {error}"))
+        })
+    }
+
+    fn schedule(&self) -> Result<Option<SnapshotSchedule>, Failure> {
+        let Some(dir) = self.snapshot_dir.clone() else {
+            if self.snapshot_every.is_some() || self.snapshot_keep.is_some() {
+                let text = "--snapshot-every and --snapshot-keep need --snapshot-dir";
+                return Err(Failure::usage(text));
+            }
+            return Ok(None);
+        };
+        Ok(Some(SnapshotSchedule {
+            dir,
+            every: self.snapshot_every.map_or(SNAPSHOT_EVERY, |time| time.0),
+            keep: self.snapshot_keep.unwrap_or(SNAPSHOT_KEEP),
+        }))
+    }
+
+    fn limits(&self, default: Limits) -> Result<Limits, Failure> {
+        let bytes = |size: Size| usize::try_from(size.0).unwrap_or(usize::MAX);
+        let history = default.history;
+        let remove_dead_after = self.remove_dead_after.as_deref();
+        let (flag, default_after) = ("--remove-dead-after", default.remove_dead_after);
+        let remove_dead_after = or_never(flag, remove_dead_after, default_after)?;
+        Ok(Limits {
+            request_bytes: self.max_request_bytes.map_or(default.request_bytes, bytes),
+            txn_ops: self.max_txn_ops.unwrap_or(default.txn_ops),
+            lease_ttl_min: self
+                .min_lease_ttl
+                .map_or(default.lease_ttl_min, |Time(time)| {
+                    i64::try_from(time.as_secs()).unwrap_or(i64::MAX)
+                }),
+            // As in etcd, 0 asks for the default.
+            quota_bytes: match self.quota {
+                None | Some(Size(0)) => default.quota_bytes,
+                Some(Size(bytes)) => bytes,
+            },
+            history: HistoryLimits {
+                keep: self.history_keep.map_or(history.keep, |time| time.0),
+                min_revisions: self.history_min_revisions.unwrap_or(history.min_revisions),
+                max_bytes: self.history_max_bytes.map_or(history.max_bytes, |it| it.0),
+            },
+            remove_dead_after,
+            watch_progress_every: self
+                .watch_progress_notify_interval
+                .map_or(default.watch_progress_every, |time| time.0),
+            ..default
+        })
+    }
+}
+
+fn read(path: &Path) -> Result<Node, Failure> {
+    let shown = path.display().to_string();
+    let bytes = std::fs::read(path)
+        .map_err(|error| Failure::usage(format!("--config {shown}: {error}")))?;
+    let text = proxy_config::decode_text(&shown, &bytes);
+    let settings = text.and_then(|text| proxy_config::parse_settings(&shown, &text));
+    settings.map_err(|errors| {
+        let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        Failure::usage(format!("--config {}", errors.join(" | ")))
+    })
+}
+
+fn host_name() -> Result<NodeName, Failure> {
+    let system = rustix::system::uname();
+    let host = system.nodename().to_string_lossy().into_owned();
+    host.parse().map_err(|error| {
+        Failure::usage(format!(
+            "the host name does not serve as a node's name: {error}; give --name"
+        ))
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,180 @@
+//! `skein secret rotate-key`: another data key for the mesh's Secrets.
+//!
+//! Owns asking for it, and waiting until the Secrets are sealed under it. Never has a key: the nodes make
+//! it, and go on by themselves when this command ends early.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use clap::Subcommand;
+use control_api::v1;
+use model::CONFIG_PREFIX;
+use proxy_config::resource::Spec;
+use proxy_config::{Kind, ResourceId, parse_value};
+use serde::Serialize;
+use store_api::etcdserverpb::{RangeRequest, RangeResponse};
+use store_client::prefix_end;
+
+use crate::cli::Remote;
+use crate::client::session::{MeshCommand, Session};
+use crate::error::Failure;
+use crate::output::{Output, Report};
+
+/// How often the Secrets are looked at.
+const LOOK_EVERY: Duration = Duration::from_millis(300);
+/// A mesh that seals no Secret for so long cannot.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Every command about what Secrets are sealed under. They are written as all config, by `skein apply`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum SecretCommand {
+    /// Make a new data key, seal all Secrets under it, and forget the old one
+    #[command(after_help = "\
+Example:
+  skein secret rotate-key              # then copy `data-keys` of a node's data directory anew
+
+For whenever somebody may have read the file `data-keys`, or a disk with it. Traffic and certificates go
+on as they are. The mesh goes on by itself when this command or a node ends half-way. Every node forgets
+the old key some 15 s after nothing that it has is sealed under it; snapshots from before can be restored
+with a copy of `data-keys` from before only.")]
+    RotateKey(Remote<RotateKey>),
+}
+
+/// The options of `skein secret rotate-key`: none.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RotateKey {}
+
+impl SecretCommand {
+    pub(crate) fn run(self) -> ExitCode {
+        match self {
+            Self::RotateKey(command) => command.run(),
+        }
+    }
+}
+
+impl MeshCommand for RotateKey {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+        let config = async || {
+            let request = RangeRequest {
+                key: CONFIG_PREFIX.into(),
+                range_end: prefix_end(CONFIG_PREFIX.as_bytes()),
+                ..Default::default()
+            };
+            session.store().range(request).await
+        };
+        // Not all need to come to the new key: somebody else may make another one meanwhile.
+        let before = sealed(&config().await?);
+        let old: BTreeSet<String> = before.into_iter().map(|(_, under)| under).collect();
+        let v1::RotateDataKeyResponse { key_id } = session.rotate_data_key().await?;
+        let (mut last, mut moved) = (usize::MAX, Instant::now());
+        loop {
+            let (left, done): (Vec<_>, Vec<_>) = sealed(&config().await?)
+                .into_iter()
+                .partition(|(_, under)| old.contains(under));
+            if left.is_empty() {
+                output.progress("");
+                let secrets = done.iter().filter(|(_, under)| *under == key_id).count();
+                return output.show(&RotatedReport { key_id, secrets });
+            }
+            if left.len() != last {
+                (last, moved) = (left.len(), Instant::now());
+            } else if moved.elapsed() > PATIENCE {
+                output.progress("");
+                let left: Vec<String> = left.into_iter().map(|(secret, _)| secret).collect();
+                return Err(Failure::failed(format!(
+                    "data key {key_id} was made, but these are not sealed under it yet: {}; the mesh goes on \
+                     with it, and the leader's log says what is in the way. One whose key is lost has to be \
+                     applied again, with its private key",
+                    left.join(", ")
+                )));
+            }
+            output.progress(&format!(
+                "{} Secrets are left to be sealed anew",
+                left.len()
+            ));
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+}
+
+/// The Secrets with a sealed private key, and the id of the data key that each is sealed under.
+fn sealed(config: &RangeResponse) -> Vec<(String, String)> {
+    let found = config.kvs.iter().filter_map(|row| {
+        let key = String::from_utf8_lossy(&row.key);
+        let id = ResourceId::from_key(&key).filter(|id| id.kind == Kind::Secret)?;
+        let secret = parse_value(&key, &row.value).ok()?;
+        let Spec::Secret(spec) = &secret.spec else {
+            return None;
+        };
+        let (under, _) = spec.private_key.as_ref()?.sealed()?;
+        Some((id.to_string(), under.to_owned()))
+    });
+    found.collect()
+}
+
+/// What `secret rotate-key` answers.
+#[derive(Debug, Serialize)]
+struct RotatedReport {
+    key_id: String,
+    secrets: usize,
+}
+
+impl Report for RotatedReport {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        let Self { key_id, secrets } = self;
+        writeln!(
+            out,
+            "data key {key_id}: {secrets} private keys are sealed under it"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use store_api::mvccpb::KeyValue;
+
+    use super::*;
+    use crate::output::rendered;
+
+    #[test]
+    fn secrets_are_found_with_their_data_key() {
+        let row = |kind: &str, name: &str, rest: &str| KeyValue {
+            key: format!("{CONFIG_PREFIX}default/{kind}/{name}").into(),
+            value: format!(
+                r#"{{"schema":1,"kind":"{kind}","namespace":"default","name":"{name}",{rest}}}"#
+            )
+            .into(),
+            ..Default::default()
+        };
+        let pem = "-----BEGIN CERTIFICATE-----\\nMIIB\\n-----END CERTIFICATE-----\\n";
+        let sealed_under =
+            |id: &str| format!(r#""certificate_chain":"{pem}","private_key":"sealed:{id}:AAAA""#);
+        let (new, old) = ("0123456789abcdef", "00000000000000ff");
+        let config = RangeResponse {
+            kvs: vec![
+                row("Cluster", "web", r#""endpoints":["10.0.0.1:80"]"#),
+                row("Secret", "ca", &format!(r#""trusted_ca":"{pem}""#)),
+                row("Secret", "new", &sealed_under(new)),
+                row("Secret", "old", &sealed_under(old)),
+            ],
+            ..Default::default()
+        };
+        let found = [("Secret/new", new), ("Secret/old", old)];
+        let found = found.map(|(secret, id)| (secret.to_owned(), id.to_owned()));
+        assert_eq!(sealed(&config), found);
+    }
+
+    #[test]
+    fn the_new_key_is_told_by_its_id() {
+        let report = RotatedReport {
+            key_id: "ab".into(),
+            secrets: 2,
+        };
+        let (text, json) = rendered(&report);
+        assert_eq!(text, "data key ab: 2 private keys are sealed under it\n");
+        assert_eq!(json, json!({"key_id": "ab", "secrets": 2}));
+    }
+}

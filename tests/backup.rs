@@ -1,0 +1,4 @@
+//! Snapshots, restore and disaster recovery.
+
+pub(crate) mod recovery;
+pub(crate) mod snapshots;

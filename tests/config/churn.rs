@@ -1,0 +1,489 @@
+//! Traffic while everything changes under it: the config, many times a second, certificates, ports,
+//! and the nodes themselves.
+//!
+//! A few seconds of it by default; `SKEIN_CHANGE_SECONDS=300` makes it as long as one likes.
+
+mod listener_move;
+mod certificate;
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use rcgen::SanType;
+use serde_json::{Value, json};
+use store_api::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use store_client::{Client, ClientOptions};
+
+use crate::harness::{Authority, Connection, Mesh, Pair, Traffic, Upstream};
+use listener_move::Mover;
+use certificate::wait_shown;
+
+/// So many changes a second are made, if the mesh takes so many.
+const CHANGES_PER_SECOND: u32 = 100;
+/// So many are on their way at a time: each waits until it is committed.
+const WRITERS: u32 = 4;
+/// As long as nothing else is asked for.
+const SECONDS: u64 = 6;
+/// How long a request takes that a listener's move shall not cut.
+const SLOW: Duration = Duration::from_millis(300);
+/// The ports between which a listener moves.
+const MOVES: [u16; 2] = [8081, 8082];
+
+#[test]
+fn nothing_is_lost_while_everything_changes() {
+    let asked = std::env::var("SKEIN_CHANGE_SECONDS").ok();
+    let asked = asked.map(|text| text.parse().expect("SKEIN_CHANGE_SECONDS is a number"));
+    let seconds = asked.unwrap_or(SECONDS);
+    let lasting = Duration::from_secs(seconds);
+    let mut mesh = Mesh::start(3);
+    let upstreams = [("one", 101), ("two", 102)];
+    let upstreams = upstreams.map(|(name, at)| Upstream::start(name, (mesh.subnet.ip(at), 8000)));
+    let far = Far::start((mesh.subnet.ip(103), 8000).into());
+    let ca = Authority::new(mesh.dir.path(), "ca");
+    let pair = issue(&ca, "serving");
+    let world = World {
+        upstreams: upstreams.each_ref().map(|one| one.address),
+        far: far.address,
+        // Nobody tries again there, so they are of nodes that stay.
+        secure: [&mesh.at(8443)[..2], &mesh.at(8444)[..2]].concat(),
+        pair: pair.clone(),
+        ca: ca.ca().to_owned(),
+    };
+    mesh.apply(&[world.yaml(), pair.secret("serving")].join("\n---\n"));
+
+    let stays: Vec<SocketAddr> = mesh.nodes[..2].iter().map(|node| node.at(8080)).collect();
+    let plain = Traffic::start(&stays, "plain.test");
+    let over_tls = Traffic::start(&stays, "secure.test");
+    let http2 = Traffic::start_http2(&stays, "plain.test");
+    let goes = mesh.nodes[2].at(8080);
+    let going = Traffic::start_at_one_that_goes(goes, "plain.test");
+    let mut sessions: Vec<Session> = stays.iter().map(|&at| Session::websocket(at)).collect();
+    sessions.extend(mesh.at(9000)[..2].iter().map(|&at| Session::tcp(at)));
+    let long = stays.iter().map(|&at| long_answer(at)).collect::<Vec<_>>();
+
+    let changes = Changes::start(&mesh, world);
+    let mover = Mover::start(&mesh, Arc::clone(&changes.stop));
+    let until_when = Instant::now() + lasting;
+    let mut rounds = 0;
+    while Instant::now() < until_when || rounds == 0 {
+        let next = format!("next-{rounds}");
+        renew(&mesh, &issue(&ca, &next), &pair);
+        stop_in_order(&mut mesh, goes);
+        plain.wait_for(50);
+        mesh.nodes[2].start();
+        going.iter().for_each(|one| one.wait_for(50));
+        over_tls.wait_for(50);
+        sessions.iter_mut().for_each(Session::talk);
+        wait_shown(&mesh, &ca, &next);
+        rounds += 1;
+    }
+    let (moves, at_ports) = mover.stop();
+    let made = changes.stop();
+    far.finish.store(true, Ordering::Relaxed);
+    let answered: Vec<_> = [plain, over_tls, http2]
+        .into_iter()
+        .chain(going)
+        .map(|one| one.stop_unharmed().by)
+        .collect();
+    sessions.iter_mut().for_each(Session::talk);
+    for one in long {
+        one.join().expect("the long answer came whole");
+    }
+    println!(
+        "{seconds} s: {made} changes, {moves} moves of a listener (answered at its ports: {at_ports:?}), \
+         {rounds} times a node left and returned; \
+         answered plain, over TLS, by HTTP/2, and by the node that went (the last two): {answered:?}"
+    );
+    assert!(
+        made as u64 > least_changes(asked) && moves > 1,
+        "{made} changes, {moves} moves"
+    );
+    mesh.wait_synced();
+    ends_when_its_listener_does(&mesh, sessions);
+}
+
+/// Who asks for a long run wants it as it is promised, and has a machine for it.
+fn least_changes(asked: Option<u64>) -> u64 {
+    asked.map_or(10, |seconds| {
+        seconds * u64::from(CHANGES_PER_SECOND) * 99 / 100
+    })
+}
+
+/// The third node leaves in good order, to return: its traffic is others', and theirs stays. What it
+/// has begun, it ends.
+fn stop_in_order(mesh: &mut Mesh, goes: SocketAddr) {
+    let mut under_way = slow_request(goes);
+    assert!(mesh.nodes[2].stop().success(), "it stops in order");
+    let answer = under_way.answer().expect("it is answered");
+    assert_eq!(answer.status, 200, "{answer:?}");
+}
+
+/// Another certificate and key, for the two listeners that all of `secure.test` goes through.
+fn renew(mesh: &Mesh, next: &Pair, serving: &Pair) {
+    mesh.try_apply(&next.secret("serving"), &[]).ok();
+    next.replace(serving);
+}
+
+/// What removes a session ends it, after the time for draining.
+fn ends_when_its_listener_does(mesh: &Mesh, sessions: Vec<Session>) {
+    mesh.apply("kind: Defaults\ndrain_timeout: 100ms\n");
+    for (kind, name) in [
+        ("VirtualHost", "outer"),
+        ("VirtualHost", "through"),
+        ("Listener", "raw"),
+        ("Listener", "web"),
+    ] {
+        mesh.skein(&["config", "delete", kind, name]).ok();
+    }
+    for session in sessions {
+        session.ends();
+    }
+}
+
+fn issue(ca: &Authority, name: &str) -> Pair {
+    ca.issue_with(name, &[], |parameters| {
+        let name = "secure.test".try_into().expect("a name");
+        parameters.subject_alt_names = vec![SanType::DnsName(name)];
+    })
+}
+
+fn client(endpoints: &str) -> Client {
+    let options = ClientOptions {
+        deadline: Duration::from_secs(20),
+        ..ClientOptions::default()
+    };
+    let endpoints: Vec<String> = endpoints.split(',').map(str::to_owned).collect();
+    Client::new(&endpoints, options).expect("good endpoints")
+}
+
+/// What the config speaks of.
+struct World {
+    upstreams: [SocketAddr; 2],
+    far: SocketAddr,
+    secure: Vec<SocketAddr>,
+    pair: Pair,
+    ca: String,
+}
+
+impl World {
+    fn yaml(&self) -> String {
+        let all = [
+            json!({"kind": "Listener", "name": "web", "bind": ":8080", "protocol": "http"}),
+            self.moving(0),
+            json!({"kind": "Listener", "name": "raw", "bind": ":9000", "protocol": "tcp", "to": "far"}),
+            json!({
+                "kind": "Listener", "name": "secure", "bind": ":8443", "protocol": "http",
+                "tls": {"certificates": [
+                    {"certificate_chain": self.pair.cert, "private_key": self.pair.key}
+                ]}
+            }),
+            json!({
+                "kind": "Listener", "name": "sealed", "bind": ":8444", "protocol": "http",
+                "tls": {"certificates": ["serving"]}
+            }),
+            self.host(0, "all"),
+            json!({
+                "kind": "VirtualHost", "name": "through", "domains": ["secure.test"],
+                "listeners": ["web"],
+                // What a new certificate costs is not made good behind its back.
+                "routes": [{"to": "secure", "retry": {"times": 0}}]
+            }),
+            json!({
+                "kind": "VirtualHost", "name": "inner", "domains": ["*"],
+                "listeners": ["secure", "sealed"],
+                "routes": [{"to": "all"}]
+            }),
+            self.all(0, "all"),
+            json!({"kind": "Cluster", "name": "far", "endpoints": [self.far.to_string()]}),
+            json!({
+                "kind": "Cluster", "name": "secure",
+                "endpoints": self.secure.iter().map(ToString::to_string).collect::<Vec<_>>(),
+                "tls": {"trusted_ca": self.ca, "sni": "secure.test"}
+            }),
+        ];
+        let texts: Vec<String> = all.iter().map(ToString::to_string).collect();
+        texts.join("\n---\n")
+    }
+
+    fn moving(&self, at: usize) -> Value {
+        let bind = format!(":{}", MOVES[at % 2]);
+        json!({"kind": "Listener", "name": "moves", "bind": bind, "protocol": "http"})
+    }
+
+    fn host(&self, at: u32, to: &str) -> Value {
+        let timeout = format!("{}s", 30 + at % 7);
+        json!({
+            "kind": "VirtualHost", "name": "outer", "domains": ["*"], "listeners": ["web", "moves"],
+            "routes": [
+                {"match": {"path": "/socket"}, "to": "far", "upgrades": ["websocket"]},
+                {"match": {"path_prefix": "/far"}, "to": "far", "timeout": "0s"},
+                {"to": to, "timeout": timeout, "retry": {"times": 0}}
+            ]
+        })
+    }
+
+    /// A cluster of all upstreams.
+    fn all(&self, at: u32, name: &str) -> Value {
+        let weights = [1 + at % 3, 1 + at % 2];
+        let endpoints = self.upstreams.iter().zip(weights);
+        let endpoints: Vec<Value> = endpoints
+            .map(|(one, weight)| json!({"address": one.to_string(), "weight": weight}))
+            .collect();
+        json!({"kind": "Cluster", "name": name, "endpoints": endpoints})
+    }
+
+    /// The change of this number that this writer makes.
+    fn change(&self, writer: u32, at: u32) -> (String, Option<Value>) {
+        let written = |value: Value| {
+            let text = |field: &str| value[field].as_str().expect("text").to_owned();
+            (key(&text("kind"), &text("name")), Some(value))
+        };
+        // A cluster appears, has all the traffic of a host, and vanishes.
+        let extra = format!("extra{writer}-{}", at / 7 % 6);
+        match at % 7 {
+            0 => written(self.all(at, &extra)),
+            1 => written(self.host(at, &extra)),
+            2 => written(self.all(at, "all")),
+            3 => written(self.host(at, "all")),
+            4 => (key("Cluster", &extra), None),
+            5 => written(json!({
+                "kind": "Listener", "name": "web", "bind": ":8080", "protocol": "http",
+                "headers": {"response": {"set": {"x-change": at.to_string()}}}
+            })),
+            _ => written(json!({
+                "kind": "Cluster", "name": "far", "endpoints": [self.far.to_string()],
+                "limits": {"connections": 1000 + at % 5}
+            })),
+        }
+    }
+}
+
+fn key(kind: &str, name: &str) -> String {
+    format!("/skein/config/default/{kind}/{name}")
+}
+
+fn put(value: &Value) -> PutRequest {
+    let mut value = value.clone();
+    value["schema"] = 1.into();
+    value["namespace"] = "default".into();
+    let text = |field: &str| value[field].as_str().expect("text");
+    PutRequest {
+        key: key(text("kind"), text("name")).into(),
+        value: value.to_string().into(),
+        ..Default::default()
+    }
+}
+
+/// Who changes the config all the time.
+struct Changes {
+    stop: Arc<AtomicBool>,
+    thread: JoinHandle<usize>,
+}
+
+impl Changes {
+    fn start(mesh: &Mesh, world: World) -> Self {
+        let stop = Arc::<AtomicBool>::default();
+        let endpoints = mesh.endpoints();
+        let thread = std::thread::spawn({
+            let stop = Arc::clone(&stop);
+            move || change(&endpoints, &world, &stop)
+        });
+        Self { stop, thread }
+    }
+
+    /// How many there were.
+    fn stop(self) -> usize {
+        self.stop.store(true, Ordering::Relaxed);
+        self.thread.join().expect("no change fails")
+    }
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn change(endpoints: &str, world: &World, stop: &AtomicBool) -> usize {
+    let client = client(endpoints);
+    let writers = (0..WRITERS).map(|writer| write(&client, world, writer, stop));
+    join_all(writers).await.into_iter().sum()
+}
+
+async fn write(client: &Client, world: &World, writer: u32, stop: &AtomicBool) -> usize {
+    let mut ticks = tokio::time::interval(Duration::from_secs(1) * WRITERS / CHANGES_PER_SECOND);
+    let mut made = 0;
+    for at in 0.. {
+        if stop.load(Ordering::Relaxed) {
+            break;
+        }
+        ticks.tick().await;
+        let (key, value) = world.change(writer, at);
+        match value {
+            Some(value) => drop(client.put(put(&value)).await.expect("it is written")),
+            None => {
+                let request = DeleteRangeRequest {
+                    key: key.into(),
+                    ..Default::default()
+                };
+                drop(client.delete_range(request).await.expect("it is deleted"));
+            }
+        }
+        made += 1;
+    }
+    made
+}
+
+/// A request that is answered after [`SLOW`].
+fn slow_request(to: SocketAddr) -> Connection {
+    let mut connection = Connection::open(to).expect("it listens there");
+    let path = format!("/far/{}", SLOW.as_millis());
+    let request = format!("GET {path} HTTP/1.1\r\nhost: any\r\n\r\n");
+    connection.send(request.as_bytes()).expect("sent");
+    connection
+}
+
+/// An upstream for what lasts: it echoes after an upgrade and on plain connections, answers slowly
+/// when it is asked to, and gives one answer that does not end before it is told to.
+struct Far {
+    address: SocketAddr,
+    finish: Arc<AtomicBool>,
+}
+
+impl Far {
+    fn start(address: SocketAddr) -> Self {
+        let listener = TcpListener::bind(address).expect("the address is free");
+        let finish = Arc::<AtomicBool>::default();
+        std::thread::spawn({
+            let finish = Arc::clone(&finish);
+            move || {
+                for stream in listener.incoming().flatten() {
+                    let finish = Arc::clone(&finish);
+                    // Whoever goes away ends it.
+                    std::thread::spawn(move || drop(serve(stream, &finish)));
+                }
+            }
+        });
+        Self { address, finish }
+    }
+}
+
+fn serve(mut stream: TcpStream, finish: &AtomicBool) -> std::io::Result<()> {
+    loop {
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            let mut byte = [0];
+            if stream.read(&mut byte)? == 0 {
+                return Ok(());
+            }
+            head.push(byte[0]);
+            if !b"GET ".starts_with(&head[..head.len().min(4)]) {
+                stream.write_all(&head)?;
+                return echo(stream);
+            }
+        }
+        let head = String::from_utf8_lossy(&head).into_owned();
+        let path = head.split(' ').nth(1).unwrap_or_default();
+        match path.strip_prefix("/far/").map(str::parse) {
+            Some(Ok(millis)) => {
+                std::thread::sleep(Duration::from_millis(millis));
+                stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok")?;
+            }
+            Some(Err(_)) => {
+                stream.write_all(b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n")?;
+                while !finish.load(Ordering::Relaxed) {
+                    stream.write_all(b"4\r\nmore\r\n")?;
+                    std::thread::sleep(Duration::from_millis(50));
+                }
+                stream.write_all(b"0\r\n\r\n")?;
+            }
+            None => {
+                stream.write_all(
+                    b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\n\
+                      upgrade: websocket\r\n\r\n",
+                )?;
+                return echo(stream);
+            }
+        }
+    }
+}
+
+fn echo(mut stream: TcpStream) -> std::io::Result<()> {
+    let mut bytes = [0; 1024];
+    loop {
+        let read = stream.read(&mut bytes)?;
+        if read == 0 {
+            return Ok(());
+        }
+        stream.write_all(&bytes[..read])?;
+    }
+}
+
+/// A connection that lasts, to whoever echoes.
+struct Session {
+    stream: TcpStream,
+    said: u32,
+}
+
+impl Session {
+    fn tcp(address: SocketAddr) -> Self {
+        let stream = TcpStream::connect(address).expect("it listens");
+        stream
+            .set_read_timeout(Some(Duration::from_secs(20)))
+            .expect("set");
+        Self { stream, said: 0 }
+    }
+
+    fn websocket(address: SocketAddr) -> Self {
+        let mut session = Self::tcp(address);
+        let ask = "GET /socket HTTP/1.1\r\nhost: any\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
+                   sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
+        session.stream.write_all(ask.as_bytes()).expect("sent");
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            let mut byte = [0];
+            session.stream.read_exact(&mut byte).expect("an answer");
+            head.push(byte[0]);
+        }
+        let head = String::from_utf8_lossy(&head).into_owned();
+        assert!(head.starts_with("HTTP/1.1 101 "), "{head}");
+        session
+    }
+
+    /// It is still there, and nothing was lost on the way.
+    fn talk(&mut self) {
+        self.said += 1;
+        let word = format!("word {:08}", self.said);
+        self.stream.write_all(word.as_bytes()).expect("it stands");
+        let mut back = vec![0; word.len()];
+        self.stream.read_exact(&mut back).expect("it stands");
+        assert_eq!(String::from_utf8_lossy(&back), word);
+    }
+
+    /// The other side ends it.
+    fn ends(mut self) {
+        match self.stream.read(&mut [0; 16]) {
+            Ok(0) => {}
+            Ok(read) => panic!("{read} bytes that nobody sent"),
+            Err(fault) => assert_eq!(fault.kind(), std::io::ErrorKind::ConnectionReset, "{fault}"),
+        }
+    }
+}
+
+/// An answer that lasts as long as everything changes, read to its proper end.
+fn long_answer(address: SocketAddr) -> JoinHandle<()> {
+    let mut stream = TcpStream::connect(address).expect("it listens");
+    stream
+        .write_all(b"GET /far/long HTTP/1.1\r\nhost: any\r\nconnection: close\r\n\r\n")
+        .expect("sent");
+    std::thread::spawn(move || {
+        let mut all = Vec::new();
+        stream.read_to_end(&mut all).expect("it is not cut");
+        assert!(
+            all.starts_with(b"HTTP/1.1 200 "),
+            "{}",
+            String::from_utf8_lossy(&all)
+        );
+        assert!(all.ends_with(b"\r\n0\r\n\r\n"), "it was cut");
+    })
+}
