@@ -1,4 +1,4 @@
 //! Snapshots, restore and disaster recovery.
 
-pub(crate) mod recovery;
-pub(crate) mod snapshots;
+mod recovery;
+mod snapshots;

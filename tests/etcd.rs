@@ -1,5 +1,5 @@
 //! Compatibility with etcd and its clients.
 
-pub(crate) mod differential;
+mod differential;
 pub(crate) mod etcdctl;
-pub(crate) mod json_gateway;
+mod json_gateway;

@@ -7,13 +7,13 @@
 
 mod backup;
 mod config;
+mod demo;
+mod envoy;
 mod etcd;
+mod harness;
 mod membership;
 mod process;
 mod proxy;
 mod security;
 mod store;
-mod demo;
-mod envoy;
-mod harness;
 mod tidy;

@@ -1,7 +1,7 @@
 //! The node process: startup, shutdown, addresses, crashes and status.
 
-pub(crate) mod addresses;
-pub(crate) mod daemon;
-pub(crate) mod failures;
-pub(crate) mod startup;
-pub(crate) mod status;
+mod addresses;
+mod daemon;
+mod failures;
+mod startup;
+mod status;

@@ -1,8 +1,8 @@
 //! Traffic through the proxy: routing, health checks, discovery and overload.
 
-pub(crate) mod dns;
-pub(crate) mod health_check;
-pub(crate) mod overload;
-pub(crate) mod pacing;
-pub(crate) mod registration;
-pub(crate) mod routing;
+mod dns;
+mod health_check;
+mod overload;
+mod pacing;
+mod registration;
+mod routing;

@@ -1,6 +1,6 @@
 //! Authentication, TLS and Secrets.
 
-pub(crate) mod auth;
-pub(crate) mod client_tls;
-pub(crate) mod peer_tls;
-pub(crate) mod secrets;
+mod auth;
+mod client_tls;
+mod peer_tls;
+mod secrets;

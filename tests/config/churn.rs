@@ -3,8 +3,8 @@
 //!
 //! A few seconds of it by default; `SKEIN_CHANGE_SECONDS=300` makes it as long as one likes.
 
-mod listener_move;
 mod certificate;
+mod listener_move;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -20,8 +20,8 @@ use store_api::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use store_client::{Client, ClientOptions};
 
 use crate::harness::{Authority, Connection, Mesh, Pair, Traffic, Upstream};
-use listener_move::Mover;
 use certificate::wait_shown;
+use listener_move::Mover;
 
 /// So many changes a second are made, if the mesh takes so many.
 const CHANGES_PER_SECOND: u32 = 100;

@@ -2,10 +2,10 @@
 
 #![allow(clippy::too_many_lines, reason = "lists of cases are long")]
 
-mod responses;
 mod bodies;
 mod limits;
 mod long_lived;
+mod responses;
 
 use super::upstream::{Behind, Script};
 pub(super) use long_lived::GOES_OVER;
