@@ -4,6 +4,8 @@
 //! Owns one thread that looks at the files; it is no worker, so a file system that hangs holds
 //! nobody up. What cannot be loaded leaves what was in force before.
 
+pub(crate) mod private_keys;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -19,9 +21,9 @@ use tls::{
 };
 use tokio::sync::watch;
 
-use crate::private_keys::PrivateKeys;
-use crate::upstream::ClusterShared;
-use crate::worker::Snapshot;
+use crate::certificates::private_keys::PrivateKeys;
+use crate::cluster::ClusterShared;
+use crate::context::Snapshot;
 
 /// The TLS of listeners, by name: loaded, or why not.
 pub(crate) type ListenersTls = BTreeMap<ResourceName, Result<Arc<Listening>, Fault>>;

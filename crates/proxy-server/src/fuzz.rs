@@ -7,15 +7,15 @@ use http::{HeaderMap, Method, Version};
 use proxy_config::EscapedSlashes;
 use proxy_config::compiled::UrlRules;
 
-use crate::client_hello::HelloReader;
+use crate::health_check::reads_status;
 use crate::http::{answers, is_known_by, reads_again, requests};
-use crate::http1::{
+use crate::net::client_hello::HelloReader;
+use crate::net::proxy_protocol::{Beginning, beginning};
+use crate::protocol::http1::{
     BodyDecoder, BodyFault, FIELDS_MAX, Framing, HeadLimits, LineEnds, RequestHead, ResponseHead,
     Step, parse_request, parse_response, request_framing, response_framing, take_head,
     write_chunk_end, write_chunk_start, write_trailers,
 };
-use crate::probe::reads_status;
-use crate::proxy_protocol::{Beginning, beginning};
 
 type Feed = fn(&[u8]);
 
@@ -26,7 +26,7 @@ pub const TARGETS: &[(&str, Feed)] = &[
     ("http1_chunks", chunks),
     ("http2_frames", frames),
     ("http2_answers", answers),
-    ("http2_guard", crate::http2::fuzz::observe),
+    ("http2_guard", crate::protocol::http2::fuzz::observe),
     ("proxy_protocol", introduction),
     ("client_hello", hello),
     ("client_identity", is_known_by),

@@ -3,43 +3,20 @@
 //! Owns what a proxy does to a message and when it tries again. The bytes of HTTP are `http1`'s,
 //! the choice of an endpoint is `upstream`'s.
 
-mod affinity;
-mod answer;
-mod attempt;
-mod believed;
-mod connection;
-mod connection_auth;
-mod edits;
-mod ends;
-mod exchange;
-mod fields;
-mod flow;
-mod foreseen;
-mod forwarded;
-mod grpc;
-mod headers;
-mod hedge;
-mod http2;
-mod job;
-mod linger;
-mod mirror;
-mod overload;
-mod own;
-mod record;
-mod relay;
-mod retries;
-mod retry;
-mod reuse;
-mod routed;
-mod target;
-mod upgrade;
-mod upload;
+pub(crate) mod filter;
+pub(crate) mod forward;
+pub(crate) mod pipeline;
+pub(crate) mod reply;
+pub(crate) mod request;
+pub(crate) mod route;
 
-pub(crate) use affinity::address_key;
-pub(crate) use connection::serve;
-pub(crate) use foreseen::foreseen_key;
-pub(crate) use overload::Told;
+pub(crate) use crate::downstream::http1::serve;
 #[cfg(any(test, fuzzing))]
-pub(crate) use {
-    affinity::is_known_by, http2::fuzz::answers, http2::fuzz::requests, target::reads_again,
-};
+pub(crate) use crate::downstream::http2::fuzz::{answers, requests};
+pub(crate) use crate::downstream::overload::Told;
+pub(crate) use forward::affinity::address_key;
+#[cfg(any(test, fuzzing))]
+pub(crate) use forward::affinity::is_known_by;
+pub(crate) use forward::explain::foreseen_key;
+#[cfg(any(test, fuzzing))]
+pub(crate) use request::target::reads_again;

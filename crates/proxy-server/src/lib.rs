@@ -3,44 +3,26 @@
 //! Owns sockets, pools and everything on the path of a request. Never parses config, never judges
 //! health, never knows where either comes from.
 
-mod accept;
-mod access_log;
-mod bind;
 mod certificates;
-mod client_hello;
-mod clock;
-mod counters;
-mod deadline;
-mod flags;
+mod cluster;
+mod context;
+mod downstream;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+pub mod health_check;
 mod http;
-mod http1;
-mod http2;
-mod keepalive;
-mod listener;
-mod metrics;
-mod options;
-mod passthrough;
-mod private_keys;
-pub mod probe;
-mod proxy_protocol;
-mod refusal;
-mod resting;
-mod server;
-mod tcp;
-mod terms;
-mod udp;
-mod upkeep;
-mod upstream;
-mod wire;
-mod worker;
+mod net;
+mod protocol;
+mod runtime;
+mod stats;
 
-pub use bind::BindError;
+pub use crate::health_check as probe;
+
 pub use certificates::ClusterError;
-pub use clock::timestamp;
-pub use metrics::ProxyMetrics;
-pub use options::{ProxyOptions, StartError};
-pub use private_keys::{PrivateKeys, Unsealed};
-pub use server::{ListenerOutcome, ProxyServer};
-pub use upkeep::Moves;
+pub use certificates::private_keys::{PrivateKeys, Unsealed};
+pub use cluster::Moves;
+pub use net::bind::BindError;
+pub use net::clock::timestamp;
+pub use runtime::metrics::ProxyMetrics;
+pub use runtime::options::{ProxyOptions, StartError};
+pub use runtime::server::{ListenerOutcome, ProxyServer};

@@ -17,8 +17,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::rig::{Backend, PATIENCE, Rig, config, held_back, ok, read_head, read_request};
-use crate::streams;
+use crate::harness::{Backend, PATIENCE, Rig, config, held_back, ok, read_head, read_request};
+use crate::http2;
 
 const LARGE: usize = 10 * 1024 * 1024;
 
@@ -254,7 +254,7 @@ async fn a_client_that_leaves_frees_the_upstream() {
     let rig = Rig::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-    crate::rig::eventually("a request upstream", || {
+    crate::harness::eventually("a request upstream", || {
         rig.metric("cluster_upstream_rq_total", "") == 1.0
     })
     .await;
@@ -263,7 +263,7 @@ async fn a_client_that_leaves_frees_the_upstream() {
         .await
         .expect("the upstream to be left")
         .unwrap();
-    crate::rig::eventually("the flag", || {
+    crate::harness::eventually("the flag", || {
         rig.metric("http_downstream_rq_flags_total", "\"DC\"") == 1.0
     })
     .await;
@@ -403,8 +403,8 @@ async fn a_body_larger_than_the_route_takes_is_refused() {
             let answer = client.response().await;
             assert_eq!(answer.status, status, "{route}, {framing}: {}", answer.head);
         }
-        let client = streams::Client::connect(rig.address("edge")).await;
-        let put = || streams::ask("PUT", "/whole");
+        let client = http2::Client::connect(rig.address("edge")).await;
+        let put = || http2::ask("PUT", "/whole");
         let answer = client.post(put(), fits.as_bytes(), None).await.unwrap();
         assert_eq!(answer.status, 200);
         let answer = client.post(put(), more.as_bytes(), None).await.unwrap();

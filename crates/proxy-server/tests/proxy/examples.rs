@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout};
 
-use crate::certificates::{Authority, Pair, connect};
-use crate::rig::{Backend, Client, PATIENCE, Response, Rig, fresh_address, ok};
-use crate::streams::{Call, say, upstream};
+use crate::harness::{Backend, Client, PATIENCE, Response, Rig, fresh_address, ok};
+use crate::http2::{Call, say, upstream};
+use crate::pki::{Authority, Pair, connect};
 
 /// An example, whose endpoints are upstreams of ours.
 struct Example {

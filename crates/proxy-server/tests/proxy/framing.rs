@@ -2,7 +2,7 @@
 
 use tokio::io::AsyncWriteExt;
 
-use crate::rig::{Backend, Client, Rig, config, ok};
+use crate::harness::{Backend, Client, Rig, config, ok};
 
 /// The status that answers these bytes; the connection must end after it.
 async fn refused(rig: &Rig, bytes: &[u8]) -> u16 {
@@ -231,10 +231,10 @@ async fn the_rest_of_an_unread_body_is_no_request() {
     // for its next request.
     let backend = Backend::raw(|mut stream, _| async move {
         let mut buffer = Vec::new();
-        crate::rig::read_head(&mut stream, &mut buffer).await;
+        crate::harness::read_head(&mut stream, &mut buffer).await;
         stream.write_all(&ok("no")).await.unwrap();
         // Held open, so that the answer is not lost to a reset.
-        tokio::time::sleep(crate::rig::PATIENCE).await;
+        tokio::time::sleep(crate::harness::PATIENCE).await;
     })
     .await;
     let rig = Rig::start(&config("", "", &[backend.address])).await;

@@ -7,10 +7,8 @@ use std::time::{Duration, Instant};
 use h2::server;
 use http::Response;
 
-use crate::rig::{Backend, Rig, config, eventually};
-use crate::streams::{
-    Answer, Call, Client, answer, ask, echo, fields, read_all, send_all, upstream,
-};
+use crate::harness::{Backend, Rig, config, eventually};
+use crate::http2::{Answer, Call, Client, answer, ask, echo, fields, read_all, send_all, upstream};
 
 async fn rig(backend: &Backend, route: &str) -> Rig {
     let config = config(route, "http: h2", &[backend.address]);

@@ -1,7 +1,7 @@
 //! What the config changes of headers, on every level, as both neighbours see it.
 
-use crate::rig::{Backend, Rig, ok};
-use crate::streams;
+use crate::harness::{Backend, Rig, ok};
+use crate::http2;
 
 /// A config with changes of all levels: (listener, virtual host, route, cluster).
 fn config((edge, host, route, cluster): (&str, &str, &str, &str), backend: &Backend) -> String {
@@ -198,8 +198,8 @@ async fn a_client_of_http2_sees_and_sends_the_same_changes() {
         "request: { set: { x-who: '%UPSTREAM_CLUSTER%' } }",
     );
     let rig = Rig::start(&config(levels, &backend)).await;
-    let client = streams::Client::connect(rig.address("edge")).await;
-    let request = streams::ask("POST", "/")
+    let client = http2::Client::connect(rig.address("edge")).await;
+    let request = http2::ask("POST", "/")
         .header("x-list", "me")
         .header("x-gone", "1");
     let answer = client.post(request, b"body", None).await.unwrap();
@@ -242,8 +242,8 @@ async fn underscores_imitate_no_field_of_ours() {
     ))
     .await;
     assert_eq!(old.response().await.text(), "ok");
-    let client = streams::Client::connect(rig.address("edge")).await;
-    let own = streams::ask("GET", "/").header("x_own", "1");
+    let client = http2::Client::connect(rig.address("edge")).await;
+    let own = http2::ask("GET", "/").header("x_own", "1");
     let own = own.header("x-forwarded-for", "9.9.9.9");
     let request = IMITATED
         .iter()

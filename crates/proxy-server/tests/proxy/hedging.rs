@@ -11,8 +11,8 @@ use http::Response;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
-use crate::rig::{Backend, PATIENCE, Rig, config, eventually, ok, read_request, status};
-use crate::streams::{self, Call, ask, upstream};
+use crate::harness::{Backend, PATIENCE, Rig, config, eventually, ok, read_request, status};
+use crate::http2::{self, Call, ask, upstream};
 
 const ENFORCED: &str = "cluster_outlier_detection_ejections_enforced_total";
 
@@ -185,22 +185,20 @@ async fn a_second_try_that_finds_no_room_leaves_the_first_one_alone() {
 async fn who_waits_for_an_answer_before_the_body_is_over_gets_it() {
     let answer_first = |(request, mut respond): Call, _| async move {
         let mut answer = respond.send_response(Response::new(()), false).unwrap();
-        let (body, _) = streams::read_all(&mut request.into_body()).await.unwrap();
+        let (body, _) = http2::read_all(&mut request.into_body()).await.unwrap();
         answer.send_data(body.into(), true).unwrap();
     };
     let backend = upstream(server::Builder::new(), answer_first).await;
     let route = hedged(", non_idempotent: true");
     let rig = Rig::start(&config(&route, "http: h2", &[backend.address])).await;
-    let client = streams::Client::connect(rig.address("edge")).await;
+    let client = http2::Client::connect(rig.address("edge")).await;
     let (response, mut sending) = client.begin(ask("POST", "/"), false).await;
     sending
         .send_data(Bytes::from_static(b"one, "), false)
         .unwrap();
     let response = timeout(PATIENCE, response).await.expect("a head in time");
     sending.send_data(Bytes::from_static(b"two"), true).unwrap();
-    let (body, _) = streams::read_all(response.unwrap().body_mut())
-        .await
-        .unwrap();
+    let (body, _) = http2::read_all(response.unwrap().body_mut()).await.unwrap();
     assert_eq!(body, b"one, two");
 }
 

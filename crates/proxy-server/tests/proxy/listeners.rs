@@ -14,10 +14,10 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::rig::{
+use crate::harness::{
     Backend, Client, PATIENCE, Rig, config, eventually, fresh_address, ok, read_request,
 };
-use crate::streams;
+use crate::http2;
 
 /// Listeners with these names and addresses, all leading to one backend.
 fn listeners(listeners: &[(&str, SocketAddr)], backend: SocketAddr, drain: &str) -> String {
@@ -212,8 +212,8 @@ async fn requests_end_in_time_when_their_cluster_is_gone() {
     let mut begun = rig.connect().await;
     begun.send("GET /begun HTTP/1.1\r\nhost: a\r\n\r\n").await;
     begun.head().await.unwrap();
-    let client = streams::Client::connect(rig.address("edge")).await;
-    let (response, _) = client.begin(streams::ask("GET", "/begun"), true).await;
+    let client = http2::Client::connect(rig.address("edge")).await;
+    let (response, _) = client.begin(http2::ask("GET", "/begun"), true).await;
     let mut stream = response.await.unwrap().into_body();
     let elsewhere = config(all, "", &[other.address]).replace("web", "other") + defaults;
     // No route leads there, but it is there: what goes on can go on.
@@ -227,7 +227,7 @@ async fn requests_end_in_time_when_their_cluster_is_gone() {
     rig.apply(&elsewhere).await;
     assert_eq!(waiting.response().await.status, 503);
     assert!(begun.ends().await);
-    assert!(streams::read_all(&mut stream).await.is_err());
+    assert!(http2::read_all(&mut stream).await.is_err());
     eventually("three lines", || rig.log.lines().len() == 3).await;
     for line in rig.log.lines() {
         assert_eq!(line["flags"], "LC", "{line}");

@@ -8,13 +8,13 @@ use proxy_config::compiled::CompiledConfig;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 
-use crate::rig::{Backend, Client, Rig, compiled, config, ok, read_head};
-use crate::streams;
+use crate::harness::{Backend, Client, Rig, compiled, config, ok, read_head};
+use crate::http2;
 
 /// An upstream that sends a head and one event at once, and the rest when `done` is set. It never
 /// responds to `/silent`.
 async fn events(done: watch::Receiver<bool>) -> Backend {
-    streams::upstream(
+    http2::upstream(
         h2::server::Builder::new(),
         move |(request, mut respond), _| {
             let mut done = done.clone();
@@ -45,16 +45,16 @@ async fn the_default_timeout_limits_only_the_wait_for_the_response_head() {
     let rig =
         Rig::start(&config("", "http: h2", &[backend.address]).replace("routes:\n", explicit))
             .await;
-    let client = streams::Client::connect(rig.address("edge")).await;
+    let client = http2::Client::connect(rig.address("edge")).await;
     let call = |path| {
-        let request = streams::ask("POST", path).header("content-type", "application/grpc");
+        let request = http2::ask("POST", path).header("content-type", "application/grpc");
         request.header("grpc-timeout", "1H")
     };
     let mut begun = Vec::new();
     for request in [
-        streams::ask("GET", "/"),
+        http2::ask("GET", "/"),
         call("/"),
-        streams::ask("GET", "/explicit"),
+        http2::ask("GET", "/explicit"),
     ] {
         begun.push(
             client
@@ -66,7 +66,7 @@ async fn the_default_timeout_limits_only_the_wait_for_the_response_head() {
                 .into_body(),
         );
     }
-    let silent = client.begin(streams::ask("GET", "/silent"), true).await.0;
+    let silent = client.begin(http2::ask("GET", "/silent"), true).await.0;
     let silent_call = client.begin(call("/silent"), true).await.0;
     let late = async { (silent.await.unwrap(), silent_call.await.unwrap()) };
     let (silent, silent_call) = tokio::time::timeout(Duration::from_secs(60), late)
@@ -74,13 +74,10 @@ async fn the_default_timeout_limits_only_the_wait_for_the_response_head() {
         .unwrap();
     assert_eq!(silent.status(), 504);
     assert_eq!(silent_call.headers()["grpc-status"], "4");
-    assert!(streams::read_all(&mut begun.pop().unwrap()).await.is_err());
+    assert!(http2::read_all(&mut begun.pop().unwrap()).await.is_err());
     finish.send(true).unwrap();
     for mut stream in begun {
-        assert_eq!(
-            streams::read_all(&mut stream).await.unwrap().0,
-            b"first last"
-        );
+        assert_eq!(http2::read_all(&mut stream).await.unwrap().0, b"first last");
     }
 }
 

@@ -6,9 +6,9 @@ use std::sync::Mutex;
 use proxy_server::ProxyOptions;
 use tokio::io::AsyncWriteExt;
 
-use crate::certificates::Authority;
-use crate::rig::{Backend, Client, Response, Rig, config, eventually, ok, read_head};
-use crate::streams;
+use crate::harness::{Backend, Client, Response, Rig, config, eventually, ok, read_head};
+use crate::http2;
+use crate::pki::Authority;
 
 const CHALLENGE: &[u8] =
     b"HTTP/1.1 401 Unauthorized\r\nwww-authenticate: Basic realm=\"a\", NTLM\r\ncontent-length: 0\r\n\r\n";
@@ -101,7 +101,7 @@ async fn a_client_stays_at_its_endpoint_despite_balancing_splits_and_hedging() {
 
 #[tokio::test]
 async fn retried_and_mirrored_credentials_leave_no_shared_connection_behind() {
-    let failing = Backend::http(|_| crate::rig::status(503, "")).await;
+    let failing = Backend::http(|_| crate::harness::status(503, "")).await;
     let (main, shadow) = (server().await, server().await);
     let route = "retry: { when: [5xx], times: 1 }\n    mirror: [{ to: shadow }]";
     let yaml = config(
@@ -132,18 +132,18 @@ async fn retried_and_mirrored_credentials_leave_no_shared_connection_behind() {
     }
 }
 
-async fn sign_in(client: &streams::Client) -> String {
-    let request = streams::ask("GET", "/").header("authorization", "Negotiate YII=");
+async fn sign_in(client: &http2::Client) -> String {
+    let request = http2::ask("GET", "/").header("authorization", "Negotiate YII=");
     let (response, _) = client.begin(request, true).await;
-    streams::answer(response).await.unwrap().text().to_owned()
+    http2::answer(response).await.unwrap().text().to_owned()
 }
 
 #[tokio::test]
 async fn an_http2_client_keeps_its_connection_too() {
     let server = server().await;
     let rig = start(&config("", "", &[server.address])).await;
-    let alice = streams::Client::connect(rig.address("edge")).await;
-    let bob = streams::Client::connect(rig.address("edge")).await;
+    let alice = http2::Client::connect(rig.address("edge")).await;
+    let bob = http2::Client::connect(rig.address("edge")).await;
     assert_eq!(sign_in(&alice).await, "alice");
     assert_eq!(bob.get("/").await.text(), "anonymous");
     assert_eq!(rig.get("/").await.text(), "anonymous");
@@ -152,10 +152,10 @@ async fn an_http2_client_keeps_its_connection_too() {
 
 #[tokio::test]
 async fn an_http2_upstream_connection_is_private_too() {
-    let names_connection = |(_, respond): streams::Call, number: usize| async move {
-        streams::say(respond, number.to_string())
+    let names_connection = |(_, respond): http2::Call, number: usize| async move {
+        http2::say(respond, number.to_string())
     };
-    let server = streams::upstream(h2::server::Builder::new(), names_connection).await;
+    let server = http2::upstream(h2::server::Builder::new(), names_connection).await;
     let rig = start(&config("", "http: h2", &[server.address])).await;
     assert_eq!(rig.get("/").await.text(), "0");
     let mut alice = rig.connect().await;
@@ -177,7 +177,7 @@ async fn an_auto_cluster_authenticates_over_http1_although_its_endpoint_offers_h
             if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
                 let mut connection = h2::server::handshake(stream).await.unwrap();
                 while let Some(Ok((_, respond))) = connection.accept().await {
-                    streams::say(respond, format!("h2 {number}"));
+                    http2::say(respond, format!("h2 {number}"));
                 }
                 return;
             }

@@ -1,6 +1,6 @@
 //! What operators are told of metrics and of the access log is what there is.
 
-use crate::rig::{Backend, Rig, config, eventually, fresh_address};
+use crate::harness::{Backend, Rig, config, eventually, fresh_address};
 
 const PAGE: &str = include_str!("../../../../docs/observability.md");
 

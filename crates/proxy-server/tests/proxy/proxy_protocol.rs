@@ -5,8 +5,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use crate::certificates::Authority;
-use crate::rig::{Backend, Client, Rig, config};
+use crate::harness::{Backend, Client, Rig, config};
+use crate::pki::Authority;
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const V1: &str = "PROXY TCP4 192.0.2.7 192.0.2.8 4711 80\r\n";

@@ -11,11 +11,11 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::{Barrier, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::certificates::Authority;
-use crate::rig::{
+use crate::harness::{
     Backend, Gone, PATIENCE, Rig, config, eventually, fresh_address, ok, read_request, status,
 };
-use crate::streams;
+use crate::http2;
+use crate::pki::Authority;
 
 /// An upstream that reads each request and closes without an answer.
 async fn closing() -> (Backend, Arc<AtomicUsize>) {
@@ -511,7 +511,7 @@ async fn a_request_that_was_lost_takes_no_other_idle_connection_of_http2() {
             let lost = lost.clone();
             async move {
                 let mut connection = h2::server::handshake(stream).await.unwrap();
-                streams::say(connection.accept().await.unwrap().unwrap().1, "");
+                http2::say(connection.accept().await.unwrap().unwrap().1, "");
                 if let Some(Ok(_call)) = connection.accept().await {
                     lost.fetch_add(1, Ordering::Relaxed);
                     drop(connection);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::rig::{Backend, Rig, compiled};
+use crate::harness::{Backend, Rig, compiled};
 
 /// A listener for every host, whose routes are these.
 fn routes(yaml: &str, backend: &Backend) -> String {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use crate::rig::{Backend, Client, Rig, eventually, fresh_address};
+use crate::harness::{Backend, Client, Rig, eventually, fresh_address};
 
 /// Routes for `/v1`, `/v2` and `/v3` to the version of that name, and all others to any.
 fn yaml(endpoints: [(SocketAddr, &str); 3], fallback: &str) -> String {

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::rig::{Backend, PATIENCE, Rig, eventually, fresh_address};
+use crate::harness::{Backend, PATIENCE, Rig, eventually, fresh_address};
 
 fn config(listener: &str, cluster: &str, endpoints: &[SocketAddr]) -> String {
     let endpoints: Vec<String> = endpoints.iter().map(|e| format!("\"{e}\"")).collect();

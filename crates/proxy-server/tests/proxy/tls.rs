@@ -14,9 +14,9 @@ use tokio_rustls::rustls::crypto::aws_lc_rs::kx_group::{
 };
 use tokio_rustls::rustls::{ClientConfig, HandshakeKind};
 
-use crate::certificates::{Authority, Pair, connect, shown, try_connect};
-use crate::rig::{Backend, Client, PATIENCE, Rig, config, held_back, ok};
-use crate::streams;
+use crate::harness::{Backend, Client, PATIENCE, Rig, config, held_back, ok};
+use crate::http2;
+use crate::pki::{Authority, Pair, connect, shown, try_connect};
 
 const TOLD: &str = "x-forwarded-client-cert";
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
@@ -475,12 +475,12 @@ async fn http2_is_spoken_where_both_want_it() {
     let stream = try_connect(config, rig.address("edge"), "a.example").await;
     let stream = stream.unwrap();
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
-    let client = streams::Client::on(stream).await;
+    let client = http2::Client::on(stream).await;
     // More than a record, a frame and a window hold.
     let body = "0123456789".repeat(100_000);
-    let (response, sending) = client.begin(streams::ask("POST", "/"), false).await;
-    let sent = streams::send_all(sending, body.clone().into(), None);
-    let (_, answer) = tokio::join!(sent, streams::answer(response));
+    let (response, sending) = client.begin(http2::ask("POST", "/"), false).await;
+    let sent = http2::send_all(sending, body.clone().into(), None);
+    let (_, answer) = tokio::join!(sent, http2::answer(response));
     let answer = answer.unwrap();
     assert_eq!((answer.status.as_u16(), answer.text()), (200, &*body));
     assert_eq!(backend.seen()[0].header("x-forwarded-proto"), ["https"]);
@@ -667,7 +667,7 @@ async fn upstreams_are_told_of_client_certificates_as_the_listener_says() {
     let mut speaks_http2 = ca.client(Some(&cart));
     speaks_http2.alpn_protocols = vec![b"h2".to_vec()];
     let stream = try_connect(speaks_http2, edge, "a.example").await;
-    let client = streams::Client::on(stream.unwrap()).await;
+    let client = http2::Client::on(stream.unwrap()).await;
     assert_eq!(client.get("/").await.text(), "hi");
     let seen = backend.seen().last().unwrap().header(TOLD).concat();
     assert!(seen.contains("cart.example"), "{seen}");

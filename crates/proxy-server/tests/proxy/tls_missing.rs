@@ -10,8 +10,8 @@ use proxy_server::{BindError, PrivateKeys, ProxyOptions, Unsealed};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
-use crate::certificates::{Authority, Pair, connect, try_connect};
-use crate::rig::{Backend, Client, Rig, compiled, config, fresh_address};
+use crate::harness::{Backend, Client, Rig, compiled, config, fresh_address};
+use crate::pki::{Authority, Pair, connect, try_connect};
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const NOTHING: &str = "kind: Defaults\nname: default\n";
@@ -156,7 +156,7 @@ async fn a_cluster_is_retried_when_the_data_key_arrives() {
         let accept = acceptor.accept(stream);
         async move { accept.await.ok() }
     };
-    let backend = Backend::http_over(open, |_| crate::rig::ok("hi")).await;
+    let backend = Backend::http_over(open, |_| crate::harness::ok("hi")).await;
     let keys = Arc::new(Sealed::default());
     let options = ProxyOptions {
         private_keys: keys.clone(),

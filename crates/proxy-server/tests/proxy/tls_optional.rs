@@ -5,9 +5,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use crate::certificates::{Authority, connect, try_connect};
-use crate::rig::{Backend, Client, Rig, config, ok};
-use crate::streams;
+use crate::harness::{Backend, Client, Rig, config, ok};
+use crate::http2;
+use crate::pki::{Authority, connect, try_connect};
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const V1: &str = "PROXY TCP4 192.0.2.7 192.0.2.8 4711 80\r\n";
@@ -39,7 +39,7 @@ async fn one_port_serves_every_combination() {
         assert_eq!(client.response().await.text(), "hi");
         assert_eq!(scheme(), "http");
     }
-    let client = streams::Client::connect(edge).await;
+    let client = http2::Client::connect(edge).await;
     assert_eq!(client.get("/").await.text(), "hi");
     assert_eq!(scheme(), "http");
 
@@ -50,7 +50,7 @@ async fn one_port_serves_every_combination() {
     let mut config = ca.client(None);
     config.alpn_protocols = vec![b"h2".to_vec()];
     let stream = try_connect(config, edge, "a.example").await.unwrap();
-    let client = streams::Client::on(stream).await;
+    let client = http2::Client::on(stream).await;
     assert_eq!(client.get("/").await.text(), "hi");
     assert_eq!(scheme(), "https");
     rig.counts("listener_ssl_handshake_total", "", 2.0).await;

@@ -2,8 +2,8 @@
 
 use tokio::io::AsyncWriteExt;
 
-use crate::rig::{Backend, Client, Response, Rig, config, eventually, ok, read_head, status};
-use crate::streams;
+use crate::harness::{Backend, Client, Response, Rig, config, eventually, ok, read_head, status};
+use crate::http2;
 
 async fn send(rig: &Rig, request: &str) -> Response {
     let mut client = rig.connect().await;
@@ -19,11 +19,11 @@ async fn target_echo() -> Backend {
 #[tokio::test]
 async fn a_content_length_of_zero_is_forwarded_in_every_pairing() {
     let old = Backend::http(|seen| ok(&seen.header("content-length").concat())).await;
-    let new = streams::upstream(
+    let new = http2::upstream(
         h2::server::Builder::new(),
         |(request, respond), _| async move {
             let length = request.headers().get("content-length");
-            streams::say(
+            http2::say(
                 respond,
                 length.map(|it| it.as_bytes().to_vec()).unwrap_or_default(),
             );
@@ -32,19 +32,19 @@ async fn a_content_length_of_zero_is_forwarded_in_every_pairing() {
     .await;
     for (backend, cluster) in [(old, ""), (new, "http: h2")] {
         let rig = Rig::start(&config("", cluster, &[backend.address])).await;
-        let client = streams::Client::connect(rig.address("edge")).await;
+        let client = http2::Client::connect(rig.address("edge")).await;
         for method in ["GET", "DELETE", "POST"] {
             let request = format!("{method} / HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n");
             assert_eq!(send(&rig, &request).await.text(), "0", "{method} {cluster}");
-            let request = streams::ask(method, "/").header("content-length", "0");
-            let response = streams::answer(client.begin(request, true).await.0).await;
+            let request = http2::ask(method, "/").header("content-length", "0");
+            let response = http2::answer(client.begin(request, true).await.0).await;
             assert_eq!(response.unwrap().text(), "0", "{method} {cluster}");
         }
         assert_eq!(rig.get("/").await.text(), "", "none is added");
     }
     let empty = Backend::saying("").await;
     let rig = Rig::start(&config("", "", &[empty.address])).await;
-    let client = streams::Client::connect(rig.address("edge")).await;
+    let client = http2::Client::connect(rig.address("edge")).await;
     assert_eq!(client.get("/").await.header("content-length"), "0");
     assert_eq!(rig.get("/").await.header("content-length"), ["0"]);
 }
@@ -208,7 +208,7 @@ async fn a_connection_is_not_reused_after_a_body_that_the_upstream_did_not_ask_f
 
 #[tokio::test]
 async fn the_access_log_has_values_that_are_not_utf8_and_forwarded_addresses_with_ports() {
-    let yaml = config("", "", &[crate::rig::fresh_address()])
+    let yaml = config("", "", &[crate::harness::fresh_address()])
         .replace("to: web", "respond: { status: 200 }")
         + "---\nkind: Defaults\naccess_log: json\ntrusted_hops: 1\n";
     let rig = Rig::start(&yaml).await;

@@ -10,7 +10,7 @@ use tokio::net::UdpSocket;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::rig::{Backend, PATIENCE, Rig, eventually, fresh_address, ok};
+use crate::harness::{Backend, PATIENCE, Rig, eventually, fresh_address, ok};
 
 /// A server that answers each datagram with its name and what it was sent.
 struct Server {

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use mesh_health::{EndpointKey, Verdict};
-use proxy_server::probe::Prober;
+use proxy_server::health_check::Prober;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::certificates::Authority;
-use crate::rig::{Backend, PATIENCE, Rig, compiled, eventually, ok, read_request};
+use crate::harness::{Backend, PATIENCE, Rig, compiled, eventually, ok, read_request};
+use crate::pki::Authority;
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 

@@ -13,8 +13,8 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::rig::{Backend, Client, PATIENCE, Rig, config, eventually, ok, read_head, status};
-use crate::streams::{
+use crate::harness::{Backend, Client, PATIENCE, Rig, config, eventually, ok, read_head, status};
+use crate::http2::{
     self, Call, DATA, END_HEADERS, Frame, HEADERS, RST_STREAM, Raw, SETTINGS, fields, read_all,
     send_all, upstream,
 };
@@ -129,13 +129,13 @@ struct Asked {
     answer: Response<()>,
     to: SendStream<Bytes>,
     from: RecvStream,
-    _client: streams::Client,
+    _client: http2::Client,
 }
 
 impl Asked {
     /// Asks for this protocol, or by CONNECT alone, and sends `early` before an answer.
     async fn new(rig: &Rig, protocol: Option<&'static str>, early: &'static str) -> Self {
-        let client = streams::Client::connect(rig.address("edge")).await;
+        let client = http2::Client::connect(rig.address("edge")).await;
         let uri = protocol.map_or("a:443", |_| "http://a/chat");
         let mut request = Request::builder()
             .method("CONNECT")
@@ -396,7 +396,7 @@ async fn an_answer_that_agrees_to_something_else_is_none() {
 async fn other_protocols_may_begin_with_a_body() {
     let backend = Backend::raw(|mut stream, _| async move {
         let mut buffer = Vec::new();
-        let request = crate::rig::read_request(&mut stream, &mut buffer, 0).await;
+        let request = crate::harness::read_request(&mut stream, &mut buffer, 0).await;
         let request = request.unwrap();
         assert_eq!(request.body, b"{}");
         assert_eq!(request.header("upgrade"), ["tcp"]);

@@ -6,15 +6,15 @@ use std::time::Instant;
 
 use mesh_health::{EndpointKey, Verdict};
 use proxy_server::ProxyOptions;
-use proxy_server::probe::Prober;
+use proxy_server::health_check::Prober;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_rustls::rustls::HandshakeKind;
 use tokio_rustls::rustls::server::Acceptor;
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 
-use crate::certificates::{Authority, Pair};
-use crate::rig::{Backend, Gone, PATIENCE, Rig, config, eventually, ok};
+use crate::harness::{Backend, Gone, PATIENCE, Rig, config, eventually, ok};
+use crate::pki::{Authority, Pair};
 
 /// A server that says hi.
 async fn saying_hi(acceptor: TlsAcceptor) -> Backend {
@@ -252,7 +252,7 @@ async fn a_response_without_a_length_may_end_without_close_notify() {
     let backend = closing_abruptly(&ca, format!("HTTP/1.0 200 OK\r\n\r\n{body}"), b"").await;
     let rig = Rig::start(&calling(&trusting(&ca), &backend)).await;
     assert!(rig.get("/").await.text() == body);
-    let client = crate::streams::Client::connect(rig.address("edge")).await;
+    let client = crate::http2::Client::connect(rig.address("edge")).await;
     assert!(client.get("/").await.text() == body);
 }
 
@@ -418,21 +418,21 @@ async fn which_http_is_spoken_can_be_agreed_on() {
             assert_eq!(client.response().await.text(), "hi");
         }
         assert!(old.seen().iter().all(|seen| seen.connection == 0));
-        let client = crate::streams::Client::connect(rig.address("edge")).await;
+        let client = crate::http2::Client::connect(rig.address("edge")).await;
         let mut answers = Vec::new();
         for _ in 0..20 {
-            let ask = crate::streams::ask("GET", "/");
+            let ask = crate::http2::ask("GET", "/");
             answers.push(client.begin(ask, true).await.0);
         }
         for answer in answers {
-            assert_eq!(crate::streams::answer(answer).await.unwrap().text(), "hi");
+            assert_eq!(crate::http2::answer(answer).await.unwrap().text(), "hi");
         }
     }
 }
 
 /// Waits until the probe of a cluster with these settings comes to this verdict.
 async fn is_found(expected: Verdict, cluster: &str, backend: &Backend) {
-    let compiled = crate::rig::compiled(&config("", cluster, &[backend.address]));
+    let compiled = crate::harness::compiled(&config("", cluster, &[backend.address]));
     let cluster = compiled.clusters.values().next().unwrap();
     let key = EndpointKey {
         cluster: "default/web".into(),
@@ -539,7 +539,7 @@ async fn tls_on_both_sides_carries_large_bodies() {
     };
     let rig = Rig::start(&both(&own)).await;
     let edge = rig.address("edge");
-    let mut client = crate::certificates::connect(ca.client(None), edge, "edge.example").await;
+    let mut client = crate::pki::connect(ca.client(None), edge, "edge.example").await;
     let body = "0123456789".repeat(300_000);
     let head = format!(
         "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: {}\r\n\r\n",
@@ -818,8 +818,7 @@ async fn a_probe_asks_the_health_service_over_tls() {
                     let message = vec![0, 0, 0, 0, 2, 8, status];
                     body.send_data(message.into(), false).unwrap();
                     let trailers = [("grpc-status", "0")];
-                    body.send_trailers(crate::streams::fields(&trailers))
-                        .unwrap();
+                    body.send_trailers(crate::http2::fields(&trailers)).unwrap();
                 }
             }
         })

@@ -1,0 +1,57 @@
+//! Holds new endpoints back until a probe first finds them healthy (`probe.hold_new_endpoints`).
+//!
+//! Each node remembers in memory which endpoints have passed. One that has is never held again while it
+//! stays in its cluster, so a verdict that lapses to unknown takes no endpoint out of rotation.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use mesh_health::{Health, HealthView};
+use proxy_balance::Fitness;
+use proxy_config::compiled::{Cluster, Labels};
+
+use crate::ProxyServer;
+
+/// The endpoints of one cluster that have been healthy; `None`: the cluster holds none back.
+#[derive(Debug, Default)]
+pub(crate) struct Passed(Option<BTreeSet<SocketAddr>>);
+
+impl Passed {
+    /// Adds the endpoints that are healthy now, and forgets those that left the cluster.
+    pub(crate) fn update(&mut self, cluster: &Cluster, view: &HealthView) {
+        let before = self.0.take().unwrap_or_default();
+        if cluster
+            .probe
+            .as_ref()
+            .is_some_and(|probe| probe.hold_new_endpoints)
+        {
+            let addresses = cluster.endpoints.iter().map(|endpoint| endpoint.address);
+            let passed = addresses.filter(|address| {
+                before.contains(address) || view.health(&cluster.key, *address) == Health::Healthy
+            });
+            self.0 = Some(passed.collect());
+        }
+    }
+
+    /// `fitness` with all other endpoints held back.
+    pub(crate) fn apply(&self, cluster: &Cluster, fitness: Fitness) -> Fitness {
+        match &self.0 {
+            Some(passed) => fitness.holding(cluster, |address| !passed.contains(&address)),
+            None => fitness,
+        }
+    }
+}
+
+impl ProxyServer {
+    /// Whether an endpoint of `cluster` (`namespace/name`) gets none of the traffic for `subset` because
+    /// it has not passed a probe yet.
+    pub fn is_held(&self, cluster: &str, subset: Option<&Labels>, address: SocketAddr) -> bool {
+        let shared = self.metrics().sources().clusters.get(cluster).cloned();
+        let members = shared.and_then(|shared| shared.members.newest());
+        members.is_some_and(|members| {
+            let mut endpoints = members.cluster.endpoints.iter();
+            let place = endpoints.position(|endpoint| endpoint.address == address);
+            place.is_some_and(|place| members.groups.is_held(subset, place))
+        })
+    }
+}

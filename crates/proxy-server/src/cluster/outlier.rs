@@ -1,0 +1,5 @@
+//! Outlier detection.
+
+pub(crate) mod counters;
+pub(crate) mod detector;
+pub(crate) mod ejections;

@@ -1,0 +1,215 @@
+//! The streams of one connection, which are one task together.
+//!
+//! Owns who is polled: those that were woken since the last time, and nobody else. Places and their wakers
+//! are used again, so that a stream costs no more than its own memory. Never knows what a stream does.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+
+use futures_util::task::AtomicWaker;
+
+/// As many places have one word for who was woken.
+const GROUP: usize = u64::BITS as usize;
+
+/// Futures that end in any order.
+#[derive(Debug)]
+pub(crate) struct Streams<F> {
+    places: Vec<Place<F>>,
+    free: Vec<usize>,
+    groups: Vec<Arc<Group>>,
+    connection: Arc<AtomicWaker>,
+}
+
+#[derive(Debug)]
+struct Place<F> {
+    stream: Option<Pin<Box<F>>>,
+    waker: Waker,
+}
+
+/// Who was woken, a bit each.
+#[derive(Debug)]
+struct Group {
+    woken: AtomicU64,
+    connection: Arc<AtomicWaker>,
+}
+
+/// Wakes one place.
+#[derive(Debug)]
+struct Bell {
+    group: Arc<Group>,
+    bit: u64,
+}
+
+impl Wake for Bell {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        // A bit that is set has woken the connection, which has not looked since, or is about to look.
+        if self.group.woken.fetch_or(self.bit, Ordering::AcqRel) & self.bit == 0 {
+            self.group.connection.wake();
+        }
+    }
+}
+
+impl<F: Future> Streams<F> {
+    pub(crate) fn new() -> Self {
+        Self {
+            places: Vec::new(),
+            free: Vec::new(),
+            groups: Vec::new(),
+            connection: Arc::default(),
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.places.len() - self.free.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Adds one, which the next [`Self::poll`] polls; nobody is woken for that.
+    pub(crate) fn push(&mut self, stream: Pin<Box<F>>) {
+        let place = self.free.pop().unwrap_or_else(|| self.add_place());
+        let group = &self.groups[place / GROUP];
+        group.woken.fetch_or(1 << (place % GROUP), Ordering::AcqRel);
+        self.places[place].stream = Some(stream);
+    }
+
+    fn add_place(&mut self) -> usize {
+        let place = self.places.len();
+        if place.is_multiple_of(GROUP) {
+            self.groups.push(Arc::new(Group {
+                woken: AtomicU64::default(),
+                connection: Arc::clone(&self.connection),
+            }));
+        }
+        let bell = Bell {
+            group: Arc::clone(&self.groups[place / GROUP]),
+            bit: 1 << (place % GROUP),
+        };
+        self.places.push(Place {
+            stream: None,
+            waker: Arc::new(bell).into(),
+        });
+        place
+    }
+
+    /// Polls each one that was woken, once, and gives what those came to that ended. Who is woken meanwhile
+    /// is polled the next time, for which the task is woken too.
+    pub(crate) fn poll(&mut self, cx: &Context<'_>, mut ended: impl FnMut(F::Output)) {
+        // First, so that no one is missed who is woken from here on.
+        self.connection.register(cx.waker());
+        for (at, group) in self.groups.iter().enumerate() {
+            let mut woken = group.woken.swap(0, Ordering::AcqRel);
+            while woken != 0 {
+                let place = at * GROUP + woken.trailing_zeros() as usize;
+                woken &= woken - 1;
+                let Place { stream, waker } = &mut self.places[place];
+                // A waker may be kept for longer than its stream lives.
+                let Some(running) = stream else { continue };
+                if let Poll::Ready(output) = running.as_mut().poll(&mut Context::from_waker(waker))
+                {
+                    *stream = None;
+                    self.free.push(place);
+                    ended(output);
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::future::poll_fn;
+    use std::sync::Mutex;
+
+    use super::*;
+
+    /// Counts how often it was woken.
+    #[derive(Default)]
+    struct Task(AtomicU64);
+
+    impl Wake for Task {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    #[test]
+    fn only_who_was_woken_is_polled() {
+        let task = Arc::new(Task::default());
+        let waker = Waker::from(Arc::clone(&task));
+        let cx = Context::from_waker(&waker);
+        let count = GROUP + 10;
+        let polls: Vec<Cell<u32>> = (0..count).map(|_| Cell::default()).collect();
+        let wakers: Vec<Mutex<Option<Waker>>> = (0..count).map(|_| Mutex::default()).collect();
+        // It ends when it was polled so often.
+        let stream = |at: usize, most: u32| {
+            let (polls, kept) = (&polls[at], &wakers[at]);
+            Box::pin(poll_fn(move |cx| {
+                polls.set(polls.get() + 1);
+                *kept.lock().unwrap() = Some(cx.waker().clone());
+                if polls.get() == most {
+                    Poll::Ready(at)
+                } else {
+                    Poll::Pending
+                }
+            }))
+        };
+        let mut streams = Streams::new();
+        (0..count).for_each(|at| streams.push(stream(at, 2)));
+        let mut ended = Vec::new();
+        streams.poll(&cx, |at| ended.push(at));
+        assert!(ended.is_empty() && polls.iter().all(|polls| polls.get() == 1));
+        let wake = |at: usize| wakers[at].lock().unwrap().as_ref().unwrap().wake_by_ref();
+        for at in [3, GROUP + 1, 3] {
+            wake(at);
+        }
+        assert_eq!(task.0.load(Ordering::Relaxed), 1, "once is enough");
+        streams.poll(&cx, |at| ended.push(at));
+        assert_eq!(ended, [3, GROUP + 1]);
+        assert_eq!(streams.len(), count - 2);
+        assert_eq!(polls.iter().map(Cell::get).sum::<u32>() as usize, count + 2);
+
+        // Their places are taken again, and are woken by what the old ones left behind, in vain.
+        wake(3);
+        streams.poll(&cx, |_| panic!("nobody ended"));
+        streams.push(stream(3, 3));
+        assert_eq!(streams.places.len(), count);
+        streams.poll(&cx, |at| ended.push(at));
+        assert_eq!(ended, [3, GROUP + 1, 3]);
+    }
+
+    #[test]
+    fn who_wakes_itself_does_not_hold_up_the_others() {
+        let task = Arc::new(Task::default());
+        let waker = Waker::from(Arc::clone(&task));
+        let mut streams = Streams::new();
+        for polls_max in [u32::MAX, 3] {
+            let mut polls = 0;
+            streams.push(Box::pin(poll_fn(move |cx| {
+                cx.waker().wake_by_ref();
+                polls += 1;
+                if polls == polls_max {
+                    Poll::Ready(polls)
+                } else {
+                    Poll::Pending
+                }
+            })));
+        }
+        let mut ended = Vec::new();
+        for round in 1..4 {
+            streams.poll(&Context::from_waker(&waker), |polls| ended.push(polls));
+            let woken = task.0.load(Ordering::Relaxed);
+            assert_eq!(woken, round, "they have their turn again");
+        }
+        assert_eq!((ended, streams.len()), (vec![3], 1));
+    }
+}

@@ -1,0 +1,124 @@
+//! Clients for whom a worker has no room: they are told so at once, instead of being left to wait.
+//!
+//! Owns that answer, and how many get it at a time. Never waits for more of a request than shows who speaks.
+
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use http::Method;
+use proxy_config::compiled::AccessLog;
+use rand::RngExt as _;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::http2::Speaks;
+use crate::context::{Slot, Worker};
+use crate::downstream::handshake::prepare;
+use crate::http::forward::headers::ConnectionOption;
+use crate::http::reply::reason::{Reason, write_answer};
+use crate::http::request::forwarded::new_request_id;
+use crate::http::request::record::{Record, log};
+use crate::net::io::Stream;
+use crate::protocol::http1::{HeadLimits, LineEnds, RequestHead, parse_request, take_head};
+use crate::stats::flags::Flag;
+
+/// A worker tells so many clients at a time. What comes beyond them is closed without a word.
+const TOLD_MAX: usize = 128;
+/// Who has not asked by then, or does not leave, is left.
+const PATIENCE: Duration = Duration::from_secs(1);
+const FIRST_BYTES: usize = 4 * 1024;
+const HEAD_LIMITS: HeadLimits = HeadLimits {
+    bytes_max: FIRST_BYTES,
+    line_ends: LineEnds::Strict,
+};
+/// To a client of HTTP/2: settings, and that no stream of it was looked at. It may ask elsewhere
+/// (RFC 9113, 6.8).
+const GOODBYE: &[u8] = b"\0\0\0\x04\0\0\0\0\0\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\0";
+
+/// One client that is told.
+pub(crate) struct Told(Rc<Worker>);
+
+impl Told {
+    /// Counts another one, if it may be told.
+    pub(crate) fn new(worker: &Rc<Worker>) -> Option<Self> {
+        if worker.turned_away.get() >= TOLD_MAX {
+            return None;
+        }
+        worker.turned_away.set(worker.turned_away.get() + 1);
+        Some(Self(worker.clone()))
+    }
+
+    /// Tells a client of HTTP, after whatever comes before that on its listener.
+    pub(crate) async fn tell(self, slot: Rc<Slot>, stream: TcpStream, peer: SocketAddr) {
+        let until = Instant::now() + PATIENCE;
+        let answering = async {
+            match prepare(&self.0, &slot, stream, peer).await {
+                Some((stream, client)) => self.answer(stream, &slot, client).await,
+                None => Ok(()),
+            }
+        };
+        if let Ok(Err(error)) = timeout_at(until, answering).await {
+            tracing::debug!(%error, "a client left before it was told that there is no room");
+        }
+        if slot.serving().tls.is_some() {
+            // A handshake is work: who comes again at once would keep the worker from its clients.
+            sleep_until(until).await;
+        }
+    }
+
+    async fn answer(&self, mut stream: Stream, slot: &Slot, peer: SocketAddr) -> io::Result<()> {
+        let started = Instant::now();
+        let mut bytes = BytesMut::with_capacity(FIRST_BYTES);
+        // HTTP/2 shows in what follows its preface, which may come by itself.
+        while Speaks::of(&bytes) == Speaks::Unclear {
+            if stream.read_buf(&mut bytes).await? == 0 {
+                break;
+            }
+        }
+        if bytes.is_empty() {
+            // Only looked whether somebody is here.
+            return Ok(());
+        }
+        if Speaks::of(&bytes) == Speaks::Http2 {
+            stream.write_all(GOODBYE).await?;
+        } else {
+            // As much of the request as came at once is enough for the answer, and for the log.
+            let mut head = RequestHead::default();
+            if bytes.starts_with(b"HEAD ") {
+                head.method = Method::HEAD;
+            }
+            if let Ok(Some(whole)) = take_head(&mut bytes, &mut 0, HEAD_LIMITS) {
+                let _ = parse_request(&whole, &mut head);
+            }
+            let mut record = Record::new(started);
+            record.blame(Flag::Overload, Reason::Overload.details());
+            record.status = Reason::Overload.status().as_u16();
+            record.request_id = new_request_id(self.0.rng().random());
+            let mut out = Vec::new();
+            {
+                let mut clock = self.0.clock();
+                let end = (ConnectionOption::Close, clock.date());
+                let about = &record.request_id;
+                write_answer(&mut out, Reason::Overload, &head.method, about, end, &[]);
+            }
+            if self.0.routing().config.defaults.access_log == AccessLog::Json {
+                log(&self.0, slot, peer, (&head, &record, Instant::now()));
+            }
+            stream.write_all(&out).await?;
+        }
+        stream.shutdown().await?;
+        // A socket that is closed with something unread takes back what it sent.
+        while stream.read(&mut [0; FIRST_BYTES]).await? > 0 {}
+        Ok(())
+    }
+}
+
+impl Drop for Told {
+    fn drop(&mut self) {
+        self.0.turned_away.set(self.0.turned_away.get() - 1);
+    }
+}

@@ -1,0 +1,91 @@
+//! A call by HTTP/2 on a connection of its own.
+//!
+//! Owns the connection while the call lasts. Never reads a body that nobody wants.
+
+use std::pin::pin;
+
+use bytes::Bytes;
+use h2::client::SendRequest;
+use http::{Request, header};
+
+use super::ProbeFault;
+use crate::net::io::Stream;
+
+/// `GET path`; returns the status of the response.
+pub(super) async fn ask(stream: Stream, path: &str, host: &str) -> Result<u16, ProbeFault> {
+    let url = url(&stream, host, path);
+    on(stream, |send| get(send, url)).await
+}
+
+async fn get(send: SendRequest<Bytes>, url: String) -> Result<u16, ProbeFault> {
+    let request = Request::get(url).header(header::USER_AGENT, "skein-probe");
+    let request = request.header(header::ACCEPT, "*/*").body(());
+    let request = request.map_err(|_| ProbeFault::NotHttp)?;
+    let (response, _) = send.ready().await?.send_request(request, true)?;
+    Ok(response.await?.status().as_u16())
+}
+
+/// What is asked for, in the form that HTTP/2 wants.
+pub(super) fn url(stream: &Stream, host: &str, path: &str) -> String {
+    let scheme = if stream.is_tls() { "https" } else { "http" };
+    format!("{scheme}://{host}{path}")
+}
+
+/// Makes one call on this connection.
+pub(super) async fn on<T, F: Future<Output = Result<T, ProbeFault>>>(
+    stream: Stream,
+    call: impl FnOnce(SendRequest<Bytes>) -> F,
+) -> Result<T, ProbeFault> {
+    let (send, connection) = h2::client::handshake(stream).await?;
+    let mut call = pin!(call(send));
+    let ended = tokio::select! {
+        asked = &mut call => return asked,
+        ended = connection => ended,
+    };
+    // The answer may have come together with the end.
+    match call.await {
+        Err(ProbeFault::Http2(_)) => {
+            Err(ended.map_or_else(ProbeFault::Http2, |()| ProbeFault::Closed))
+        }
+        asked => asked,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    /// Settings; an answer to stream 1 that is a head alone, with `:status: 200`; GOAWAY without an error.
+    const ANSWER: &[u8] = b"\0\0\0\x04\0\0\0\0\0\
+        \0\0\x01\x01\x05\0\0\0\x01\x88\
+        \0\0\x08\x07\0\0\0\0\0\0\0\0\x01\0\0\0\0";
+
+    #[tokio::test]
+    async fn an_answer_counts_that_comes_together_with_the_end() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        for _ in 0..20 {
+            let stream = TcpStream::connect(address).await.unwrap();
+            let (mut server, _) = listener.accept().await.unwrap();
+            let answering = tokio::spawn(async move {
+                let mut preface = [0; 24];
+                server.read_exact(&mut preface).await.unwrap();
+                let mut frame = [0; 9];
+                // Up to the head of the request.
+                while frame[3] != 1 {
+                    server.read_exact(&mut frame).await.unwrap();
+                    let mut content = vec![0; usize::from(frame[2])];
+                    server.read_exact(&mut content).await.unwrap();
+                }
+                server.write_all(ANSWER).await.unwrap();
+                server.shutdown().await.unwrap();
+                let _ = server.read_to_end(&mut Vec::new()).await;
+            });
+            ask(stream.into(), "/", "a.example").await.unwrap();
+            answering.abort();
+        }
+    }
+}

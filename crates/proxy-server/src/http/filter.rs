@@ -1,0 +1,3 @@
+//! The filter chain.
+
+pub(crate) mod header_edits;

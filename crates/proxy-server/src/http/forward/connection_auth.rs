@@ -1,0 +1,64 @@
+//! Recognises authentication schemes that authenticate a connection instead of a request.
+//!
+//! Errs on the side of finding one: a false match only costs connection reuse, while a missed one
+//! serves a client as another user. Keeping such connections private is `upstream::session`'s job.
+
+use http::{HeaderMap, HeaderName, header};
+
+/// Prefixes of the schemes' names. `nego` covers Negotiate (RFC 4559) and Nego2; WinRM uses the
+/// last two.
+const SCHEMES: [&[u8]; 4] = [b"ntlm", b"nego", b"kerberos", b"credssp"];
+
+/// Whether a request carries credentials of such a scheme.
+pub(crate) fn has_credentials(request: &HeaderMap) -> bool {
+    names_scheme(request, &header::AUTHORIZATION)
+        || names_scheme(request, &header::PROXY_AUTHORIZATION)
+}
+
+/// Whether a response, of any status, offers or continues such a scheme.
+pub(crate) fn has_challenge(response: &HeaderMap) -> bool {
+    names_scheme(response, &header::WWW_AUTHENTICATE)
+        || names_scheme(response, &header::PROXY_AUTHENTICATE)
+}
+
+/// One field may list several challenges (RFC 9110, 11.6.1).
+fn names_scheme(headers: &HeaderMap, name: &HeaderName) -> bool {
+    let values = headers.get_all(name).iter();
+    let mut elements = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    elements.any(|element| {
+        SCHEMES.iter().any(|scheme| {
+            let start = element.trim_ascii_start().get(..scheme.len());
+            start.is_some_and(|start| start.eq_ignore_ascii_case(scheme))
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn schemes_are_found_in_any_case_field_and_position() {
+        for (values, found) in [
+            (&["NTLM"][..], true),
+            (&["ntlm TlRMTVNTUAAB"], true),
+            (&["NEGOTIATE\tYII="], true),
+            (&["Kerberos YII="], true),
+            (&["Basic realm=\"a\",  Negotiate"], true),
+            (&["Basic realm=\"a\"", "NTLM"], true),
+            (&["Basic realm=\"ntlm\""], false),
+            (&["Bearer ntlm", ""], false),
+        ] {
+            let map = |name: &HeaderName| -> HeaderMap {
+                let field = |value: &&str| (name.clone(), value.parse().unwrap());
+                values.iter().map(field).collect()
+            };
+            for name in [header::AUTHORIZATION, header::PROXY_AUTHORIZATION] {
+                assert_eq!(has_credentials(&map(&name)), found, "{name}: {values:?}");
+            }
+            for name in [header::WWW_AUTHENTICATE, header::PROXY_AUTHENTICATE] {
+                assert_eq!(has_challenge(&map(&name)), found, "{name}: {values:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! Local replies.
+
+pub(crate) mod direct;
+pub(crate) mod reason;

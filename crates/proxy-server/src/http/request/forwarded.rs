@@ -1,0 +1,171 @@
+//! Who the client is, through the proxies before us.
+//!
+//! Owns how far X-Forwarded-For (Envoy's `xff_num_trusted_hops` with `use_remote_address`) and
+//! X-Forwarded-Client-Cert are believed. Never writes a header.
+
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+
+use http::{HeaderMap, HeaderName};
+use proxy_config::compiled::{ForwardedClientCert, Listener};
+
+pub(crate) const X_FORWARDED_FOR: &str = "x-forwarded-for";
+pub(crate) const X_FORWARDED_PROTO: &str = "x-forwarded-proto";
+pub(crate) const X_REQUEST_ID: &str = "x-request-id";
+pub(crate) const X_FORWARDED_CLIENT_CERT: &str = "x-forwarded-client-cert";
+
+/// A request id from outside may have so many bytes; a longer one is replaced.
+const REQUEST_ID_BYTES_MAX: usize = 128;
+
+/// The client's address: that of the peer or, with `trusted_hops` proxies before us, the one which
+/// the outermost of them saw. Where the list is too short, or has no address there, it is the peer's.
+pub(crate) fn client_address(headers: &HeaderMap, peer: IpAddr, trusted_hops: u32) -> IpAddr {
+    if trusted_hops == 0 {
+        return peer;
+    }
+    // From the end: the last one is what the hop nearest to us saw. What stands before the trusted ones is the
+    // client's own, and must make no difference, not even by being no text.
+    let lists = headers.get_all(X_FORWARDED_FOR).iter().rev();
+    let is_separator = |byte: &u8| matches!(byte, b',' | b' ' | b'\t');
+    lists
+        .flat_map(|list| list.as_bytes().rsplit(is_separator))
+        .filter(|entry| !entry.is_empty())
+        .nth(trusted_hops as usize - 1)
+        .and_then(|entry| parse_address(str::from_utf8(entry).ok()?))
+        .unwrap_or(peer)
+}
+
+/// An address as load balancers write it: alone, with a port (Azure's Application Gateway, AWS's
+/// ALB), or in brackets.
+fn parse_address(entry: &str) -> Option<IpAddr> {
+    let with_port = || entry.parse().ok().map(|it: SocketAddr| it.ip());
+    let in_brackets = || {
+        let inside = entry.strip_prefix('[')?.strip_suffix(']')?;
+        inside.parse::<Ipv6Addr>().ok().map(IpAddr::V6)
+    };
+    let address = entry.parse().ok().or_else(with_port).or_else(in_brackets);
+    address.map(|address| address.to_canonical())
+}
+
+/// What an upstream is told of the client's certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Vouched<'a> {
+    /// Whether what came along is believed.
+    pub(crate) came: bool,
+    /// What is told of what is seen here.
+    pub(crate) own: Option<&'a str>,
+    /// What is seen here, for header changes to tell of.
+    pub(crate) seen: Option<&'a str>,
+}
+
+impl<'a> Vouched<'a> {
+    /// Nothing without a certificate that was seen here: whoever has none may say what it likes.
+    pub(crate) fn new(listener: &Listener, seen: Option<&'a str>) -> Self {
+        let client = listener.tls.as_ref().and_then(|tls| tls.client.as_ref());
+        let (Some(client), Some(seen)) = (client, seen) else {
+            return Self::default();
+        };
+        use ForwardedClientCert::{Append, Forward, Sanitize, Set};
+        Self {
+            came: matches!(client.forwarded, Append | Forward),
+            own: match client.forwarded {
+                Append | Set => Some(seen),
+                Forward | Sanitize => None,
+            },
+            seen: Some(seen),
+        }
+    }
+
+    /// Whether this header of a request is one that nobody believes, which is as if it had not come.
+    pub(crate) fn hides(self, name: &str) -> bool {
+        !self.came && name == X_FORWARDED_CLIENT_CERT
+    }
+}
+
+/// The request id that came along, if it can be kept.
+pub(crate) fn incoming_request_id(headers: &HeaderMap) -> Option<&str> {
+    // By a text, the name would be checked anew for each request.
+    static NAME: HeaderName = HeaderName::from_static(X_REQUEST_ID);
+    let id = headers.get(&NAME)?.to_str().ok()?;
+    (1..=REQUEST_ID_BYTES_MAX).contains(&id.len()).then_some(id)
+}
+
+/// A new request id: a random UUID (RFC 9562, version 4) of these bits.
+pub(crate) fn new_request_id(bits: u128) -> String {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    /// Where the two digits of each byte stand.
+    const PLACES: [usize; 16] = [0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34];
+    let bits = bits & !(0xf << 76) & !(0x3 << 62) | 4 << 76 | 2 << 62;
+    let mut id = [b'-'; 36];
+    for (at, byte) in PLACES.into_iter().zip(bits.to_be_bytes()) {
+        id[at] = DIGITS[usize::from(byte >> 4)];
+        id[at + 1] = DIGITS[usize::from(byte & 15)];
+    }
+    String::from_utf8(id.to_vec()).expect("digits are text")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_trusted_hops_are_believed() {
+        let peer: IpAddr = "9.9.9.9".parse().unwrap();
+        let of = |lists: &[&str], hops| {
+            let mut headers = HeaderMap::new();
+            for list in lists {
+                headers.append(X_FORWARDED_FOR, list.parse().unwrap());
+            }
+            client_address(&headers, peer, hops).to_string()
+        };
+        assert_eq!(of(&["1.1.1.1, 2.2.2.2"], 0), "9.9.9.9");
+        assert_eq!(of(&["1.1.1.1, 2.2.2.2"], 1), "2.2.2.2");
+        assert_eq!(of(&["1.1.1.1", "2.2.2.2"], 2), "1.1.1.1");
+        assert_eq!(of(&["1.1.1.1, 2.2.2.2"], 3), "9.9.9.9");
+        assert_eq!(of(&["evil, 2.2.2.2"], 2), "9.9.9.9");
+        // Else a client could pass for the proxy that it came through.
+        assert_eq!(of(&["é, 2.2.2.2"], 1), "2.2.2.2");
+        assert_eq!(of(&["é", "2.2.2.2"], 1), "2.2.2.2");
+        assert_eq!(of(&[], 1), "9.9.9.9");
+    }
+
+    #[test]
+    fn addresses_are_read_as_load_balancers_write_them() {
+        for (list, hops, client) in [
+            ("1.1.1.1:54321", 1, "1.1.1.1"),
+            ("[2001:db8::1]:8080", 1, "2001:db8::1"),
+            ("[2001:DB8::1]", 1, "2001:db8::1"),
+            ("2001:db8::1:8080", 1, "2001:db8::1:8080"),
+            ("::ffff:1.1.1.1", 1, "1.1.1.1"),
+            ("1.1.1.1:1,2.2.2.2:2", 2, "1.1.1.1"),
+            ("1.1.1.1 2.2.2.2", 2, "1.1.1.1"),
+            ("1.1.1.1,, 2.2.2.2,", 2, "1.1.1.1"),
+            ("1.1.1.1, unknown", 1, "9.9.9.9"),
+            ("1.1.1.1:99999", 1, "9.9.9.9"),
+            ("[1.1.1.1]", 1, "9.9.9.9"),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(X_FORWARDED_FOR, list.parse().unwrap());
+            let found = client_address(&headers, [9, 9, 9, 9].into(), hops);
+            assert_eq!(found.to_string(), client, "{list}");
+        }
+    }
+
+    #[test]
+    fn request_ids_are_uuids() {
+        assert_eq!(new_request_id(0), "00000000-0000-4000-8000-000000000000");
+        assert_eq!(
+            new_request_id(u128::MAX),
+            "ffffffff-ffff-4fff-bfff-ffffffffffff"
+        );
+    }
+
+    #[test]
+    fn foreign_request_ids_are_kept_unless_they_are_huge() {
+        let mut headers = HeaderMap::new();
+        assert_eq!(incoming_request_id(&headers), None);
+        headers.insert(X_REQUEST_ID, "abc".parse().unwrap());
+        assert_eq!(incoming_request_id(&headers), Some("abc"));
+        headers.insert(X_REQUEST_ID, "a".repeat(129).parse().unwrap());
+        assert_eq!(incoming_request_id(&headers), None);
+    }
+}

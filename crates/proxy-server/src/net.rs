@@ -1,0 +1,9 @@
+//! Sockets, buffered I/O, timers, and the bytes that precede a protocol.
+
+pub(crate) mod bind;
+pub(crate) mod client_hello;
+pub(crate) mod clock;
+pub(crate) mod io;
+pub(crate) mod proxy_protocol;
+pub(crate) mod timer;
+pub(crate) mod udp;

@@ -1,0 +1,106 @@
+//! A listener's socket, which answers from the address that was asked.
+//!
+//! At all addresses (`0.0.0.0`) the kernel would choose by its routes, and a client takes no answer from another one
+//! than it asked. Owns the control messages for that (`IP_PKTINFO`; RFC 3542, 6). Never waits.
+
+use std::io::{self, IoSlice, IoSliceMut};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::{AsFd, AsRawFd as _};
+
+use nix::libc::{in_addr, in_pktinfo, in6_addr, in6_pktinfo};
+use nix::sys::socket::{
+    ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, cmsg_space, recvmsg, sendmsg,
+    setsockopt, sockopt,
+};
+use tokio::io::Interest;
+use tokio::net::UdpSocket;
+
+/// The two ends of a client's datagrams.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct Path {
+    pub(crate) client: SocketAddr,
+    /// The address that it asked; `None`: the kernel knows which one answers.
+    asked: Option<IpAddr>,
+}
+
+/// Room for the larger of both control messages, aligned as their headers are.
+#[repr(align(8))]
+struct Control([u8; cmsg_space::<in6_pktinfo>()]);
+
+/// Has a socket that is to be bound to this address tell where each datagram was sent, if that can differ.
+pub(crate) fn tell_destinations(socket: &impl AsFd, address: IpAddr) -> io::Result<()> {
+    match address {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => setsockopt(socket, sockopt::Ipv4PacketInfo, &true)?,
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => {
+            setsockopt(socket, sockopt::Ipv6RecvPacketInfo, &true)?
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Takes the next datagram into `room`; its length, and the way that it came.
+pub(crate) fn receive(socket: &UdpSocket, room: &mut [u8]) -> io::Result<(usize, Path)> {
+    socket.try_io(Interest::READABLE, || {
+        let (mut room, mut control) = ([IoSliceMut::new(room)], Control([0; _]));
+        let (fd, control) = (socket.as_raw_fd(), Some(&mut control.0[..]));
+        let message = recvmsg::<SockaddrStorage>(fd, &mut room, control, MsgFlags::empty())?;
+        let client = message.address.as_ref().and_then(address_of);
+        let path = Path {
+            client: client.ok_or(io::ErrorKind::InvalidData)?,
+            asked: message.cmsgs()?.find_map(destination),
+        };
+        Ok((message.bytes, path))
+    })
+}
+
+/// Sends a datagram back that way. The runtime's own way would wait until it heard that there is room.
+pub(crate) fn send(socket: &UdpSocket, datagram: &[u8], path: Path) -> io::Result<()> {
+    let send = |control: &[ControlMessage<'_>]| {
+        let (datagram, to) = ([IoSlice::new(datagram)], SockaddrStorage::from(path.client));
+        sendmsg(
+            socket.as_raw_fd(),
+            &datagram,
+            control,
+            MsgFlags::empty(),
+            Some(&to),
+        )
+    };
+    match path.asked {
+        None => send(&[]),
+        Some(IpAddr::V4(from)) => send(&[ControlMessage::Ipv4PacketInfo(&in_pktinfo {
+            ipi_ifindex: 0,
+            ipi_spec_dst: in_addr {
+                s_addr: from.to_bits().to_be(),
+            },
+            ipi_addr: in_addr { s_addr: 0 },
+        })]),
+        Some(IpAddr::V6(from)) => send(&[ControlMessage::Ipv6PacketInfo(&in6_pktinfo {
+            ipi6_addr: in6_addr {
+                s6_addr: from.octets(),
+            },
+            ipi6_ifindex: 0,
+        })]),
+    }?;
+    Ok(())
+}
+
+fn address_of(address: &SockaddrStorage) -> Option<SocketAddr> {
+    let v4 = address.as_sockaddr_in().map(|&address| address.into());
+    v4.or_else(|| address.as_sockaddr_in6().map(|&address| address.into()))
+}
+
+fn destination(message: ControlMessageOwned) -> Option<IpAddr> {
+    match message {
+        // For a broadcast this is the interface's own address.
+        ControlMessageOwned::Ipv4PacketInfo(info) => {
+            Some(Ipv4Addr::from_bits(u32::from_be(info.ipi_spec_dst.s_addr)).into())
+        }
+        ControlMessageOwned::Ipv6PacketInfo(info) => {
+            // Nothing can be sent from a group, and the client's scope tells the link.
+            let asked = Ipv6Addr::from(info.ipi6_addr.s6_addr);
+            (!asked.is_multicast() && !asked.is_unicast_link_local()).then_some(asked.into())
+        }
+        _ => None,
+    }
+}

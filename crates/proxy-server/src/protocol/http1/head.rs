@@ -1,0 +1,441 @@
+//! Request and response heads: where one ends in a buffer, and its parts.
+//!
+//! Owns the limits of a head. Never looks at what a header means for framing (see `framing`).
+
+use std::mem::MaybeUninit;
+
+use bytes::{Buf, Bytes, BytesMut};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
+
+use super::connection_tokens;
+
+/// A request head with more fields is refused.
+pub(crate) const FIELDS_MAX: usize = 100;
+/// Connection names so many options and fields at most.
+const OPTIONS_MAX: usize = 32;
+/// A longer path is answered 414: expressions may look at all of it. A query is bounded by the head alone.
+const PATH_BYTES_MAX: usize = 16 * 1024;
+
+/// Why a head is refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum HeadFault {
+    /// The bytes are no HTTP/1 head, or one that two readers could understand differently.
+    #[error("{0}")]
+    Malformed(&'static str),
+    /// More bytes or fields than allowed.
+    #[error("the header section is too large")]
+    TooLarge,
+    /// Its target alone is too long.
+    #[error("the request target is too long")]
+    TargetTooLong,
+    /// Neither HTTP/1.0 nor HTTP/1.1.
+    #[error("the HTTP version is not supported on this port")]
+    Version,
+    /// A transfer coding other than `chunked`.
+    #[error("the transfer coding is not supported")]
+    TransferCoding,
+}
+
+impl HeadFault {
+    /// The same for a request of which this has arrived: where the limit is met within its target, that is at fault.
+    pub(crate) fn of_request(self, arrived: &[u8], limits: HeadLimits) -> Self {
+        let within = &arrived[..arrived.len().min(limits.bytes_max)];
+        match self {
+            Self::TooLarge if within.contains(&b' ') && !within.contains(&b'\n') => {
+                Self::TargetTooLong
+            }
+            _ => self,
+        }
+    }
+}
+
+/// What a head may take.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct HeadLimits {
+    /// Bytes up to and with the empty line.
+    pub(crate) bytes_max: usize,
+    /// Which line ends are accepted.
+    pub(crate) line_ends: LineEnds,
+}
+
+/// Which line ends a head may have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LineEnds {
+    /// CR LF only: what clients send, some of them hostile.
+    Strict,
+    /// A bare LF too: what old upstreams answer.
+    Lenient,
+}
+
+/// A request head.
+#[derive(Debug, Clone)]
+pub(crate) struct RequestHead {
+    pub(crate) method: Method,
+    /// As received: UTF-8 without white space, ASCII control characters and `#`.
+    pub(crate) target: Bytes,
+    /// HTTP/1.0 or HTTP/1.1.
+    pub(crate) version: Version,
+    pub(crate) headers: HeaderMap,
+    /// The whole head as received, for the case of its names. Empty for HTTP/2.
+    pub(crate) raw: Bytes,
+}
+
+impl Default for RequestHead {
+    fn default() -> Self {
+        Self {
+            method: Method::GET,
+            target: Bytes::new(),
+            version: Version::HTTP_11,
+            headers: HeaderMap::new(),
+            raw: Bytes::new(),
+        }
+    }
+}
+
+impl RequestHead {
+    /// The target as text.
+    pub(crate) fn target(&self) -> &str {
+        std::str::from_utf8(&self.target).expect("the parser lets only UTF-8 through")
+    }
+}
+
+/// A response head.
+#[derive(Debug)]
+pub(crate) struct ResponseHead {
+    pub(crate) status: StatusCode,
+    /// The reason phrase as received.
+    pub(crate) reason: Bytes,
+    /// HTTP/1.0 or HTTP/1.1.
+    pub(crate) version: Version,
+    pub(crate) headers: HeaderMap,
+    /// The whole head as received, if the case of its names is to be preserved.
+    pub(crate) raw: Option<Bytes>,
+    /// It could be read only leniently, so its sender may frame it differently than we do.
+    pub(crate) is_repaired: bool,
+}
+
+impl Default for ResponseHead {
+    fn default() -> Self {
+        Self {
+            status: StatusCode::OK,
+            reason: Bytes::new(),
+            version: Version::HTTP_11,
+            headers: HeaderMap::new(),
+            raw: None,
+            is_repaired: false,
+        }
+    }
+}
+
+/// Cuts a whole head off the front of `buffer`, or answers `None` when its end has not arrived.
+/// `scanned` remembers, between calls, how far the search came, so that a head in many small pieces
+/// costs no more than one in one piece; it must start at 0 for each head.
+pub(crate) fn take_head(
+    buffer: &mut BytesMut,
+    scanned: &mut usize,
+    limits: HeadLimits,
+) -> Result<Option<Bytes>, HeadFault> {
+    if *scanned == 0 {
+        // Empty lines before a message are skipped (RFC 9112, 2.2).
+        let empty = buffer.iter().take_while(|b| matches!(b, b'\r' | b'\n'));
+        let empty = empty.count();
+        buffer.advance(empty);
+    }
+    let found = find_end(buffer, *scanned, limits.line_ends)?;
+    let len = found.unwrap_or(buffer.len());
+    if len > limits.bytes_max {
+        return Err(HeadFault::TooLarge);
+    }
+    if found.is_none() {
+        // The end can straddle: "\n\r" may be there already.
+        *scanned = buffer.len().saturating_sub(2);
+        return Ok(None);
+    }
+    *scanned = 0;
+    Ok(Some(buffer.split_to(len).freeze()))
+}
+
+/// The length of the head with its empty line, searched from `from`.
+fn find_end(buffer: &[u8], from: usize, ends: LineEnds) -> Result<Option<usize>, HeadFault> {
+    for at in memchr::memchr_iter(b'\n', &buffer[from..]) {
+        let at = from + at;
+        let bare = at == 0 || buffer[at - 1] != b'\r';
+        if bare && ends == LineEnds::Strict {
+            return Err(HeadFault::Malformed(
+                "a line ends without a carriage return",
+            ));
+        }
+        match &buffer[at + 1..] {
+            [b'\r', b'\n', ..] => return Ok(Some(at + 3)),
+            [b'\n', ..] if ends == LineEnds::Lenient => return Ok(Some(at + 2)),
+            _ => {}
+        }
+    }
+    Ok(None)
+}
+
+/// Refuses a request target whose path is too long, or that is no URI. Whether it may have raw UTF-8
+/// depends on the listener, and is checked when it is routed.
+pub(crate) fn check_target(target: &str) -> Result<(), HeadFault> {
+    let path = &target[..target.find('?').unwrap_or(target.len())];
+    if path.len() > PATH_BYTES_MAX {
+        return Err(HeadFault::TargetTooLong);
+    }
+    // `#` is never sent, `\` in a path is taken for `/` by some, and the rest is no URI (RFC 3986).
+    let foreign = |byte: u8| byte.is_ascii_control() || byte == b' ' || byte == b'#';
+    if target.bytes().any(foreign) || path.contains('\\') {
+        return Err(HeadFault::Malformed(
+            "the request target has a character that no URI has",
+        ));
+    }
+    Ok(())
+}
+
+/// Parses what [`take_head`] cut off into `head`, whose header map is used again.
+pub(crate) fn parse_request(bytes: &Bytes, head: &mut RequestHead) -> Result<(), HeadFault> {
+    let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
+    let mut parsed = httparse::Request::new(&mut []);
+    let status = parsed
+        .parse_with_uninit_headers(bytes, &mut fields)
+        .map_err(|error| fault(error, "the request line is malformed"))?;
+    if status != httparse::Status::Complete(bytes.len()) {
+        return Err(HeadFault::Malformed("the header section is malformed"));
+    }
+    let (Some(method), Some(target), Some(version)) = (parsed.method, parsed.path, parsed.version)
+    else {
+        return Err(HeadFault::Malformed("the request line is malformed"));
+    };
+    check_target(target)?;
+    head.method = Method::from_bytes(method.as_bytes())
+        .map_err(|_| HeadFault::Malformed("the method is malformed"))?;
+    head.target = bytes.slice_ref(target.as_bytes());
+    head.version = version_of(version);
+    fill(&mut head.headers, bytes, parsed.headers)?;
+    // Each field is compared with each of them.
+    if connection_tokens(&head.headers).nth(OPTIONS_MAX).is_some() {
+        return Err(HeadFault::Malformed("Connection names too many fields"));
+    }
+    Ok(())
+}
+
+/// Parses what [`take_head`] cut off into `head`, whose header map is used again.
+pub(crate) fn parse_response(
+    bytes: &Bytes,
+    fields_max: usize,
+    head: &mut ResponseHead,
+) -> Result<(), HeadFault> {
+    let mut config = httparse::ParserConfig::default();
+    config.allow_multiple_spaces_in_response_status_delimiters(true);
+    head.is_repaired = false;
+    match parse_response_as(&config, bytes, fields_max, head) {
+        Err(HeadFault::Malformed(_)) => {
+            // A proxy removes these spaces and may unfold lines (RFC 9112, 5.1 and 5.2).
+            config.allow_spaces_after_header_name_in_responses(true);
+            head.is_repaired = true;
+            parse_response_as(&config, &unfolded(bytes), fields_max, head)
+        }
+        parsed => parsed,
+    }
+}
+
+/// The head with each continuation line joined to its field by a space.
+fn unfolded(head: &[u8]) -> Bytes {
+    let mut out = Vec::with_capacity(head.len());
+    for (number, line) in head.split_inclusive(|byte| *byte == b'\n').enumerate() {
+        let indent = line.iter().take_while(|byte| matches!(byte, b' ' | b'\t'));
+        // The line after the status line has no field to continue.
+        let indent = if number > 1 { indent.count() } else { 0 };
+        if indent > 0 {
+            out.truncate(out.trim_ascii_end().len());
+            out.push(b' ');
+        }
+        out.extend_from_slice(&line[indent..]);
+    }
+    out.into()
+}
+
+fn parse_response_as(
+    config: &httparse::ParserConfig,
+    bytes: &Bytes,
+    fields_max: usize,
+    head: &mut ResponseHead,
+) -> Result<(), HeadFault> {
+    // Counting the lines keeps ordinary heads off the heap, however high the limit is.
+    let capacity = memchr::memchr_iter(b'\n', bytes).count().min(fields_max);
+    let mut few = [const { MaybeUninit::uninit() }; FIELDS_MAX];
+    let mut many;
+    let fields = match few.get_mut(..capacity) {
+        Some(few) => few,
+        None => {
+            many = vec![MaybeUninit::uninit(); capacity];
+            &mut many[..]
+        }
+    };
+    let mut parsed = httparse::Response::new(&mut []);
+    let status = config
+        .parse_response_with_uninit_headers(&mut parsed, bytes, fields)
+        .map_err(|error| fault(error, "the status line is malformed"))?;
+    if status != httparse::Status::Complete(bytes.len()) {
+        return Err(HeadFault::Malformed("the header section is malformed"));
+    }
+    let (Some(code), Some(version)) = (parsed.code, parsed.version) else {
+        return Err(HeadFault::Malformed("the status line is malformed"));
+    };
+    head.status = StatusCode::from_u16(code)
+        .map_err(|_| HeadFault::Malformed("the status code is out of range"))?;
+    head.reason = match parsed.reason {
+        Some(reason) if !reason.is_empty() => bytes.slice_ref(reason.as_bytes()),
+        _ => Bytes::new(),
+    };
+    head.version = version_of(version);
+    fill(&mut head.headers, bytes, parsed.headers)
+}
+
+/// Adds the fields to `map`, sharing the head's bytes.
+pub(crate) fn fill(
+    map: &mut HeaderMap,
+    bytes: &Bytes,
+    fields: &[httparse::Header<'_>],
+) -> Result<(), HeadFault> {
+    map.clear();
+    for field in fields {
+        let name = HeaderName::from_bytes(field.name.as_bytes())
+            .map_err(|_| HeadFault::Malformed("a header name is malformed"))?;
+        let value = HeaderValue::from_maybe_shared(bytes.slice_ref(field.value))
+            .map_err(|_| HeadFault::Malformed("a header value is malformed"))?;
+        map.try_append(name, value)
+            .map_err(|_| HeadFault::TooLarge)?;
+    }
+    Ok(())
+}
+
+/// httparse knows two versions.
+fn version_of(minor: u8) -> Version {
+    if minor == 0 {
+        Version::HTTP_10
+    } else {
+        Version::HTTP_11
+    }
+}
+
+fn fault(error: httparse::Error, first_line: &'static str) -> HeadFault {
+    match error {
+        httparse::Error::TooManyHeaders => HeadFault::TooLarge,
+        httparse::Error::Version => HeadFault::Version,
+        httparse::Error::HeaderName => HeadFault::Malformed("a header name is malformed"),
+        httparse::Error::HeaderValue => HeadFault::Malformed("a header value is malformed"),
+        httparse::Error::NewLine => HeadFault::Malformed("a line end is malformed"),
+        httparse::Error::Status | httparse::Error::Token => HeadFault::Malformed(first_line),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STRICT: HeadLimits = HeadLimits {
+        bytes_max: 1024,
+        line_ends: LineEnds::Strict,
+    };
+
+    fn request(text: &str) -> Result<RequestHead, HeadFault> {
+        let mut buffer = BytesMut::from(text);
+        let bytes = take_head(&mut buffer, &mut 0, STRICT)?.expect("a whole head");
+        let mut head = RequestHead::default();
+        parse_request(&bytes, &mut head).map(|()| head)
+    }
+
+    #[test]
+    fn a_head_is_found_however_it_is_cut() {
+        let text = b"\r\nGET /a?b HTTP/1.1\r\nHost: x\r\nA: 1\r\nA: 2\r\n\r\nrest";
+        for cut in 0..text.len() {
+            let mut buffer = BytesMut::from(&text[..cut]);
+            let mut scanned = 0;
+            let mut found = take_head(&mut buffer, &mut scanned, STRICT).unwrap();
+            if found.is_none() {
+                buffer.extend_from_slice(&text[cut..]);
+                found = take_head(&mut buffer, &mut scanned, STRICT).unwrap();
+            }
+            let mut head = RequestHead::default();
+            parse_request(&found.unwrap(), &mut head).unwrap();
+            assert_eq!(head.target(), "/a?b");
+            assert_eq!(head.headers.get_all("a").iter().count(), 2);
+        }
+    }
+
+    #[test]
+    fn connection_names_few_fields() {
+        let parsed = |count: usize| {
+            let names = vec!["a"; count].join(",");
+            let bytes = Bytes::from(format!("GET / HTTP/1.1\r\nconnection: {names}\r\n\r\n"));
+            parse_request(&bytes, &mut RequestHead::default())
+        };
+        assert!(parsed(OPTIONS_MAX).is_ok());
+        assert!(parsed(OPTIONS_MAX + 1).is_err());
+    }
+
+    #[test]
+    fn ambiguous_heads_are_refused() {
+        for text in [
+            "GET / HTTP/1.1\nHost: x\r\n\r\n",
+            "GET / HTTP/1.1\r\nHost: x\n\r\n",
+            "GET / HTTP/1.1\r\nHost : x\r\n\r\n",
+            "GET / HTTP/1.1\r\n Host: x\r\n\r\n",
+            "GET / HTTP/1.1\r\nA: x\r\n folded\r\n\r\n",
+            "GET / HTTP/1.1\r\nA: x\0\r\n\r\n",
+            "GET /a\\b HTTP/1.1\r\nHost: x\r\n\r\n",
+            "GET /a#b HTTP/1.1\r\nHost: x\r\n\r\n",
+            "GET  / HTTP/1.1\r\nHost: x\r\n\r\n",
+            "G(T / HTTP/1.1\r\nHost: x\r\n\r\n",
+            "GET /\r\n\r\n",
+        ] {
+            let refused = request(text);
+            assert!(matches!(refused, Err(HeadFault::Malformed(_))), "{text:?}");
+        }
+        let preface = request("PRI * HTTP/2.0\r\n\r\n").unwrap_err();
+        assert_eq!(preface, HeadFault::Version);
+    }
+
+    #[test]
+    fn limits_of_bytes_fields_and_target_hold() {
+        let mut endless = BytesMut::from(&vec![b'a'; 1025][..]);
+        let refused = take_head(&mut endless, &mut 0, STRICT);
+        assert_eq!(refused, Err(HeadFault::TooLarge));
+
+        let roomy = HeadLimits {
+            bytes_max: 1 << 20,
+            ..STRICT
+        };
+        let whole = |text: String| {
+            let bytes = take_head(&mut BytesMut::from(&text[..]), &mut 0, roomy);
+            parse_request(&bytes.unwrap().unwrap(), &mut RequestHead::default())
+        };
+        let many = format!("GET / HTTP/1.1\r\n{}\r\n", "a: b\r\n".repeat(101));
+        assert_eq!(whole(many), Err(HeadFault::TooLarge));
+        let long = "a".repeat(PATH_BYTES_MAX);
+        let path = format!("GET /{long} HTTP/1.1\r\n\r\n");
+        assert_eq!(whole(path), Err(HeadFault::TargetTooLong));
+        let query = format!("GET /?{long} HTTP/1.1\r\n\r\n");
+        assert_eq!(whole(query), Ok(()));
+    }
+
+    #[test]
+    fn a_response_keeps_its_reason_and_may_have_bare_line_feeds() {
+        let lenient = HeadLimits {
+            line_ends: LineEnds::Lenient,
+            ..STRICT
+        };
+        let mut buffer = BytesMut::from("HTTP/1.0 299 Odd one\nA: b\n\nbody");
+        let bytes = take_head(&mut buffer, &mut 0, lenient).unwrap().unwrap();
+        let mut head = ResponseHead::default();
+        parse_response(&bytes, FIELDS_MAX, &mut head).unwrap();
+        assert_eq!(
+            (head.status.as_u16(), &head.reason[..]),
+            (299, &b"Odd one"[..])
+        );
+        assert_eq!(
+            (head.version, &buffer[..]),
+            (Version::HTTP_10, &b"body"[..])
+        );
+    }
+}

@@ -1,0 +1,161 @@
+//! Trailers: the fields after a chunked body.
+//!
+//! Owns which of them may pass a proxy (RFC 9110, 6.5.1). Never merges them into a head.
+
+use bytes::{Buf, BytesMut};
+use http::{HeaderMap, HeaderName, header};
+
+use super::body::BodyFault;
+use super::head::{HeadLimits, LineEnds, fill, take_head};
+use crate::protocol::lookalikes::{is_ours, read_as};
+
+/// Trailers may have so many bytes.
+pub(crate) const TRAILER_BYTES_MAX: usize = 16 * 1024;
+/// Trailers may have so many fields.
+const TRAILER_FIELDS_MAX: usize = 32;
+
+/// Cuts the trailers with their empty line off the front of `buffer`. The outer `None`: they have
+/// not arrived whole; the inner one: there are none.
+pub(crate) fn parse_trailers(
+    buffer: &mut BytesMut,
+    line_ends: LineEnds,
+) -> Result<Option<Option<HeaderMap>>, BodyFault> {
+    if line_ends == LineEnds::Lenient && buffer.starts_with(b"\n") {
+        buffer.advance(1);
+        return Ok(Some(None));
+    }
+    if !b"\r\n".starts_with(&buffer[..buffer.len().min(2)]) {
+        return parse_fields(buffer, line_ends);
+    }
+    if buffer.len() < 2 {
+        return Ok(None);
+    }
+    buffer.advance(2);
+    Ok(Some(None))
+}
+
+fn parse_fields(
+    buffer: &mut BytesMut,
+    line_ends: LineEnds,
+) -> Result<Option<Option<HeaderMap>>, BodyFault> {
+    const MALFORMED: BodyFault = BodyFault::Malformed("the trailers are malformed");
+    let limits = HeadLimits {
+        bytes_max: TRAILER_BYTES_MAX,
+        line_ends,
+    };
+    // Trailers are rare and small, so the search may begin anew with each piece. It begins behind
+    // the first byte, which is no line end, and skips no empty lines that way.
+    let Some(bytes) = take_head(buffer, &mut 1, limits).map_err(|_| MALFORMED)? else {
+        return Ok(None);
+    };
+    let mut fields = [httparse::EMPTY_HEADER; TRAILER_FIELDS_MAX];
+    match httparse::parse_headers(&bytes, &mut fields) {
+        Ok(httparse::Status::Complete((len, fields))) if len == bytes.len() => {
+            let mut map = HeaderMap::with_capacity(fields.len());
+            fill(&mut map, &bytes, fields).map_err(|_| MALFORMED)?;
+            Ok(Some(Some(map)))
+        }
+        _ => Err(MALFORMED),
+    }
+}
+
+/// Writes the last chunk, the trailers that may pass, and the empty line.
+pub(crate) fn write_trailers(out: &mut Vec<u8>, trailers: Option<&HeaderMap>) {
+    out.extend_from_slice(b"0\r\n");
+    for (name, value) in trailers.into_iter().flatten() {
+        if may_pass(name) {
+            out.extend_from_slice(name.as_str().as_bytes());
+            out.extend_from_slice(b": ");
+            out.extend_from_slice(value.as_bytes());
+            out.extend_from_slice(b"\r\n");
+        }
+    }
+    out.extend_from_slice(b"\r\n");
+}
+
+/// Whose trailers go out in frames.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TrailersOf {
+    Request,
+    /// To gRPC they are what the service says, under any name; and its upstream could say the same in the head.
+    Answer,
+}
+
+/// The trailers that may pass, for those who do not write them as lines.
+pub(crate) fn without_forbidden(trailers: HeaderMap, of: TrailersOf) -> HeaderMap {
+    let may_pass = |name: &HeaderName| match of {
+        TrailersOf::Request => may_pass(name),
+        TrailersOf::Answer => !frames(name),
+    };
+    if trailers.keys().all(may_pass) {
+        return trailers;
+    }
+    let fields = trailers.iter().filter(|(name, _)| may_pass(name));
+    let fields = fields.map(|(name, value)| (name.clone(), value.clone()));
+    fields.collect()
+}
+
+/// Not what frames, routes or authenticates a message, or says where it comes from: a recipient that merged such a trailer into
+/// the head would read another message than the one that was checked.
+fn may_pass(name: &HeaderName) -> bool {
+    if let Some(read) = read_as(name) {
+        return !is_ours(&read) && may_pass(&read);
+    }
+    let is_of_sender = matches!(
+        *name,
+        header::AUTHORIZATION | header::COOKIE | header::SET_COOKIE | header::FORWARDED
+    ) || matches!(
+        name.as_str(),
+        "x-envoy-original-path" | "x-real-ip" | "x-request-id"
+    ) || name.as_str().starts_with("x-forwarded-");
+    !is_of_sender && !frames(name)
+}
+
+/// Whether it is about the message's form, its target, or the hop that it takes.
+fn frames(name: &HeaderName) -> bool {
+    matches!(
+        *name,
+        header::CONNECTION
+            | header::CONTENT_ENCODING
+            | header::CONTENT_LENGTH
+            | header::CONTENT_RANGE
+            | header::CONTENT_TYPE
+            | header::EXPECT
+            | header::HOST
+            | header::PROXY_AUTHENTICATE
+            | header::PROXY_AUTHORIZATION
+            | header::TE
+            | header::TRAILER
+            | header::TRANSFER_ENCODING
+            | header::UPGRADE
+    ) || matches!(name.as_str(), "keep-alive" | "proxy-connection")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trailers_pass_but_not_those_that_would_change_the_message() {
+        let mut buffer = BytesMut::from(
+            "x-sum: 1\r\nHost: evil\r\ncontent-length: 9\r\nX-Forwarded-For: 1.1.1.1\r\n\
+             x-forwarded-proto: https\r\nforwarded: for=1.1.1.1\r\nx-request-id: a\r\n\
+             x_forwarded_for: 1.1.1.1\r\nx-envoy-original-path: /\r\nContent-Type: a\r\ncontent_type: a\r\nx_sum: 2\r\n\r\nnext",
+        );
+        let trailers = parse_trailers(&mut buffer, LineEnds::Strict)
+            .unwrap()
+            .unwrap();
+        assert_eq!(&buffer[..], b"next");
+        let mut out = Vec::new();
+        write_trailers(&mut out, trailers.as_ref());
+        assert_eq!(out, b"0\r\nx-sum: 1\r\nx_sum: 2\r\n\r\n");
+    }
+
+    #[test]
+    fn trailers_have_limits() {
+        let mut long = BytesMut::from(&vec![b'a'; TRAILER_BYTES_MAX + 1][..]);
+        assert!(parse_trailers(&mut long, LineEnds::Strict).is_err());
+        let many = format!("{}\r\n", "a: b\r\n".repeat(TRAILER_FIELDS_MAX + 1));
+        assert!(parse_trailers(&mut BytesMut::from(&many[..]), LineEnds::Strict).is_err());
+    }
+}

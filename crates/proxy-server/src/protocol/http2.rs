@@ -1,0 +1,30 @@
+//! What HTTP/2 connections to clients and to upstreams share: the guard around the `h2` crate.
+//!
+//! `h2` speaks the protocol. Some of its limits count over a connection's lifetime and so end
+//! healthy connections, and it does not report everything that a proxy must time or count. This
+//! module watches the frames on the wire and bounds the memory that they take. Never decodes HPACK
+//! and never writes a frame.
+
+mod allowance;
+mod body_writer;
+mod fields;
+mod frames;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
+mod guard;
+pub(crate) mod head;
+mod inbox;
+pub(crate) mod io;
+pub(crate) mod keepalive;
+mod observer;
+mod opener;
+
+pub(crate) use allowance::Allowance;
+pub(crate) use fields::{INVALID_NAME, decoder_limit, has_invalid_name};
+pub(crate) use guard::{DATA_FRAME_BUDGET, ERROR_RESETS_MAX, Guard, Guarded};
+pub(crate) use inbox::{Body, PendingResponse};
+pub(crate) use observer::{Rejection, Role};
+pub(crate) use opener::{Opener, ResponseLimits};
+
+/// The first bytes that a client sends (RFC 9113, 3.4).
+pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -1,0 +1,226 @@
+//! A request's head as HTTP/2 carries it, in the form that all exchanges have.
+//!
+//! Owns what RFC 9113, 8 asks of a head beyond what the crate `h2` checks, which is the pseudo
+//! fields, fields of a connection (stream errors) and `content-length`. Never routes.
+
+use bytes::Bytes;
+use h2::ext::Protocol;
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, Version, header};
+
+use crate::protocol::http1::{
+    FIELDS_MAX, Framing, HeadFault, RequestHead, check_target, is_ours, remove_lookalikes,
+};
+use crate::protocol::http2::{INVALID_NAME, has_invalid_name};
+
+/// The head of a request, and how its body is framed if nothing is wrong with it. `whole`: there is
+/// no body.
+pub(crate) fn request_head(
+    parts: Parts,
+    whole: bool,
+    bytes_max: usize,
+) -> (RequestHead, Result<Framing, HeadFault>) {
+    let authority = parts.uri.authority().map(|authority| authority.as_str());
+    let target = parts.uri.path_and_query().map_or("", |path| path.as_str());
+    // What follows is no body, but bytes of something else.
+    let whole = whole || parts.method == Method::CONNECT;
+    let protocol = parts.extensions.get::<Protocol>();
+    let mut head = RequestHead {
+        method: match protocol {
+            Some(_) => Method::GET,
+            None => parts.method,
+        },
+        target: Bytes::copy_from_slice(target.as_bytes()),
+        version: Version::HTTP_2,
+        headers: parts.headers,
+        ..RequestHead::default()
+    };
+    let checked = check_target(target)
+        .and_then(|()| name_host(&mut head.headers, authority))
+        .and_then(|()| check_size(&head, bytes_max))
+        .and_then(|()| check_names(&head.headers))
+        .and_then(|()| check_values(&head.headers))
+        .and_then(|()| protocol.map_or(Ok(()), |name| ask_for(name, &mut head.headers)))
+        .and_then(|()| framing(&head.headers, whole));
+    if checked.is_ok() {
+        join_cookies(&mut head.headers);
+        remove_lookalikes(&mut head.headers, is_ours);
+    }
+    (head, checked)
+}
+
+/// As many bytes and fields as a head of HTTP/1 may have.
+fn check_size(head: &RequestHead, bytes_max: usize) -> Result<(), HeadFault> {
+    let fields = head.headers.iter();
+    let bytes = fields.map(|(name, value)| name.as_str().len() + value.len() + ": \r\n".len());
+    let bytes = bytes.sum::<usize>() + head.target.len();
+    if bytes > bytes_max || has_many_fields(&head.headers) {
+        return Err(HeadFault::TooLarge);
+    }
+    Ok(())
+}
+
+/// Browsers send each cookie as a field of its own. All of them will be one, so they count as one; how many
+/// there may be, their bytes tell.
+fn has_many_fields(headers: &HeaderMap) -> bool {
+    let cookies = || headers.get_all(header::COOKIE).iter().count();
+    headers.len() > FIELDS_MAX && headers.len() - cookies().saturating_sub(1) > FIELDS_MAX
+}
+
+fn check_names(headers: &HeaderMap) -> Result<(), HeadFault> {
+    match has_invalid_name(headers) {
+        true => Err(HeadFault::Malformed(INVALID_NAME)),
+        false => Ok(()),
+    }
+}
+
+/// A space at an end is none of a value's (RFC 9113, 8.2.1).
+fn check_values(headers: &HeaderMap) -> Result<(), HeadFault> {
+    let is_padded = |value: &HeaderValue| value.as_bytes().trim_ascii().len() < value.len();
+    if headers.values().any(is_padded) {
+        return Err(HeadFault::Malformed("a value begins or ends with a space"));
+    }
+    Ok(())
+}
+
+/// `:authority` is what Host is elsewhere; where both are given they must agree (RFC 9113, 8.3.1).
+fn name_host(headers: &mut HeaderMap, authority: Option<&str>) -> Result<(), HeadFault> {
+    let Some(authority) = authority else {
+        return Ok(());
+    };
+    let mut named = headers.get_all(header::HOST).iter();
+    if named.any(|host| !host.as_bytes().eq_ignore_ascii_case(authority.as_bytes())) {
+        return Err(HeadFault::Malformed(
+            "the host header differs from :authority",
+        ));
+    }
+    let authority = HeaderValue::from_str(authority);
+    let authority = authority.map_err(|_| HeadFault::Malformed("the host is malformed"))?;
+    // A map that is full takes no more.
+    let named = headers.try_insert(header::HOST, authority);
+    named.map(|_| ()).map_err(|_| HeadFault::TooLarge)
+}
+
+/// Asks for a protocol as HTTP/1.1 does (RFC 8441, 5; the method is GET there).
+fn ask_for(protocol: &Protocol, headers: &mut HeaderMap) -> Result<(), HeadFault> {
+    let name = HeaderValue::from_str(protocol.as_str());
+    let name = name.map_err(|_| HeadFault::Malformed("the protocol is malformed"))?;
+    headers.insert(header::UPGRADE, name);
+    let upgrade = HeaderValue::from_static("upgrade");
+    headers.insert(header::CONNECTION, upgrade);
+    Ok(())
+}
+
+fn framing(headers: &HeaderMap, whole: bool) -> Result<Framing, HeadFault> {
+    if whole {
+        return Ok(Framing::Empty);
+    }
+    let Some(length) = headers.get(header::CONTENT_LENGTH) else {
+        return Ok(Framing::Chunked);
+    };
+    let length = length.to_str().ok().and_then(|length| length.parse().ok());
+    match length {
+        Some(0) => Ok(Framing::Empty),
+        Some(length) => Ok(Framing::Length(length)),
+        None => Err(HeadFault::Malformed("content-length is malformed")),
+    }
+}
+
+/// Clients may cut the Cookie field into pieces; others expect one (RFC 9113, 8.2.3). Empty pieces say nothing, and
+/// a last one would leave a space at the end.
+fn join_cookies(headers: &mut HeaderMap) {
+    let came = headers.get_all(header::COOKIE);
+    if came.iter().nth(1).is_none() {
+        return;
+    }
+    let pieces = came.iter().map(HeaderValue::as_bytes);
+    let pieces: Vec<&[u8]> = pieces.filter(|piece| !piece.is_empty()).collect();
+    let joined = pieces.join(&b"; "[..]);
+    if let Ok(joined) = HeaderValue::from_maybe_shared(Bytes::from(joined)) {
+        headers.insert(header::COOKIE, joined);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Request;
+
+    use super::*;
+
+    fn head(fields: &[(&str, &str)], whole: bool) -> (RequestHead, Result<Framing, HeadFault>) {
+        let mut request = Request::builder().uri("http://a:8/p?q");
+        for (name, value) in fields {
+            request = request.header(*name, *value);
+        }
+        request_head(request.body(()).unwrap().into_parts().0, whole, 1000)
+    }
+
+    #[test]
+    fn a_head_has_its_host_and_one_cookie() {
+        let (head, framing) = head(
+            &[
+                ("cookie", ""),
+                ("cookie", "a=1"),
+                ("cookie", "b=2"),
+                ("cookie", ""),
+                ("host", "A:8"),
+            ],
+            true,
+        );
+        assert_eq!(framing, Ok(Framing::Empty));
+        assert_eq!(head.target(), "/p?q");
+        assert_eq!(head.headers[header::HOST], "a:8");
+        let cookies: Vec<_> = head.headers.get_all(header::COOKIE).iter().collect();
+        assert_eq!(cookies, ["a=1; b=2"]);
+    }
+
+    #[test]
+    fn cookies_count_as_one_field_and_by_their_bytes() {
+        let with = |cookies: usize, others: usize| {
+            let others = [("a", "")].repeat(others);
+            let fields = [[("cookie", "a=1")].repeat(cookies), others].concat();
+            let mut request = Request::builder().uri("http://a/");
+            for (name, value) in fields {
+                request = request.header(name, value);
+            }
+            let parts = request.body(()).unwrap().into_parts().0;
+            request_head(parts, true, 4000)
+        };
+        // The host is a field, too.
+        let (head, framing) = with(200, FIELDS_MAX - 2);
+        assert_eq!(framing, Ok(Framing::Empty));
+        assert_eq!(head.headers.len(), FIELDS_MAX);
+        assert_eq!(with(200, FIELDS_MAX - 1).1, Err(HeadFault::TooLarge));
+        assert_eq!(with(0, FIELDS_MAX).1, Err(HeadFault::TooLarge));
+        assert_eq!(with(400, 0).1, Err(HeadFault::TooLarge));
+    }
+
+    #[test]
+    fn a_body_has_a_length_or_none() {
+        let of = |fields: &[_], whole| head(fields, whole).1.unwrap();
+        assert_eq!(of(&[], false), Framing::Chunked);
+        assert_eq!(of(&[("content-length", "7")], false), Framing::Length(7));
+        assert_eq!(of(&[("content-length", "0")], false), Framing::Empty);
+    }
+
+    #[test]
+    fn doubtful_heads_are_refused() {
+        let malformed = |fields| matches!(head(fields, true).1, Err(HeadFault::Malformed(_)));
+        assert!(malformed(&[("host", "b")]));
+        assert!(malformed(&[("host", "a:8"), ("host", "b")]));
+        let mut full = Request::new(());
+        *full.uri_mut() = "http://a/".parse().unwrap();
+        let names = (0..).map(|at| http::HeaderName::try_from(format!("a{at}")).unwrap());
+        let mut names = names.map_while(|name| {
+            let added = full
+                .headers_mut()
+                .try_insert(name, HeaderValue::from_static(""));
+            added.ok()
+        });
+        assert!(names.by_ref().count() > FIELDS_MAX);
+        let (_, checked) = request_head(full.into_parts().0, true, usize::MAX);
+        assert_eq!(checked, Err(HeadFault::TooLarge));
+        let long = "v".repeat(1000);
+        assert_eq!(head(&[("a", &long)], true).1, Err(HeadFault::TooLarge));
+    }
+}

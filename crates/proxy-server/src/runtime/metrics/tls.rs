@@ -1,0 +1,135 @@
+//! The metrics of what comes before a protocol: PROXY headers, TLS handshakes, and the certificates of both
+//! sides.
+
+use std::fmt;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::metrics::MetricType;
+
+use super::{Labels, Of, Sources, encode_counter, encode_each, total};
+use crate::certificates::{Certificates, State};
+use crate::downstream::handshake::HandshakeFailure;
+use crate::downstream::passthrough::Inspected;
+use crate::stats::counters::ListenerCounters;
+
+const HANDSHAKES: &[Of<ListenerCounters>] = &[
+    (
+        "listener_proxy_protocol_refused",
+        "Connections that did not begin with the PROXY protocol as they should",
+        |c| &c.proxy_protocol_refused,
+    ),
+    (
+        "listener_ssl_handshake",
+        "TLS connections that came about",
+        |c| &c.handshakes,
+    ),
+    (
+        "listener_ssl_session_reused",
+        "TLS connections that went on from an earlier one",
+        |c| &c.handshakes_resumed,
+    ),
+];
+
+pub(super) fn encode(
+    encoder: &mut DescriptorEncoder<'_>,
+    sources: &Sources,
+    certificates: &Certificates,
+) -> fmt::Result {
+    let each = || sources.listeners.iter().map(|(name, c)| (&**name, &**c));
+    for (name, help, counter) in HANDSHAKES {
+        let what = (*name, *help, MetricType::Counter);
+        encode_each(encoder, what, "listener", each(), counter)?;
+    }
+    let mut metric = encoder.encode_descriptor(
+        "listener_ssl_connection_error",
+        "TLS handshakes that came to nothing, by why",
+        None,
+        MetricType::Counter,
+    )?;
+    for (listener, workers) in each() {
+        for (place, label) in HandshakeFailure::labels().enumerate() {
+            let count = total(workers, |c| &c.handshake_failures[place]);
+            if count > 0 {
+                let labels: Labels<'_> = [("listener", listener), ("reason", label)];
+                encode_counter(&mut metric, &labels, count)?;
+            }
+        }
+    }
+    encode_inspected(encoder, sources)?;
+    encode_certificates(encoder, LISTENERS, &certificates.of_listeners())?;
+    encode_certificates(encoder, CLUSTERS, &certificates.of_clusters())
+}
+
+/// The label that names an owner of certificates, and the metrics: how long they last, how often they were
+/// read anew, whether they are refused.
+type Names = (&'static str, [&'static str; 3]);
+
+const LISTENERS: Names = (
+    "listener",
+    [
+        "listener_ssl_certificate_expires_in_seconds",
+        "listener_ssl_reload",
+        "listener_ssl_refused",
+    ],
+);
+const CLUSTERS: Names = (
+    "cluster",
+    [
+        "cluster_ssl_certificate_expires_in_seconds",
+        "cluster_ssl_reload",
+        "cluster_ssl_refused",
+    ],
+);
+
+fn encode_certificates(
+    encoder: &mut DescriptorEncoder<'_>,
+    (label, [lasting, reloads, refused]): Names,
+    states: &[State],
+) -> fmt::Result {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    let now = now.map_or(0, |since| since.as_secs());
+    let help = "How long a certificate that is shown is still valid";
+    let mut metric = encoder.encode_descriptor(lasting, help, None, MetricType::Gauge)?;
+    for state in states {
+        for expiry in &state.expiries {
+            // Below zero, it is over.
+            let left = expiry.not_after.cast_signed() - now.cast_signed();
+            let labels: Labels<'_> = [(label, &state.name), ("file", &expiry.file)];
+            metric.encode_family(&labels)?.encode_gauge(&left)?;
+        }
+    }
+    let help = "How often new certificates came into force";
+    let mut metric = encoder.encode_descriptor(reloads, help, None, MetricType::Counter)?;
+    for state in states {
+        encode_counter(&mut metric, &[(label, &*state.name)], state.reloads)?;
+    }
+    let help = "1 while new files cannot be used and what was loaded before stays in force";
+    let mut metric = encoder.encode_descriptor(refused, help, None, MetricType::Gauge)?;
+    for state in states {
+        let labels = [(label, &*state.name)];
+        let refused = i64::from(state.is_refused);
+        metric.encode_family(&labels)?.encode_gauge(&refused)?;
+    }
+    Ok(())
+}
+
+/// What the first messages told of TLS that is passed on.
+fn encode_inspected(encoder: &mut DescriptorEncoder<'_>, sources: &Sources) -> fmt::Result {
+    let mut metric = encoder.encode_descriptor(
+        "listener_tls_inspector",
+        "First messages of TLS that is passed on, by what they told",
+        None,
+        MetricType::Counter,
+    )?;
+    for (listener, workers) in &sources.listeners {
+        for inspected in Inspected::ALL {
+            let count = total(workers, |c| &c.inspected[inspected.index()]);
+            if count > 0 {
+                let labels: Labels<'_> = [("listener", listener), ("result", inspected.label())];
+                encode_counter(&mut metric, &labels, count)?;
+            }
+        }
+    }
+    Ok(())
+}

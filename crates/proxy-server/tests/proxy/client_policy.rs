@@ -1,0 +1,290 @@
+//! Listeners that ask more of their clients than before: who came in earlier may not stay, and loses nothing.
+
+use std::sync::Arc;
+
+use h2::Reason;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::Instant;
+use tokio_rustls::rustls::ClientConfig;
+
+use crate::harness::{Backend, Client, PATIENCE, Rig, config};
+use crate::http2::{self, RST_STREAM, Raw, answer, ask};
+use crate::pki::{Authority, Pair, connect, try_connect};
+
+const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
+
+/// An http listener with these settings, which answers everything with this text.
+fn listener(settings: &str, text: &str) -> String {
+    format!(
+        "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n{settings}---\n\
+         kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes:\n- respond: {{ status: 200, body: {text} }}\n"
+    )
+}
+
+/// TLS with this certificate, and with clients that show one of this CA.
+fn tls(own: &Pair, clients: Option<&str>) -> String {
+    let clients = clients.map(|terms| format!(", client_certificate: {{ {terms} }}"));
+    let clients = clients.unwrap_or_default();
+    format!("tls: {{ certificates: [{}]{clients} }}\n", own.yaml())
+}
+
+fn of(ca: &Authority) -> String {
+    format!("trusted_ca: {}", ca.ca().display())
+}
+
+/// Two connections, by HTTP/1 and HTTP/2, on which something was asked before.
+struct Kept {
+    one: Client<Box<dyn Socket>>,
+    two: http2::Client,
+}
+
+trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Socket for S {}
+
+impl Kept {
+    async fn new(rig: &Rig, tls: Option<ClientConfig>) -> Self {
+        let edge = rig.address("edge");
+        let tls = tls.map(Arc::new);
+        let open = async || {
+            let stream: Box<dyn Socket> = match &tls {
+                Some(tls) => Box::new(try_connect(tls.clone(), edge, "a.example").await.unwrap()),
+                None => Box::new(TcpStream::connect(edge).await.unwrap()),
+            };
+            stream
+        };
+        let mut kept = Self {
+            one: Client::on(open().await),
+            two: http2::Client::on(open().await).await,
+        };
+        kept.are_told("old").await;
+        kept
+    }
+
+    /// Both go on, and are told this.
+    async fn are_told(&mut self, text: &str) {
+        self.one.send(GET).await;
+        let answer = self.one.response().await;
+        assert_eq!(answer.text(), text);
+        assert!(answer.header("connection").is_empty());
+        assert_eq!(self.two.get("/").await.text(), text);
+    }
+
+    /// Both end in good order, and see nothing of what is there now.
+    async fn leave(mut self) {
+        let _ = self.one.stream.write_all(GET.as_bytes()).await;
+        let _ = self.one.stream.flush().await;
+        if let Some(last) = self.one.try_response().await {
+            assert_eq!(last.text(), "old");
+            assert_eq!(last.header("connection"), ["close"]);
+            assert!(self.one.ends().await);
+        }
+        while let Ok(mut send) = self.two.send.clone().ready().await {
+            let request = ask("GET", "/").body(()).unwrap();
+            let Ok((response, _)) = send.send_request(request, true) else {
+                break;
+            };
+            match answer(response).await {
+                Ok(answer) => assert_eq!(answer.text(), "old"),
+                Err(error) => assert!(error.is_go_away() || error.is_io(), "{error}"),
+            }
+        }
+        // It is over, whether or not a last frame of the client's found nobody.
+        let _ = self.two.end().await;
+    }
+}
+
+#[tokio::test]
+async fn who_did_not_show_what_is_asked_for_now_leaves() {
+    let (ca, next) = (Authority::new(), Authority::new());
+    let own = ca.issue("own", &["a.example"]);
+    let known = ca.issue("known", &["client.example"]);
+    let other_name = format!("{}, subject_alt_names: [other.example]", of(&ca));
+    let newest = format!(
+        "tls: {{ minimum_version: TLSv1_3, certificates: [{}] }}\n",
+        own.yaml()
+    );
+    let introduced = "proxy_protocol: { mode: required, trusted_sources: [192.0.2.1] }\n";
+    let (secure, certified) = (Some(ca.client(None)), Some(ca.client(Some(&known))));
+    let cases = [
+        (String::new(), &None, tls(&own, None)),
+        (String::new(), &None, introduced.into()),
+        // Whom a header told could still pass for somebody else.
+        (
+            introduced.replace("required", "optional"),
+            &None,
+            String::new(),
+        ),
+        (tls(&own, None), &secure, tls(&own, Some(&of(&ca)))),
+        (tls(&own, None), &secure, newest),
+        (
+            tls(&own, Some(&of(&ca))),
+            &certified,
+            tls(&own, Some(&of(&next))),
+        ),
+        (
+            tls(&own, Some(&of(&ca))),
+            &certified,
+            tls(&own, Some(&other_name)),
+        ),
+        (
+            tls(&own, None).replace("tls: {", "tls: { mode: optional,"),
+            &None,
+            tls(&own, None),
+        ),
+    ];
+    for (before, client, now) in cases {
+        // By the same listener, and by another one that takes its address over.
+        for name in ["edge", "stricter"] {
+            let mut rig = Rig::start(&listener(&before, "old")).await;
+            let kept = Kept::new(&rig, client.clone()).await;
+            let now = listener(&now, "new").replace("name: edge", &format!("name: {name}"));
+            rig.apply(&now).await;
+            kept.leave().await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn who_would_be_let_in_still_stays() {
+    let (ca, next) = (Authority::new(), Authority::new());
+    let (own, other) = (
+        ca.issue("own", &["a.example"]),
+        ca.issue("other", &["a.example"]),
+    );
+    let known = ca.issue("known", &["client.example"]);
+    let both = ca.path().join("both.pem");
+    let bundle = [next.ca(), ca.ca()].map(|file| std::fs::read_to_string(file).unwrap());
+    std::fs::write(&both, bundle.concat()).unwrap();
+    let more = format!("trusted_ca: {}", both.display());
+
+    let mut rig = Rig::start(&listener(&tls(&own, Some(&of(&ca))), "old")).await;
+    let mut kept = Kept::new(&rig, Some(ca.client(Some(&known)))).await;
+    for (settings, text) in [
+        (tls(&other, Some(&of(&ca))), "new"),
+        (tls(&own, Some(&more)), "old"),
+        (tls(&own, Some(&format!("{more}, mode: optional"))), "new"),
+        (tls(&own, None), "old"),
+        (String::new(), "new"),
+    ] {
+        rig.apply(&listener(&settings, text)).await;
+        kept.are_told(text).await;
+    }
+}
+
+#[tokio::test]
+async fn a_ca_that_leaves_its_file_takes_its_clients_along() {
+    let (ca, next) = (Authority::new(), Authority::new());
+    let own = ca.issue("own", &["a.example"]);
+    let [known, newer] = [&ca, &next].map(|ca| ca.issue("client", &["client.example"]));
+    let trusted = ca.path().join("clients.pem");
+    std::fs::copy(ca.ca(), &trusted).unwrap();
+    let terms = format!("trusted_ca: {}", trusted.display());
+    let rig = Rig::start(&listener(&tls(&own, Some(&terms)), "old")).await;
+    let edge = rig.address("edge");
+    let mut client = connect(ca.client(Some(&known)), edge, "a.example").await;
+    client.send(GET).await;
+    assert_eq!(client.response().await.text(), "old");
+    std::fs::copy(next.ca(), &trusted).unwrap();
+    // It is idle, so nothing has to be refused.
+    assert!(client.ends_whole().await);
+    let mut client = connect(ca.client(Some(&newer)), edge, "a.example").await;
+    client.send(GET).await;
+    assert_eq!(client.response().await.text(), "old");
+}
+
+#[tokio::test]
+async fn a_client_that_does_not_leave_is_not_served_on() {
+    let (ca, backend) = (Authority::new(), Backend::saying("").await);
+    let own = ca.issue("own", &["a.example"]);
+    let yaml = config("", "", &[backend.address]);
+    let mut rig = Rig::start(&yaml).await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    let head = [
+        (":method", "HEAD"),
+        (":scheme", "http"),
+        (":authority", "a"),
+        (":path", "/"),
+    ];
+    raw.get(1, &head).await;
+    raw.next().await.unwrap();
+    let secure = format!("protocol: http\n{}", tls(&own, None));
+    rig.apply(&yaml.replace("protocol: http\n", &secure)).await;
+    // It never answers the PING by which the other end learns that its GOAWAY has come.
+    let deadline = Instant::now() + PATIENCE;
+    for stream in (3..).step_by(2) {
+        assert!(Instant::now() < deadline, "it is served on");
+        raw.get(stream, &head).await;
+        let answer = loop {
+            // It is closed where this test stood still for so long.
+            let Some(frame) = raw.next().await else {
+                return;
+            };
+            if frame.stream == stream {
+                break frame;
+            }
+        };
+        if answer.kind == RST_STREAM {
+            assert_eq!(answer.code(), Reason::REFUSED_STREAM);
+            break;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_tcp_session_has_the_time_of_a_drain() {
+    let (ca, backend) = (Authority::new(), Backend::saying("old").await);
+    let own = ca.issue("own", &["a.example"]);
+    let yaml = |settings: &str| {
+        format!(
+            "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: tcp\nto: web\n{settings}---\n\
+             kind: Cluster\nname: web\nendpoints: [\"{}\"]\n---\nkind: Defaults\ndrain_timeout: 50ms\n",
+            backend.address
+        )
+    };
+    let mut rig = Rig::start(&yaml("")).await;
+    let mut client = rig.connect().await;
+    client.send(GET).await;
+    assert_eq!(client.response().await.text(), "old");
+    rig.apply(&yaml(&tls(&own, None))).await;
+    assert!(client.ends().await);
+    // Both workers go on with their sockets.
+    for _ in 0..16 {
+        let mut client = connect(ca.client(None), rig.address("edge"), "a.example").await;
+        client.send(GET).await;
+        assert_eq!(client.response().await.text(), "old");
+    }
+}
+
+/// Its clusters may be gone by the same config.
+#[tokio::test]
+async fn a_drain_goes_by_the_routes_and_clusters_that_were_there() {
+    let (ca, old, new) = (
+        Authority::new(),
+        Backend::saying("old").await,
+        Backend::saying("new").await,
+    );
+    let own = ca.issue("own", &["a.example"]);
+    let before = config("", "", &[old.address]);
+    let same_name = config("", "", &[new.address]);
+    let after = same_name
+        .replace("name: web", "name: next")
+        .replace("to: web", "to: next");
+    let secure = format!("protocol: http\n{}", tls(&own, None));
+    let ask_for_more = [&same_name, &after].map(|yaml| yaml.replace("protocol: http\n", &secure));
+    let (_, goes) = after.split_once("---\n").unwrap();
+    for next in [&ask_for_more[0], &ask_for_more[1], goes] {
+        let mut rig = Rig::start(&before).await;
+        let mut client = rig.connect().await;
+        client.send(GET).await;
+        assert_eq!(client.response().await.text(), "old");
+        let (first, rest) = GET.split_at(9);
+        client.send(first).await;
+        rig.apply(next).await;
+        client.send(rest).await;
+        let answer = client.response().await;
+        assert_eq!(answer.text(), "old");
+        assert_eq!(answer.header("connection"), ["close"]);
+    }
+}

@@ -1,0 +1,253 @@
+//! What at most may be in flight.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use proxy_server::ProxyOptions;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::harness::{Backend, Client, PATIENCE, Rig, config, eventually, ok, read_request};
+use crate::http2::{self, GOAWAY, Raw};
+
+#[tokio::test]
+async fn connections_are_limited_for_the_whole_node_and_requests_wait_their_turn() {
+    let open = Arc::new(AtomicUsize::new(0));
+    let most = Arc::new(AtomicUsize::new(0));
+    let (now, top) = (open.clone(), most.clone());
+    let backend = Backend::raw(move |mut stream, _| {
+        let (now, top) = (now.clone(), top.clone());
+        async move {
+            let count = now.fetch_add(1, Ordering::SeqCst) + 1;
+            top.fetch_max(count, Ordering::SeqCst);
+            let mut buffer = Vec::new();
+            while read_request(&mut stream, &mut buffer, 0).await.is_some() {
+                sleep(Duration::from_millis(5)).await;
+                if stream.write_all(&ok("done")).await.is_err() {
+                    break;
+                }
+            }
+            now.fetch_sub(1, Ordering::SeqCst);
+        }
+    })
+    .await;
+    let limits = "limits: { connections: 3, pending: 100 }";
+    let rig = Rig::start(&config("", limits, &[backend.address])).await;
+    let address = rig.address("edge");
+    let mut clients = JoinSet::new();
+    for _ in 0..20 {
+        clients.spawn(async move {
+            let mut client = Client::connect(address).await;
+            for _ in 0..5 {
+                client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+                assert_eq!(client.response().await.status, 200);
+            }
+        });
+    }
+    while let Some(ended) = clients.join_next().await {
+        ended.unwrap();
+    }
+    // A connection that the proxy closed may still be open at the other end for a moment.
+    let most = most.load(Ordering::SeqCst);
+    assert!((1..=5).contains(&most), "{most} connections");
+    assert!(rig.metric("cluster_upstream_cx_overflow_total", "") > 0.0);
+}
+
+#[tokio::test]
+async fn more_than_may_wait_are_refused_at_once() {
+    let gate = Arc::new(Semaphore::new(0));
+    let entry = gate.clone();
+    let backend = Backend::raw(move |mut stream, _| {
+        let entry = entry.clone();
+        async move {
+            let mut buffer = Vec::new();
+            while read_request(&mut stream, &mut buffer, 0).await.is_some() {
+                entry.acquire().await.unwrap().forget();
+                if stream.write_all(&ok("done")).await.is_err() {
+                    break;
+                }
+            }
+        }
+    })
+    .await;
+    let limits = "limits: { connections: 1, pending: 1 }";
+    let rig = Rig::start(&config("", limits, &[backend.address])).await;
+    let ask = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
+    let mut first = rig.connect().await;
+    first.send(ask).await;
+    eventually("the first is sent", || {
+        rig.metric("cluster_upstream_rq_total", "") == 1.0
+    })
+    .await;
+    let mut second = rig.connect().await;
+    second.send(ask).await;
+    eventually("the second waits", || {
+        rig.metric("cluster_upstream_rq_pending_active", "") == 1.0
+    })
+    .await;
+    let third = rig.get("/").await;
+    assert_eq!(third.status, 503);
+    assert!(third.header("proxy-status")[0].contains("error=connection_limit_reached"));
+    rig.counts("http_downstream_rq_flags_total", "\"UO\"", 1.0)
+        .await;
+    gate.add_permits(2);
+    assert_eq!(first.response().await.status, 200);
+    assert_eq!(second.response().await.status, 200);
+}
+
+#[tokio::test]
+async fn waiting_ends_with_the_connect_timeout() {
+    let backend = Backend::raw(|mut stream, _| async move {
+        read_request(&mut stream, &mut Vec::new(), 0).await;
+        sleep(PATIENCE).await;
+    })
+    .await;
+    let limits = "limits: { connections: 1, pending: 10 }\nconnect_timeout: 100ms";
+    let rig = Rig::start(&config("", limits, &[backend.address])).await;
+    let mut first = rig.connect().await;
+    first.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    eventually("the first is sent", || {
+        rig.metric("cluster_upstream_rq_total", "") == 1.0
+    })
+    .await;
+    assert_eq!(rig.get("/").await.status, 503);
+}
+
+/// A request as most are.
+const ASK: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
+
+/// A node without room, who has its places, and how many were refused until then.
+async fn full(backend: &Backend) -> (Rig, Vec<Client>, u32) {
+    // One for each of two workers.
+    let options = ProxyOptions {
+        connections: 2,
+        ..ProxyOptions::default()
+    };
+    let logged = "---\nkind: Defaults\naccess_log: json\n";
+    let config = config("", "", &[backend.address]) + logged;
+    let rig = Rig::start_with(options, &config).await;
+    // The kernel chooses the worker, so it takes some until both are full.
+    let mut served = Vec::new();
+    let mut refused = 0;
+    while refused < 20 || served.len() < 2 {
+        let mut client = rig.connect().await;
+        client.send(ASK).await;
+        let answer = client.response().await;
+        if answer.status == 200 {
+            // With the next request begun, it does not make room for others.
+            client.send("GET / HTTP/1.1\r\n").await;
+            served.push(client);
+            continue;
+        }
+        refused += 1;
+        assert_eq!(answer.status, 503);
+        assert_eq!(answer.text(), "too many clients are connected\n");
+        assert_eq!(answer.header("connection"), ["close"]);
+    }
+    assert_eq!(served.len(), 2);
+    (rig, served, refused)
+}
+
+#[tokio::test]
+async fn clients_for_whom_there_is_no_room_are_told_so_at_once() {
+    let backend = Backend::saying("x").await;
+    let (rig, mut served, refused) = full(&backend).await;
+    let all = || {
+        let lines = rig.log.lines().into_iter();
+        lines
+            .filter(|line| line["flags"] == "OM")
+            .collect::<Vec<_>>()
+    };
+    eventually("the log", || all().len() == refused as usize).await;
+    let line = &all()[0];
+    assert_eq!((&line["status"], &line["host"]), (&503.into(), &"a".into()));
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    let goodbye = raw.until(GOAWAY).await.expect("a word of farewell");
+    assert_eq!(goodbye.code(), h2::Reason::NO_ERROR);
+    rig.counts(
+        "http_downstream_rq_flags_total",
+        "\"OM\"",
+        f64::from(refused + 1),
+    )
+    .await;
+    // Those who have a place are served on, and a place that is free is given away.
+    for client in &mut served {
+        client.send("host: a\r\n\r\n").await;
+        assert_eq!(client.response().await.status, 200);
+    }
+    drop(served);
+    eventually("room", || {
+        rig.metric("http_downstream_cx_active", "") == 0.0
+    })
+    .await;
+    assert_eq!(rig.get("/").await.status, 200);
+}
+
+#[tokio::test]
+async fn clients_that_stay_after_they_were_told_do_not_pile_up() {
+    let backend = Backend::saying("x").await;
+    let (rig, _served, _) = full(&backend).await;
+    let mut told = Vec::new();
+    let until_one_is_not = async {
+        loop {
+            let mut client = rig.connect().await;
+            // It may be closed already.
+            let _ = client.stream.write_all(ASK.as_bytes()).await;
+            match client.stream.read(&mut [0; 12]).await {
+                Ok(1..) => told.push(client),
+                _ => break,
+            }
+        }
+    };
+    timeout(PATIENCE, until_one_is_not).await.expect("a limit");
+    assert!(told.len() >= 128, "{}", told.len());
+}
+
+#[tokio::test]
+async fn a_client_that_rests_makes_room_for_one_that_asks() {
+    let backend = Backend::saying("x").await;
+    // One for each of two workers.
+    let options = ProxyOptions {
+        connections: 2,
+        ..ProxyOptions::default()
+    };
+    let rig = Rig::start_with(options, &config("", "", &[backend.address])).await;
+    let mut resting = Vec::new();
+    while rig.metric("http_downstream_cx_active", "") < 2.0 {
+        let mut client = rig.connect().await;
+        client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+        if client.response().await.status == 200 {
+            resting.push(client);
+        }
+    }
+    eventually("both rest", || {
+        rig.metric("http_downstream_cx_resting", "") == 2.0
+    })
+    .await;
+    assert_eq!(rig.get("/").await.status, 200);
+    eventually("one of them is gone", || {
+        rig.metric("http_downstream_cx_active", "") == 1.0
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_client_of_http2_without_a_stream_makes_room_too() {
+    let backend = Backend::saying("x").await;
+    // One for each of two workers.
+    let options = ProxyOptions {
+        connections: 2,
+        ..ProxyOptions::default()
+    };
+    let rig = Rig::start_with(options, &config("", "", &[backend.address])).await;
+    // The kernel chooses the worker: of three, two meet at one.
+    let mut clients = Vec::new();
+    for _ in 0..3 {
+        let client = http2::Client::connect(rig.address("edge")).await;
+        assert_eq!(client.get("/").await.status, 200);
+        clients.push(client);
+    }
+}

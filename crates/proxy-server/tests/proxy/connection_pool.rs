@@ -1,0 +1,264 @@
+//! How long connections to upstreams are used.
+
+use std::future::pending;
+use std::time::Duration;
+
+use bytes::Bytes;
+use h2::server;
+use http::Response;
+use tokio::io::AsyncWriteExt;
+use tokio::time::sleep;
+
+use crate::harness::{Backend, Client, Rig, config, ok, read_request};
+use crate::http2::{
+    self, ACK, Call, END_HEADERS, END_STREAM, Frame, HEADERS, PING, Raw, block, upstream,
+};
+
+async fn ask(client: &mut Client) {
+    client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    assert_eq!(client.response().await.status, 200);
+}
+
+/// On which connection each request came.
+fn connections(backend: &Backend) -> Vec<usize> {
+    backend.seen().iter().map(|seen| seen.connection).collect()
+}
+
+#[tokio::test]
+async fn a_connection_carries_as_many_requests_as_it_may() {
+    let backend = Backend::saying("hi").await;
+    let limit = "connections: { max_requests_per_connection: 2 }";
+    let rig = Rig::start(&config("", limit, &[backend.address])).await;
+    // One client is served by one worker, and so by one pool.
+    let mut client = rig.connect().await;
+    for _ in 0..5 {
+        ask(&mut client).await;
+    }
+    assert_eq!(connections(&backend), [0, 0, 1, 1, 2]);
+    rig.counts("cluster_upstream_cx_total", "", 3.0).await;
+    rig.counts("cluster_upstream_cx_active", "", 1.0).await;
+}
+
+#[tokio::test]
+async fn a_connection_that_is_too_old_is_used_no_more_and_closed() {
+    let backend = Backend::saying("hi").await;
+    let limit = "connections: { max_connection_duration: 20ms }";
+    let rig = Rig::start(&config("", limit, &[backend.address])).await;
+    let mut client = rig.connect().await;
+    ask(&mut client).await;
+    // It is older than that by then, whatever else happened.
+    sleep(Duration::from_millis(25)).await;
+    ask(&mut client).await;
+    assert_eq!(connections(&backend), [0, 1]);
+    rig.counts("cluster_upstream_cx_active", "", 0.0).await;
+}
+
+/// An upstream of HTTP/2 that answers with the number of the connection.
+async fn numbering() -> Backend {
+    upstream(
+        server::Builder::new(),
+        |(_request, mut respond): Call, number| async move {
+            let mut stream = respond.send_response(Response::new(()), false).unwrap();
+            let number = Bytes::from(number.to_string());
+            stream.send_data(number, true).unwrap();
+        },
+    )
+    .await
+}
+
+/// Which connection answered.
+async fn number(client: &mut Client) -> String {
+    client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    client.response().await.text().to_owned()
+}
+
+#[tokio::test]
+async fn a_connection_of_http2_carries_as_many_requests_as_it_may() {
+    for (most, expected) in [(2, "00112"), (1, "01234")] {
+        let backend = numbering().await;
+        let limit = format!("http: h2\nconnections: {{ max_requests_per_connection: {most} }}");
+        let rig = Rig::start(&config("", &limit, &[backend.address])).await;
+        let mut client = rig.connect().await;
+        let mut numbers = String::new();
+        for _ in 0..5 {
+            numbers += &number(&mut client).await;
+        }
+        assert_eq!(numbers, expected);
+        // Those that are used up are closed.
+        let left = if most == 2 { 1.0 } else { 0.0 };
+        rig.counts("cluster_upstream_cx_active", "", left).await;
+    }
+}
+
+#[tokio::test]
+async fn a_connection_of_http2_that_is_too_old_is_used_no_more_and_closed() {
+    let backend = numbering().await;
+    let limit = "http: h2\nconnections: { max_connection_duration: 20ms }";
+    let rig = Rig::start(&config("", limit, &[backend.address])).await;
+    let mut client = rig.connect().await;
+    assert_eq!(number(&mut client).await, "0");
+    sleep(Duration::from_millis(25)).await;
+    assert_eq!(number(&mut client).await, "1");
+    rig.counts("cluster_upstream_cx_active", "", 0.0).await;
+}
+
+const PINGS: &str =
+    "http: h2\nconnections: { connection_keepalive: { interval: 5ms, timeout: 50ms } }";
+
+#[tokio::test]
+async fn an_upstream_that_answers_to_pings_keeps_its_connection() {
+    let backend = Backend::raw(|stream, _| async move {
+        let mut raw = Raw::accept(stream).await;
+        let request = raw.until(HEADERS).await.unwrap();
+        for _ in 0..3 {
+            let ping = raw.until(PING).await.unwrap();
+            raw.send(&[Frame::new(PING, ACK, 0, &ping.payload)]).await;
+        }
+        let status = block(&[(":status", "204")]);
+        let flags = END_HEADERS | END_STREAM;
+        raw.send(&[Frame::new(HEADERS, flags, request.stream, &status)])
+            .await;
+        while raw.next().await.is_some() {}
+    })
+    .await;
+    let rig = Rig::start(&config("", PINGS, &[backend.address])).await;
+    assert_eq!(rig.get("/").await.status, 204);
+}
+
+#[tokio::test]
+async fn an_upstream_that_is_silent_to_pings_loses_its_connection() {
+    let backend = Backend::raw(|stream, _| async move {
+        let mut raw = Raw::accept(stream).await;
+        while raw.next().await.is_some() {}
+    })
+    .await;
+    let route = "retry: { times: 0 }";
+    let rig = Rig::start(&config(route, PINGS, &[backend.address])).await;
+    let answer = rig.get("/").await;
+    assert_eq!(answer.status, 502);
+    assert!(
+        answer.head.contains("connection_terminated"),
+        "{}",
+        answer.head
+    );
+    rig.counts("cluster_upstream_cx_active", "", 0.0).await;
+}
+
+/// The other answers are "x".
+const NEVER_ENDS: &str = "/long";
+
+#[tokio::test]
+async fn connections_to_an_endpoint_that_is_no_more_go_though_a_request_there_goes_on() {
+    let backend = Backend::raw(|mut stream, number| async move {
+        let mut buffer = Vec::new();
+        while let Some(request) = read_request(&mut stream, &mut buffer, number).await {
+            let mut answer = ok("x");
+            let is_long = request.head.contains(NEVER_ENDS);
+            answer.truncate(answer.len() - usize::from(is_long));
+            stream.write_all(&answer).await.unwrap();
+        }
+    })
+    .await;
+    let mut rig = Rig::start(&config("", "", &[backend.address])).await;
+    // One client has one worker.
+    let client = http2::Client::connect(rig.address("edge")).await;
+    let (response, _) = client.begin(http2::ask("GET", NEVER_ENDS), true).await;
+    let mut long = response.await.unwrap();
+    assert_eq!(client.get("/").await.text(), "x");
+    rig.counts("cluster_upstream_cx_active", "", 2.0).await;
+    let next = Backend::saying("next").await;
+    rig.apply(&config("", "", &[next.address])).await;
+    assert_eq!(client.get("/").await.text(), "next");
+    // That of the long answer, and the new one.
+    rig.counts("cluster_upstream_cx_active", "", 2.0).await;
+    assert!(!long.body_mut().is_end_stream());
+}
+
+/// An upstream of HTTP/2 that answers "x", or never.
+async fn answering_or_not(builder: server::Builder) -> Backend {
+    upstream(builder, |(request, respond): Call, _| async move {
+        if request.uri().path() == NEVER_ENDS {
+            pending::<()>().await;
+        }
+        http2::say(respond, "x");
+    })
+    .await
+}
+
+#[tokio::test]
+async fn at_the_limit_an_idle_connection_elsewhere_makes_room() {
+    let mut builder = server::Builder::new();
+    builder.max_concurrent_streams(1);
+    let backends = [
+        answering_or_not(builder.clone()).await,
+        answering_or_not(builder).await,
+    ];
+    let limit = "http: h2\nbalance: round_robin\nlimits: { connections: 2 }\nconnect_timeout: 1m";
+    let endpoints = backends.each_ref().map(|backend| backend.address);
+    let rig = Rig::start(&config("", limit, &endpoints)).await;
+    let client = http2::Client::connect(rig.address("edge")).await;
+    let _long = client.begin(http2::ask("GET", NEVER_ENDS), true).await;
+    // One of two goes where the only stream is taken.
+    for _ in 0..4 {
+        assert_eq!(client.get("/").await.text(), "x");
+    }
+}
+
+#[tokio::test]
+async fn a_worker_gives_up_no_connection_in_use_for_another_one_that_has_none() {
+    let backend = answering_or_not(server::Builder::new()).await;
+    let limit = "http: h2\nlimits: { connections: 1 }\nconnect_timeout: 1m";
+    let rig = Rig::start(&config("", limit, &[backend.address])).await;
+    let first = http2::Client::connect(rig.address("edge")).await;
+    let _long = first.begin(http2::ask("GET", NEVER_ENDS), true).await;
+    rig.counts("cluster_upstream_cx_active", "", 1.0).await;
+    // Some client has the other worker.
+    let mut others = Vec::new();
+    while rig.metric("cluster_upstream_rq_pending_active", "") == 0.0 {
+        assert!(others.len() < 100, "all clients have the same worker");
+        let other = http2::Client::connect(rig.address("edge")).await;
+        let asked = other.begin(http2::ask("GET", "/"), true).await;
+        others.push((other, asked));
+        sleep(Duration::from_millis(10)).await;
+    }
+    // Workers look at their connections twice a second.
+    for _ in 0..12 {
+        assert_eq!(first.get("/").await.text(), "x");
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test]
+async fn at_the_limit_no_more_idle_connections_go_than_there_is_need_of() {
+    let mut backends = Vec::new();
+    for _ in 0..4 {
+        backends.push(numbering().await);
+    }
+    let limit = "http: h2\nbalance: round_robin\nlimits: { connections: 3 }";
+    let endpoints: Vec<_> = backends.iter().map(|backend| backend.address).collect();
+    let rig = Rig::start(&config("", limit, &endpoints)).await;
+    let mut client = rig.connect().await;
+    for _ in &backends {
+        number(&mut client).await;
+    }
+    rig.counts("cluster_upstream_cx_active", "", 3.0).await;
+}
+
+#[tokio::test]
+async fn a_connection_whose_204_announces_a_body_is_not_used_again() {
+    for (field, expected) in [
+        ("content-length: 42", [0, 1]),
+        ("transfer-encoding: chunked", [0, 1]),
+        ("content-length: 0", [0, 0]),
+    ] {
+        let answer = format!("HTTP/1.1 204 No Content\r\n{field}\r\n\r\n");
+        let backend = Backend::http(move |_| answer.clone().into_bytes()).await;
+        let rig = Rig::start(&config("", "", &[backend.address])).await;
+        let mut client = rig.connect().await;
+        for _ in 0..2 {
+            client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+            assert!(client.head().await.unwrap().starts_with("HTTP/1.1 204"));
+        }
+        assert_eq!(connections(&backend), expected, "{field}");
+    }
+}

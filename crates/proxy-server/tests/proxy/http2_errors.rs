@@ -1,0 +1,461 @@
+//! Peers that break the rules of HTTP/2: what ends, and with which code. RFC 9113, 5.4 allows
+//! PROTOCOL_ERROR in place of a more specific one.
+
+use h2::{Reason, server};
+
+use crate::harness::{Backend, Rig, config, eventually};
+use crate::http2::{
+    ACK, CONTINUATION, Client, DATA, END_HEADERS, END_STREAM, Frame, GET, GOAWAY, HEADERS, PING,
+    RST_STREAM, Raw, SETTINGS, WINDOW_UPDATE, answer, ask, block, block_frames, packed, read_all,
+    say, upstream,
+};
+
+const PRIORITY: u8 = 2;
+const PUSH_PROMISE: u8 = 5;
+const PADDED: u8 = 8;
+const WITH_PRIORITY: u8 = 0x20;
+const WHOLE: u8 = END_STREAM | END_HEADERS;
+
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Frame {
+    Frame::new(kind, flags, stream, payload)
+}
+
+fn setting(id: u8, value: u32) -> Frame {
+    let payload = [&[0, id][..], &value.to_be_bytes()].concat();
+    frame(SETTINGS, 0, 0, &payload)
+}
+
+/// A request whose head goes on with these bytes.
+fn behind(bytes: &[u8]) -> Frame {
+    frame(HEADERS, WHOLE, 1, &[&block(&GET), bytes].concat())
+}
+
+/// A request that goes on after its head.
+fn begun() -> Frame {
+    let mut fields = GET.to_vec();
+    fields[0].1 = "POST";
+    frame(HEADERS, END_HEADERS, 1, &block(&fields))
+}
+
+async fn rig() -> (Rig, Backend) {
+    let backend = Backend::saying("x").await;
+    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    (rig, backend)
+}
+
+/// An error of the connection, by its section of RFC 9113: what the client is told, and what it did.
+type Case = (&'static str, Reason, Vec<Frame>);
+
+fn one(name: &'static str, why: Reason, frame: Frame) -> Case {
+    (name, why, vec![frame])
+}
+
+fn of_field_blocks() -> Vec<Case> {
+    let why = Reason::PROTOCOL_ERROR;
+    let padding = behind(&[0, 1, b'a', 0x82, 0xff, 0xff]);
+    vec![
+        one("4.3 no such field", why, behind(&[0xff, 0x20])),
+        one("4.3 field 0", why, behind(&[0x80])),
+        one("4.3 breaks off", why, behind(&[0, 5, b'a'])),
+        one("4.3 bad padding", why, padding),
+        one("4.3 late table size", why, behind(&[0x20])),
+    ]
+}
+
+fn of_sizes() -> Vec<Case> {
+    let why = Reason::PROTOCOL_ERROR;
+    let too_large = frame(DATA, 0, 1, &[0; 16_385]);
+    let priority = frame(HEADERS, WHOLE | WITH_PRIORITY, 1, &[0; 3]);
+    let padded = vec![begun(), frame(DATA, PADDED, 1, &[])];
+    vec![
+        one("4.2 too large", Reason::FRAME_SIZE_ERROR, too_large),
+        ("6.1 no length of padding", why, padded),
+        one("6.2 half a priority", why, priority),
+        one("6.3", why, frame(PRIORITY, 0, 1, &[0; 4])),
+        one("6.4", why, frame(RST_STREAM, 0, 1, &[0; 3])),
+        one("6.5", why, frame(SETTINGS, 0, 0, &[0; 5])),
+        one("6.5 more than ACK", why, frame(SETTINGS, ACK, 0, &[0; 6])),
+        one("6.7", why, frame(PING, 0, 0, &[0; 7])),
+        one("6.8", why, frame(GOAWAY, 0, 0, &[0; 7])),
+        one("6.9", why, frame(WINDOW_UPDATE, 0, 0, &[0; 3])),
+    ]
+}
+
+fn of_windows() -> Vec<Case> {
+    let why = Reason::FLOW_CONTROL_ERROR;
+    let more = frame(WINDOW_UPDATE, 0, 0, &[0x7f, 0xff, 0xff, 0xff]);
+    vec![
+        one("6.5.2 initial", Reason::PROTOCOL_ERROR, setting(4, 1 << 31)),
+        one("6.9.1 overflow", why, more),
+    ]
+}
+
+fn of_the_protocol() -> Vec<Case> {
+    let why = Reason::PROTOCOL_ERROR;
+    let get = block(&GET);
+    let padded = vec![begun(), frame(DATA, PADDED, 1, &[9, 0])];
+    let behind_the_end = |kind, payload: &[u8]| vec![behind(&[]), frame(kind, WHOLE, 1, payload)];
+    let between = vec![
+        frame(HEADERS, END_STREAM, 1, &get),
+        frame(PING, 0, 0, &[0; 8]),
+    ];
+    vec![
+        one("5.1 DATA of none", why, frame(DATA, 0, 1, b"x")),
+        ("5.1 DATA behind the end", why, behind_the_end(DATA, b"x")),
+        (
+            "5.1 HEADERS behind the end",
+            why,
+            behind_the_end(HEADERS, &[]),
+        ),
+        one("5.1.1 even stream", why, frame(HEADERS, WHOLE, 2, &get)),
+        one("6.1 stream 0", why, frame(DATA, 0, 0, b"x")),
+        ("6.1 padding above length", why, padded),
+        one("6.2 stream 0", why, frame(HEADERS, WHOLE, 0, &get)),
+        ("6.2 another frame within a head", why, between),
+        one("6.3 stream 0", why, frame(PRIORITY, 0, 0, &[0; 5])),
+        one("6.4 of none", why, frame(RST_STREAM, 0, 1, &[0; 4])),
+        one("6.5 of a stream", why, frame(SETTINGS, 0, 1, &[])),
+        one("6.5.2 push", why, setting(2, 2)),
+        one("6.5.2 frame size", why, setting(5, 1)),
+        one("6.6", why, frame(PUSH_PROMISE, END_HEADERS, 1, &[0; 8])),
+        one("6.7 of a stream", why, frame(PING, 0, 1, &[0; 8])),
+        one("6.8 of a stream", why, frame(GOAWAY, 0, 1, &[0; 8])),
+        one("6.9 nothing", why, frame(WINDOW_UPDATE, 0, 0, &[0; 4])),
+        one("6.10", why, frame(CONTINUATION, END_HEADERS, 1, &[])),
+    ]
+}
+
+#[tokio::test]
+async fn an_error_of_the_connection_ends_it_with_its_code() {
+    let (rig, _backend) = rig().await;
+    let cases = [
+        of_field_blocks(),
+        of_sizes(),
+        of_windows(),
+        of_the_protocol(),
+    ]
+    .concat();
+    for (name, why, frames) in &cases {
+        let mut raw = Raw::connect(rig.address("edge")).await;
+        raw.send(frames).await;
+        let goaway = raw.until(GOAWAY).await.expect(name);
+        assert_eq!(goaway.code(), *why, "{name}");
+    }
+    let count = f64::from(u32::try_from(cases.len()).unwrap());
+    rig.counts("http_downstream_rq_refused_total", "http2", count)
+        .await;
+}
+
+#[tokio::test]
+async fn an_error_of_a_stream_ends_it_alone_with_its_code() {
+    let (rig, _backend) = rig().await;
+    let trailers = |fields| frame(HEADERS, WHOLE, 1, &block(fields));
+    let one_field = |size| block_frames(1, END_STREAM, &block(&[("a", &"x".repeat(size))]));
+    let cases = [
+        ("8.2.1 a quote in a name", vec![trailers(&[("a\"", "b")])]),
+        (
+            "8.1 no end",
+            vec![frame(HEADERS, END_HEADERS, 1, &block(&[("a", "b")]))],
+        ),
+        (
+            "10.5.1 too many fields",
+            vec![frame(HEADERS, WHOLE, 1, &packed(50))],
+        ),
+        ("10.5.1 a field above our limit", one_field(70_000)),
+        ("10.5.1 a field that the decoder drops", one_field(200_000)),
+    ];
+    for (name, frames) in cases {
+        let mut raw = Raw::connect(rig.address("edge")).await;
+        raw.send(&[begun()]).await;
+        raw.send(&frames).await;
+        let reset = raw.until(RST_STREAM).await.expect(name);
+        assert_eq!((reset.stream, reset.code()), (1, Reason::PROTOCOL_ERROR));
+        raw.get(3, &GET).await;
+        assert_eq!(raw.until(HEADERS).await.expect(name).stream, 3);
+    }
+}
+
+#[tokio::test]
+async fn a_pseudo_field_in_trailers_is_never_forwarded() {
+    let backend = upstream(server::Builder::new(), |(request, respond), _| async move {
+        let (_, trailers) = read_all(&mut request.into_body()).await.unwrap();
+        say(respond, format!("{trailers:?}"));
+    })
+    .await;
+    let rig = Rig::start(&config("", "http: h2", &[backend.address])).await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    let trailers = block(&[(":path", "/evil"), ("a", "b")]);
+    raw.send(&[begun(), frame(HEADERS, WHOLE, 1, &trailers)])
+        .await;
+    let seen = raw.until(DATA).await.unwrap().payload;
+    assert_eq!(String::from_utf8(seen).unwrap(), r#"Some({"a": "b"})"#);
+}
+
+/// Depending on where the block is split, `h2` resets the stream, ends the connection or drops the
+/// field.
+#[tokio::test]
+async fn a_forbidden_field_in_a_split_head_is_never_forwarded() {
+    let (rig, backend) = rig().await;
+    let forbidden = [
+        ("transfer-encoding", "evil"),
+        ("upgrade", "evil"),
+        (":path", "/evil"),
+    ];
+    for field in forbidden {
+        let head = [block(&GET), block(&[field, ("a", "b")])].concat();
+        for at in block(&GET).len()..=head.len() {
+            let mut raw = Raw::connect(rig.address("edge")).await;
+            let (first, rest) = head.split_at(at);
+            raw.send(&[
+                frame(HEADERS, END_STREAM, 1, first),
+                frame(CONTINUATION, END_HEADERS, 1, rest),
+            ])
+            .await;
+            let reaction = raw.next().await.expect("a reaction");
+            if reaction.kind != HEADERS {
+                assert_eq!(reaction.code(), Reason::PROTOCOL_ERROR, "{field:?} {at}");
+            }
+        }
+    }
+    for seen in backend.seen() {
+        assert!(!seen.head.contains("evil"), "{}", seen.head);
+    }
+}
+
+#[tokio::test]
+async fn a_quote_in_a_request_field_name_is_refused() {
+    let (rig, backend) = rig().await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    raw.send(&[behind(&block(&[("a\"", "b")]))]).await;
+    let reply = raw.until(DATA).await.unwrap();
+    assert_eq!(reply.payload, b"a field name contains a quote\n");
+    rig.counts("http_downstream_rq_refused_total", "malformed_head", 1.0)
+        .await;
+    assert!(backend.seen().is_empty());
+}
+
+/// Its answer came whole, whatever the upstream says after that.
+#[tokio::test]
+async fn what_an_upstream_says_behind_the_end_of_an_answer_does_not_cut_it() {
+    let body = vec![b'x'; 16_000];
+    let sent = body.clone();
+    let backend = Backend::raw(move |stream, _| {
+        let sent = sent.clone();
+        async move {
+            let mut raw = Raw::accept(stream).await;
+            while let Some(request) = raw.until(HEADERS).await {
+                let stream = request.stream;
+                raw.send(&[
+                    frame(HEADERS, END_HEADERS, stream, &block(&[(":status", "200")])),
+                    frame(DATA, END_STREAM, stream, &sent),
+                    frame(DATA, END_STREAM, stream, b"more"),
+                ])
+                .await;
+            }
+        }
+    })
+    .await;
+    let rig = Rig::start(&config("", "http: h2", &[backend.address])).await;
+    let client = Client::connect(rig.address("edge")).await;
+    for _ in 0..20 {
+        assert_eq!(client.get("/").await.body, body);
+    }
+}
+
+#[tokio::test]
+async fn a_target_of_any_length_is_refused_and_counted() {
+    let (rig, backend) = rig().await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    // From 64 KiB on `h2` cannot represent the target, and later not even keep it.
+    let cases = [
+        (1, 20_000, HEADERS, "target_too_long"),
+        (3, 70_000, RST_STREAM, "malformed_head"),
+        (5, 200_000, HEADERS, "head_too_large"),
+    ];
+    for (stream, length, reaction, reason) in cases {
+        let path = format!("/{}", "a".repeat(length));
+        let mut fields = GET.to_vec();
+        fields[3].1 = &path;
+        raw.send(&block_frames(stream, END_STREAM, &block(&fields)))
+            .await;
+        assert_eq!(raw.until(reaction).await.expect(reason).stream, stream);
+        rig.counts("http_downstream_rq_refused_total", reason, 1.0)
+            .await;
+    }
+    assert_eq!(rig.metric("http_downstream_rq_refused_total", ""), 3.0);
+    assert!(backend.seen().is_empty());
+}
+
+const LOGGED: &str = "---\nkind: Defaults\naccess_log: json\n";
+
+/// An upstream that accepts connections, and says nothing.
+async fn silent() -> Backend {
+    Backend::raw(|stream, _| async move {
+        let _open = stream;
+        std::future::pending::<()>().await;
+    })
+    .await
+}
+
+#[tokio::test]
+async fn an_error_behind_a_body_that_nobody_has_read_is_logged_as_the_clients() {
+    let backend = silent().await;
+    let cluster = "http: h2\nconnect_timeout: 1m";
+    let rig = Rig::start(&(config("", cluster, &[backend.address]) + LOGGED)).await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    // One request is tried there until it says how many it takes; the other one waits with its body.
+    raw.send(&[frame(HEADERS, WHOLE, 1, &block(&GET))]).await;
+    raw.send(&[Frame {
+        stream: 3,
+        ..begun()
+    }])
+    .await;
+    rig.counts("cluster_upstream_rq_pending_active", "", 1.0)
+        .await;
+    let trailers = frame(HEADERS, WHOLE, 3, &block(&[("connection", "close")]));
+    raw.send(&[frame(DATA, 0, 3, b"x"), trailers]).await;
+    raw.until(RST_STREAM).await.expect("a farewell");
+    eventually("the log", || rig.log.lines().len() == 1).await;
+    assert_eq!(rig.log.lines()[0]["flags"], "DPE");
+}
+
+/// Who is answered that it went away did so; this one was sent away.
+#[tokio::test]
+async fn requests_that_end_with_an_error_of_the_client_are_logged_as_that() {
+    let backend = silent().await;
+    let rig = Rig::start(&(config("", "", &[backend.address]) + LOGGED)).await;
+    let whole = || frame(HEADERS, WHOLE, 1, &block(&GET));
+    let of_connection = || (frame(PING, 0, 0, &[0; 7]), GOAWAY);
+    let overflow = frame(WINDOW_UPDATE, 0, 1, &[0x7f, 0xff, 0xff, 0xff]);
+    let of_stream = (overflow, RST_STREAM);
+    let cases = [
+        (whole(), of_connection()),
+        (begun(), of_connection()),
+        (whole(), of_stream),
+    ];
+    for (request, (fault, farewell)) in cases {
+        let mut raw = Raw::connect(rig.address("edge")).await;
+        raw.send(&[request]).await;
+        rig.counts("http_downstream_rq_active", "", 1.0).await;
+        raw.send(&[fault]).await;
+        raw.until(farewell).await.expect("a farewell");
+        rig.counts("http_downstream_rq_active", "", 0.0).await;
+    }
+    eventually("the log", || rig.log.lines().len() == 3).await;
+    for line in rig.log.lines() {
+        assert_eq!(
+            (&line["flags"], &line["status"]),
+            (&"DPE".into(), &0.into())
+        );
+    }
+}
+
+/// As RFC 7540, 5.3.1 has it.
+#[tokio::test]
+async fn a_stream_that_depends_on_itself_is_reset() {
+    let (rig, _backend) = rig().await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    let head = [&[0, 0, 0, 1, 0][..], &block(&GET)].concat();
+    raw.send(&[frame(HEADERS, WHOLE | WITH_PRIORITY, 1, &head)])
+        .await;
+    let reset = raw.until(RST_STREAM).await.expect("a reset");
+    assert_eq!((reset.stream, reset.code()), (1, Reason::PROTOCOL_ERROR));
+    raw.get(3, &GET).await;
+    assert_eq!(raw.until(HEADERS).await.expect("a response").stream, 3);
+}
+
+/// A proxy whose upstream responds with these blocks around one byte of data.
+async fn responding(head: Vec<u8>, trailers: Vec<u8>, cluster: &str) -> (Rig, Backend) {
+    let backend = Backend::raw(move |stream, _| {
+        let head = [block(&[(":status", "200")]), head.clone()].concat();
+        let trailers = trailers.clone();
+        async move {
+            let mut raw = Raw::accept(stream).await;
+            while let Some(Frame { stream, .. }) = raw.until(HEADERS).await {
+                raw.send(&block_frames(stream, 0, &head)).await;
+                raw.send(&[frame(DATA, 0, stream, b"x")]).await;
+                raw.send(&block_frames(stream, END_STREAM, &trailers)).await;
+            }
+        }
+    })
+    .await;
+    let cluster = format!("http: h2\n{cluster}");
+    let rig = Rig::start(&config("", &cluster, &[backend.address])).await;
+    (rig, backend)
+}
+
+/// Otherwise the client would take a response with missing trailers for a complete one.
+#[tokio::test]
+async fn a_response_with_bad_trailers_breaks_off() {
+    let cases = [
+        block(&[("connection", "close")]),
+        block(&[("a\"", "b")]),
+        packed(20),
+        packed(60),
+        block(&[("a", &"x".repeat(210_000))]),
+    ];
+    for (number, trailers) in cases.into_iter().enumerate() {
+        let (rig, _backend) = responding(Vec::new(), trailers, "").await;
+        let client = Client::connect(rig.address("edge")).await;
+        let (response, _) = client.begin(ask("GET", "/"), true).await;
+        // It is a 502 if the stream was reset before the head was taken.
+        let result = answer(response).await;
+        assert!(!result.is_ok_and(|it| it.status != 502), "{number}");
+    }
+}
+
+#[tokio::test]
+async fn a_pseudo_field_in_response_trailers_is_never_forwarded() {
+    let trailers = block(&[(":status", "500"), ("a", "b")]);
+    let (rig, _backend) = responding(Vec::new(), trailers, "").await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    raw.get(1, &GET).await;
+    raw.until(DATA).await.unwrap();
+    // A literal with a new name, and two strings of one byte each.
+    assert_eq!(raw.until(HEADERS).await.unwrap().payload.len(), 5);
+}
+
+#[tokio::test]
+async fn a_quote_in_a_response_field_name_is_a_bad_gateway() {
+    let (rig, _backend) = responding(block(&[("a\"", "b")]), block(&[("a", "b")]), "").await;
+    assert_eq!(rig.get("/").await.status, 502);
+}
+
+/// A space at an end is none of a value's, yet the messages of gRPC's errors have it.
+#[tokio::test]
+async fn values_of_an_answer_are_passed_on_without_spaces_at_their_ends() {
+    let backend = Backend::raw(|stream, _| async move {
+        let mut raw = Raw::accept(stream).await;
+        while let Some(request) = raw.until(HEADERS).await {
+            let head = block(&[(":status", "200"), ("a", " b\t")]);
+            let trailers = block(&[("grpc-status", "5"), ("grpc-message", "no row for: ")]);
+            raw.send(&[
+                frame(HEADERS, END_HEADERS, request.stream, &head),
+                frame(HEADERS, WHOLE, request.stream, &trailers),
+            ])
+            .await;
+        }
+    })
+    .await;
+    let rig = Rig::start(&config("", "http: h2", &[backend.address])).await;
+    let client = Client::connect(rig.address("edge")).await;
+    let (response, _) = client.begin(ask("GET", "/"), true).await;
+    let answer = answer(response).await.unwrap();
+    assert_eq!(
+        (answer.status, &answer.headers["a"]),
+        (200.try_into().unwrap(), &"b".parse().unwrap())
+    );
+    assert_eq!(answer.trailers.unwrap()["grpc-message"], "no row for:");
+}
+
+#[tokio::test]
+async fn more_fields_than_are_kept_are_refused_with_a_reason() {
+    let (rig, _backend) = rig().await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    raw.send(&[behind(&packed(50))]).await;
+    raw.until(HEADERS).await.expect("an answer");
+    rig.counts("http_downstream_rq_refused_total", "head_too_large", 1.0)
+        .await;
+    raw.get(3, &GET).await;
+    assert_eq!(raw.until(HEADERS).await.expect("another").stream, 3);
+}

@@ -1,0 +1,380 @@
+//! Clients that abuse HTTP/2: each flood ends its own connection or is borne, and no other notices.
+
+use h2::Reason;
+use tokio::io::AsyncWriteExt as _;
+
+use crate::harness::{Backend, Rig, config};
+use crate::http2::{
+    ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, Frame, GET, GOAWAY, HEADERS, PING,
+    RST_STREAM, Raw, SETTINGS, WINDOW_UPDATE, block, cancel, packed,
+};
+
+async fn rig() -> (Rig, Backend) {
+    let backend = Backend::saying("x").await;
+    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    (rig, backend)
+}
+
+/// An upstream that never answers, so that streams stay open.
+async fn silent() -> (Rig, Backend) {
+    let backend = Backend::raw(|stream, _| async move {
+        let _open = stream;
+        std::future::pending::<()>().await;
+    })
+    .await;
+    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    (rig, backend)
+}
+
+fn get(stream: u32) -> Frame {
+    Frame::new(HEADERS, END_STREAM | END_HEADERS, stream, &block(&GET))
+}
+
+async fn goes_away(raw: &mut Raw, why: Reason) {
+    let goaway = raw.until(GOAWAY).await.expect("a word of farewell");
+    assert_eq!(goaway.code(), why);
+    while raw.next().await.is_some() {}
+}
+
+async fn serves(rig: &Rig) {
+    assert_eq!(rig.get("/").await.text(), "x");
+}
+
+#[tokio::test]
+async fn streams_that_are_reset_at_once_end_the_connection() {
+    let (rig, _backend) = rig().await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    let pairs = (0..20_000).flat_map(|n| [get(2 * n + 1), cancel(2 * n + 1)]);
+    raw.send(&pairs.collect::<Vec<_>>()).await;
+    goes_away(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
+    // Only a request whose reset came with the next read got that far.
+    assert!(rig.metric("cluster_upstream_rq_total", "") < 100.0);
+    serves(&rig).await;
+}
+
+#[tokio::test]
+async fn all_streams_may_be_cancelled_before_they_are_accepted() {
+    let (rig, _backend) = rig().await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    for round in 0..5 {
+        let streams = (0..100).map(|n| 200 * round + 2 * n + 1);
+        let frames = streams.clone().map(get).chain(streams.map(cancel));
+        raw.send(&frames.collect::<Vec<_>>()).await;
+        assert!(raw.round_trip().await, "{round}");
+    }
+    raw.get(1001, &GET).await;
+    while raw.until(DATA).await.expect("a response").stream != 1001 {}
+}
+
+/// Opens 50 streams at a time and then sends `end` for each, until the connection ends; how many
+/// streams that took, and the code of its GOAWAY.
+async fn end_streams(rig: &Rig, end: fn(u32) -> Frame) -> (u32, Reason) {
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    let ping = Frame::new(PING, 0, 0, &[7; 8]);
+    for opened in (0..20_000).step_by(50) {
+        let streams = (opened..opened + 50).map(|n| 2 * n + 1);
+        let requests: Vec<_> = streams.clone().map(get).collect();
+        for frames in [requests, streams.map(end).collect()] {
+            raw.send(&[frames, vec![ping.clone()]].concat()).await;
+            loop {
+                let frame = raw.next().await.expect("a GOAWAY before the end");
+                match frame.kind {
+                    GOAWAY => return (opened + 50, frame.code()),
+                    PING => break,
+                    _ => {}
+                }
+            }
+        }
+    }
+    panic!("the connection was never ended");
+}
+
+/// A proxy whose HTTP/2 upstream never responds.
+async fn waiting() -> (Rig, Backend) {
+    let backend = Backend::raw(|stream, _| async move {
+        let mut raw = Raw::accept(stream).await;
+        while raw.read().await.is_some() {}
+    })
+    .await;
+    let rig = Rig::start(&config("", "http: h2", &[backend.address])).await;
+    (rig, backend)
+}
+
+#[tokio::test]
+async fn streams_that_are_reset_soon_end_the_connection_in_the_end() {
+    let (rig, _backend) = waiting().await;
+    let (streams, why) = end_streams(&rig, cancel).await;
+    assert_eq!(why, Reason::ENHANCE_YOUR_CALM);
+    assert!(streams > 1000, "{streams}");
+    rig.counts("http_downstream_cx_active", "", 0.0).await;
+}
+
+/// "MadeYouReset": it is the proxy that resets each stream, for a fault that the client makes on purpose.
+#[tokio::test]
+async fn streams_that_are_to_be_reset_end_the_connection_in_the_end() {
+    let (rig, _backend) = waiting().await;
+    let overflow = |stream| Frame::new(WINDOW_UPDATE, 0, stream, &(u32::MAX >> 1).to_be_bytes());
+    let (_, why) = end_streams(&rig, overflow).await;
+    assert_eq!(why, Reason::ENHANCE_YOUR_CALM);
+    rig.counts("http_downstream_rq_active", "", 0.0).await;
+}
+
+fn malformed(stream: u32) -> Frame {
+    Frame::new(HEADERS, END_STREAM | END_HEADERS, stream, &block(&GET[1..]))
+}
+
+/// A proxy in front may forward malformed requests now and then, for days on one connection.
+#[tokio::test]
+async fn many_stream_errors_end_the_connection_gracefully() {
+    let (rig, _backend) = rig().await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    let mut fields = GET.to_vec();
+    fields[0].1 = "POST";
+    raw.send(&[Frame::new(HEADERS, END_HEADERS, 1, &block(&fields))])
+        .await;
+    let errors: Vec<_> = (1..=2500).map(|n| malformed(2 * n + 1)).collect();
+    raw.send(&errors).await;
+    assert_eq!(raw.until(GOAWAY).await.unwrap().code(), Reason::NO_ERROR);
+    raw.send(&[Frame::new(DATA, END_STREAM, 1, b"late")]).await;
+    assert_eq!(raw.until(DATA).await.unwrap().payload, b"x");
+}
+
+#[tokio::test]
+async fn a_flood_of_stream_errors_ends_the_connection() {
+    let (rig, _backend) = rig().await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    let errors: Vec<_> = (0..6000).map(|n| malformed(2 * n + 1)).collect();
+    raw.send(&errors).await;
+    rig.counts("http_downstream_rq_refused_total", "http2", 1.0)
+        .await;
+    serves(&rig).await;
+}
+
+#[tokio::test]
+async fn empty_data_frames_are_limited_by_rate() {
+    let (rig, _backend) = silent().await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    raw.send(&[Frame::new(HEADERS, END_HEADERS, 1, &block(&GET))])
+        .await;
+    let empty = Frame::new(DATA, 0, 1, &[]);
+    raw.send(&vec![empty.clone(); 900]).await;
+    assert!(raw.round_trip().await);
+    raw.send(&vec![empty; 3000]).await;
+    goes_away(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
+}
+
+#[tokio::test]
+async fn more_streams_than_allowed_are_refused_one_by_one() {
+    let (rig, _backend) = silent().await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    let frames: Vec<_> = (0..101).map(|n| get(2 * n + 1)).collect();
+    // The settings must be known to both before they count.
+    raw.send(&[Frame::new(SETTINGS, ACK, 0, &[])]).await;
+    raw.send(&frames).await;
+    let refused = raw.until(RST_STREAM).await.unwrap();
+    assert_eq!(
+        (refused.stream, refused.code()),
+        (201, Reason::REFUSED_STREAM)
+    );
+    rig.counts("http_downstream_rq_active", "", 100.0).await;
+}
+
+#[tokio::test]
+async fn a_flood_of_continuations_ends_the_connection() {
+    let (rig, _backend) = rig().await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    let mut frames = vec![Frame::new(HEADERS, END_STREAM, 1, &block(&GET))];
+    frames.extend((0..2000).map(|_| Frame::new(CONTINUATION, 0, 1, &block(&[("a", "b")]))));
+    raw.send(&frames).await;
+    goes_away(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
+    serves(&rig).await;
+}
+
+#[tokio::test]
+async fn header_lists_have_a_limit_however_small_they_are_packed() {
+    let (rig, _backend) = rig().await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    // 4 MB out of 5 KB.
+    let bomb = [block(&GET), packed(1000)].concat();
+    raw.send(&[Frame::new(HEADERS, END_STREAM | END_HEADERS, 1, &bomb)])
+        .await;
+    goes_away(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
+    serves(&rig).await;
+}
+
+#[tokio::test]
+async fn floods_of_pings_and_settings_are_answered_in_turn_and_no_more() {
+    let (rig, _backend) = rig().await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    let pings = (0..1000_u64).map(|n| Frame::new(PING, 0, 0, &n.to_be_bytes()));
+    raw.send(&pings.collect::<Vec<_>>()).await;
+    for n in 0..1000_u64 {
+        let pong = raw.until(PING).await.unwrap();
+        assert_eq!((pong.flags, pong.payload), (ACK, n.to_be_bytes().to_vec()));
+    }
+    raw.send(&vec![Frame::new(SETTINGS, 0, 0, &[]); 1000]).await;
+    raw.get(1, &GET).await;
+    assert_eq!(raw.until(HEADERS).await.unwrap().stream, 1);
+}
+
+#[tokio::test]
+async fn a_client_that_begins_with_another_frame_than_settings_speaks_no_http2() {
+    let (rig, backend) = rig().await;
+    let mut client = rig.connect().await;
+    client.send("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await;
+    // The first bytes of an empty DATA.
+    client.send("\0\0\0\0\0").await;
+    assert_eq!(client.response().await.status, 505);
+    assert!(backend.seen().is_empty());
+}
+
+#[tokio::test]
+async fn a_malformed_head_costs_its_stream_only() {
+    let (rig, _backend) = rig().await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    let with = |field| GET.into_iter().chain([field]).collect::<Vec<_>>();
+    let without = |name| {
+        GET.into_iter()
+            .filter(|field| field.0 != name)
+            .collect::<Vec<_>>()
+    };
+    let mut late = GET.to_vec();
+    late.insert(1, ("a", "b"));
+    let cases = [
+        without(":method"),
+        without(":path"),
+        without(":scheme"),
+        late,
+        with((":path", "/again")),
+        with((":status", "200")),
+        with(("connection", "close")),
+        with(("transfer-encoding", "chunked")),
+        with(("keep-alive", "1")),
+        with(("proxy-connection", "close")),
+        with(("upgrade", "websocket")),
+        with(("te", "gzip")),
+        with((":protocol", "websocket")),
+    ];
+    let mut stream = 1;
+    for fields in cases {
+        raw.get(stream, &fields).await;
+        let reset = raw.next().await.expect("the connection goes on");
+        let got = (reset.kind, reset.stream, reset.code());
+        assert_eq!(
+            got,
+            (RST_STREAM, stream, Reason::PROTOCOL_ERROR),
+            "{fields:?}"
+        );
+        stream += 2;
+    }
+    raw.get(stream, &GET).await;
+    assert_eq!(raw.until(HEADERS).await.unwrap().stream, stream);
+    let count = f64::from(stream / 2);
+    rig.counts("http_downstream_rq_refused_total", "malformed_head", count)
+        .await;
+    // What cannot be a name at all costs the connection.
+    for name in [":unknown", "Upper"] {
+        let mut raw = Raw::connect(rig.address("edge")).await;
+        raw.get(1, &with((name, "x"))).await;
+        goes_away(&mut raw, Reason::PROTOCOL_ERROR).await;
+    }
+}
+
+#[tokio::test]
+async fn a_body_that_is_not_as_long_as_said_is_refused() {
+    let (rig, _backend) = rig().await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    let mut fields = GET.to_vec();
+    fields[0].1 = "POST";
+    fields.push(("content-length", "5"));
+    for (n, data) in [&b"1234"[..], b"123456"].into_iter().enumerate() {
+        let stream = 2 * u32::try_from(n).unwrap() + 1;
+        raw.send(&[
+            Frame::new(HEADERS, END_HEADERS, stream, &block(&fields)),
+            Frame::new(0, END_STREAM, stream, data),
+        ])
+        .await;
+        let reset = raw.until(RST_STREAM).await.unwrap();
+        assert_eq!(
+            (reset.stream, reset.code()),
+            (stream, Reason::PROTOCOL_ERROR)
+        );
+    }
+    rig.counts("http_downstream_rq_refused_total", "malformed_body", 2.0)
+        .await;
+    assert_eq!(rig.metric("http_downstream_rq_refused_total", ""), 2.0);
+}
+
+#[tokio::test]
+async fn a_connection_without_streams_is_closed_in_time() {
+    let backend = Backend::saying("x").await;
+    let config = config("", "", &[backend.address]);
+    let rig = Rig::start(&format!(
+        "{config}---\nkind: Defaults\nname: default\nidle_timeout: 30ms\nhead_timeout: 40ms\n"
+    ))
+    .await;
+    // One that never asks, and one that has asked.
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    goes_away(&mut raw, Reason::NO_ERROR).await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    raw.get(1, &GET).await;
+    goes_away(&mut raw, Reason::NO_ERROR).await;
+}
+
+#[tokio::test]
+async fn a_later_head_that_does_not_arrive_ends_the_connection() {
+    let backend = Backend::saying("x").await;
+    let config = config("", "", &[backend.address]);
+    let rig = Rig::start(&format!(
+        "{config}---\nkind: Defaults\nname: default\nidle_timeout: 1h\nhead_timeout: 1s\n"
+    ))
+    .await;
+    let whole = get(5).bytes();
+    let to_be_continued = Frame::new(HEADERS, END_STREAM, 5, &block(&GET)).bytes();
+    let late = [&whole[..whole.len() - 1], &to_be_continued].map(async |begun| {
+        let mut raw = Raw::connect(rig.address("edge")).await;
+        raw.send(&[get(1)]).await;
+        raw.until(DATA).await.unwrap();
+        raw.stream.write_all(begun).await.unwrap();
+        goes_away(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
+    });
+    // One whose head came in two pieces, before theirs, is not taken for late. The answer tells that the first was read.
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    let second = get(3).bytes();
+    let (begun, rest) = second.split_at(12);
+    for piece in [&[&get(1).bytes(), begun].concat(), rest] {
+        raw.stream.write_all(piece).await.unwrap();
+        raw.until(DATA).await.unwrap();
+    }
+    let [one, other] = late;
+    tokio::join!(one, other);
+    raw.send(&[get(5)]).await;
+    assert_eq!(raw.until(HEADERS).await.unwrap().stream, 5);
+    rig.counts("http_downstream_rq_refused_total", "timeout", 2.0)
+        .await;
+}
+
+#[tokio::test]
+async fn a_stream_that_stands_still_is_ended() {
+    let backend = Backend::saying("x").await;
+    let config = config("", "", &[backend.address]);
+    let rig = Rig::start(&format!(
+        "{config}---\nkind: Defaults\nname: default\nstream_idle_timeout: 30ms\n"
+    ))
+    .await;
+    let mut raw = Raw::connect(rig.address("edge")).await;
+    let mut fields = GET.to_vec();
+    fields[0].1 = "POST";
+    // Half a body, and nothing more.
+    raw.send(&[
+        Frame::new(HEADERS, END_HEADERS, 1, &block(&fields)),
+        Frame::new(0, 0, 1, b"half"),
+    ])
+    .await;
+    let head = raw.until(HEADERS).await.unwrap();
+    assert_eq!(head.stream, 1);
+    rig.counts("http_downstream_rq_refused_total", "timeout", 1.0)
+        .await;
+    raw.get(3, &GET).await;
+    assert_eq!(raw.until(HEADERS).await.unwrap().stream, 3);
+}

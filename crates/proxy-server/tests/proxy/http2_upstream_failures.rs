@@ -1,0 +1,228 @@
+//! Upstreams that speak HTTP/2 and fail, say nothing, or far too much.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use h2::server;
+use proxy_server::ProxyOptions;
+use socket2::SockRef;
+use tokio::io::AsyncWriteExt as _;
+use tokio::task::JoinSet;
+
+use crate::harness::{Backend, Rig, config, held_back, ok};
+use crate::http2::{
+    CONTINUATION, Call, Client, DATA, END_HEADERS, END_STREAM, Frame, GET, HEADERS, Raw, SETTINGS,
+    answer, ask, block, packed, say, upstream,
+};
+
+/// More than all buffers between two sockets hold.
+const FLOOD_BYTES: usize = 64 << 20;
+
+/// An upstream that answers the first request on a connection with the first frame, and then sends the other one
+/// as often as it can, without ever reading. How many bytes that were, of all connections.
+async fn flooding(first: Frame, more: Frame) -> (Backend, Arc<AtomicUsize>) {
+    let sent = Arc::new(AtomicUsize::new(0));
+    let counted = sent.clone();
+    let flood = more.bytes().repeat(1000);
+    let backend = Backend::raw(move |stream, _| {
+        let (first, flood, sent) = (first.clone(), flood.clone(), counted.clone());
+        async move {
+            SockRef::from(&stream).set_recv_buffer_size(4096).unwrap();
+            let mut raw = Raw::accept(stream).await;
+            raw.until(HEADERS).await;
+            raw.send(&[first]).await;
+            while raw.stream.write_all(&flood).await.is_ok() {
+                sent.fetch_add(flood.len(), Ordering::Relaxed);
+            }
+        }
+    })
+    .await;
+    (backend, sent)
+}
+
+/// A good upstream beside the other one gets each request in the end.
+async fn serves_beside(flooding: &Backend, route: &str) -> Rig {
+    let good = upstream(server::Builder::new(), |(_, respond): Call, _| async move {
+        say(respond, "x")
+    })
+    .await;
+    let cluster = "http: h2\nbalance: round_robin";
+    let endpoints = [flooding.address, good.address];
+    let rig = Rig::start(&config(route, cluster, &endpoints)).await;
+    for _ in 0..6 {
+        assert_eq!(rig.get("/").await.text(), "x");
+    }
+    rig
+}
+
+#[tokio::test]
+async fn a_head_without_an_end_ends_its_connection() {
+    let status = [(":status", "200")];
+    let begun = Frame::new(HEADERS, 0, 1, &block(&status));
+    let more = Frame::new(CONTINUATION, 0, 1, &block(&[("a", "b")]));
+    let bomb = [block(&status), packed(1000)].concat();
+    let bomb = Frame::new(HEADERS, END_STREAM | END_HEADERS, 1, &bomb);
+    for first in [begun, bomb] {
+        let (backend, sent) = flooding(first, more.clone()).await;
+        let rig = Rig::start(&config("", "http: h2", &[backend.address])).await;
+        let client = Client::connect(rig.address("edge")).await;
+        let refused = client.post(ask("POST", "/"), b"", None).await.unwrap();
+        assert_eq!(refused.status.as_u16(), 502);
+        rig.counts("cluster_upstream_cx_active", "", 0.0).await;
+        assert!(sent.load(Ordering::Relaxed) < FLOOD_BYTES);
+        serves_beside(&backend, "").await;
+    }
+}
+
+/// Each is to be answered, and who does not read the answers is not read either.
+#[tokio::test]
+async fn a_flood_of_settings_is_held_back() {
+    let settings = Frame::new(SETTINGS, 0, 0, &[]);
+    let (backend, sent) = flooding(settings.clone(), settings).await;
+    let retry = "retry: { when: [reset], times: 1, per_try_timeout: 100ms }";
+    let _rig = serves_beside(&backend, retry).await;
+    assert!(held_back(&sent).await < FLOOD_BYTES);
+}
+
+#[tokio::test]
+async fn a_request_that_may_have_had_an_effect_is_sent_once() {
+    let asked = Arc::new(AtomicUsize::new(0));
+    let seen = asked.clone();
+    // Each second request is the end of its connection.
+    let backend = Backend::raw(move |stream, _| {
+        let seen = seen.clone();
+        async move {
+            let mut connection = server::handshake(stream).await.unwrap();
+            while let Some(Ok((_, respond))) = connection.accept().await {
+                if seen.fetch_add(1, Ordering::Relaxed) % 2 == 1 {
+                    return;
+                }
+                say(respond, "x");
+            }
+        }
+    })
+    .await;
+    let rig = Rig::start(&config("", "http: h2", &[backend.address])).await;
+    let client = Client::connect(rig.address("edge")).await;
+    let post = async || {
+        let (response, _) = client.begin(ask("POST", "/"), true).await;
+        answer(response).await.unwrap().status.as_u16()
+    };
+    assert_eq!((post().await, post().await), (200, 502));
+    assert_eq!(asked.load(Ordering::Relaxed), 2);
+    // What does no harm twice goes on: the third one is answered, the fourth on its second try.
+    let get = async || client.get("/").await.status.as_u16();
+    assert_eq!((get().await, get().await), (200, 200));
+    assert_eq!(asked.load(Ordering::Relaxed), 5);
+}
+
+#[tokio::test]
+async fn those_who_wait_in_vain_for_a_connection_on_its_way_go_elsewhere() {
+    let silent = Backend::raw(|stream, _| async move {
+        let _open = stream;
+        pending::<()>().await;
+    })
+    .await;
+    let good = upstream(server::Builder::new(), |(_, respond): Call, _| async move {
+        say(respond, "x")
+    })
+    .await;
+    let cluster = "http: h2\nbalance: round_robin\nconnect_timeout: 300ms";
+    let endpoints = [silent.address, good.address];
+    let rig = Rig::start(&config("", cluster, &endpoints)).await;
+    let client = Client::connect(rig.address("edge")).await;
+    let mut answers = JoinSet::new();
+    for _ in 0..6 {
+        let (response, _) = client.begin(ask("GET", "/"), true).await;
+        answers.spawn(answer(response));
+    }
+    // One was sent to the silent one, which accepted the connection, and waits for its answer.
+    for _ in 0..5 {
+        let answer = answers.join_next().await.unwrap().unwrap().unwrap();
+        assert_eq!((answer.status.as_u16(), answer.text()), (200, "x"));
+    }
+}
+
+/// An upstream that greets and then stands still, as after SIGSTOP.
+async fn frozen() -> Backend {
+    Backend::raw(|stream, _| async move {
+        let _raw = Raw::accept(stream).await;
+        pending::<()>().await;
+    })
+    .await
+}
+
+/// The status of the answer to a PUT with so many bytes.
+async fn put(rig: &Rig, length: usize) -> u16 {
+    let mut client = rig.connect().await;
+    let body = "x".repeat(length);
+    let head = format!("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: {length}\r\n\r\n");
+    client.send(&(head + &body)).await;
+    client.response().await.status
+}
+
+#[tokio::test]
+async fn time_runs_out_for_a_body_that_the_upstream_does_not_take() {
+    let backend = frozen().await;
+    let per_try = "timeout: 1h\n    retry: { when: [reset], per_try_timeout: 100ms }";
+    for (route, most) in [("timeout: 100ms", 70_000), (per_try, 60_000)] {
+        let options = ProxyOptions {
+            workers: 1,
+            ..ProxyOptions::default()
+        };
+        let rig = Rig::start_with(options, &config(route, "http: h2", &[backend.address])).await;
+        // The first two are more than the window of the connection, which leaves none for the third.
+        for length in [most, 10_000, 10] {
+            assert_eq!(put(&rig, length).await, 504, "{route}: {length}");
+        }
+        rig.counts("cluster_upstream_rq_active", "", 0.0).await;
+    }
+}
+
+#[tokio::test]
+async fn the_routes_time_bounds_the_retries_of_a_body_that_is_held_back() {
+    let mut closed = server::Builder::new();
+    closed.initial_window_size(0);
+    let backend = upstream(closed, |(request, respond): Call, _| async move {
+        if request.method() == "GET" {
+            return say(respond, "");
+        }
+        let _open = (request, respond);
+        pending::<()>().await;
+    })
+    .await;
+    let options = ProxyOptions {
+        workers: 1,
+        ..ProxyOptions::default()
+    };
+    let route = "timeout: 500ms\n    retry: { when: [reset], times: 5, per_try_timeout: 400ms }";
+    let rig = Rig::start_with(options, &config(route, "http: h2", &[backend.address])).await;
+    // From now on the window is known.
+    assert_eq!(rig.get("/").await.status, 200);
+    assert_eq!(put(&rig, 10).await, 504);
+    assert!(rig.metric("cluster_upstream_rq_retry_total", "") <= 1.0);
+}
+
+#[tokio::test]
+async fn interim_answers_without_an_end_are_not_all_kept_for_a_client() {
+    const HINTS: usize = 200;
+    let backend = Backend::http(|_| {
+        let link = "x".repeat(8000);
+        let hint = format!("HTTP/1.1 103 Early Hints\r\nlink: {link}\r\n\r\n");
+        [hint.repeat(HINTS).into_bytes(), ok("x")].concat()
+    })
+    .await;
+    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let mut client = Raw::connect(rig.address("edge")).await;
+    client.get(1, &GET).await;
+    let mut heads = 0;
+    loop {
+        match client.next().await.expect("an answer").kind {
+            HEADERS => heads += 1,
+            DATA => break,
+            _ => {}
+        }
+    }
+    assert!((10..HINTS / 4).contains(&heads), "{heads}");
+}

@@ -1,0 +1,96 @@
+//! Long requests whose route or cluster goes, and comes back.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::harness::{Client, Gone, Rig, eventually, fresh_address};
+use crate::listeners::endless;
+
+/// A listener, the hosts `a` and `b` with a cluster of that name each, and the time of a drain. Some are left out.
+fn config(endpoint: SocketAddr, (hosts, clusters): (&[&str], &[&str]), drain: &str) -> String {
+    let mut yaml = format!(
+        "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n\
+         ---\nkind: Defaults\nname: default\naccess_log: json\ndrain_timeout: {drain}\n"
+    );
+    for host in hosts {
+        let to = clusters.iter().find(|it| *it == host).unwrap_or(&"other");
+        let routes = format!("[{{ to: {to}, timeout: 0s }}]");
+        yaml +=
+            &format!("---\nkind: VirtualHost\nname: {host}\ndomains: [{host}]\nroutes: {routes}\n");
+    }
+    for name in clusters.iter().chain(&["other"]) {
+        yaml += &format!("---\nkind: Cluster\nname: {name}\nendpoints: [\"{endpoint}\"]\n");
+    }
+    yaml
+}
+
+const BOTH: &[&str] = &["a", "b"];
+
+async fn ask(rig: &Rig, client: &mut Client, host: &str) {
+    let before = rig.metric("cluster_upstream_rq_total", "");
+    client
+        .send(&format!("GET / HTTP/1.1\r\nhost: {host}\r\n\r\n"))
+        .await;
+    rig.counts("cluster_upstream_rq_total", "", before + 1.0)
+        .await;
+}
+
+#[tokio::test]
+async fn a_request_ends_in_time_when_its_route_or_cluster_is_gone_unless_that_comes_back() {
+    let backend = endless().await;
+    let no_host = |left| (left, BOTH);
+    let no_cluster = |left| (BOTH, left);
+    for leaving in [&no_host as &dyn Fn(_) -> _, &no_cluster] {
+        let mut rig = Rig::start(&config(backend.address, (BOTH, BOTH), "1h")).await;
+        let (mut long, mut witness) = (rig.connect().await, rig.connect().await);
+        ask(&rig, &mut long, "a").await;
+        ask(&rig, &mut witness, "b").await;
+        rig.apply(&config(backend.address, leaving(&["b"][..]), "3s"))
+            .await;
+        // Requests hear of changes twice a second.
+        sleep(Duration::from_millis(700)).await;
+        // The drain of the other one begins later, and nothing calls it off.
+        rig.apply(&config(backend.address, leaving(&["a"][..]), "3s"))
+            .await;
+        assert_eq!(witness.response().await.status, 503);
+        rig.counts("http_downstream_rq_active", "", 1.0).await;
+        rig.apply(&config(backend.address, leaving(&[][..]), "20ms"))
+            .await;
+        assert_eq!(long.response().await.status, 503);
+    }
+}
+
+#[tokio::test]
+async fn a_request_from_during_a_drain_that_is_called_off_ends_with_its_cluster() {
+    let backend = endless().await;
+    let here = config(backend.address, (BOTH, BOTH), "1h");
+    let mut rig = Rig::start(&here).await;
+    let mut client = rig.connect().await;
+    // A connection with a head on its way is not idle.
+    client.send("GET / HTTP/1.1\r\n").await;
+    rig.counts("http_downstream_cx_active", "", 1.0).await;
+    rig.apply(&here.replace("EDGE", &fresh_address().to_string()))
+        .await;
+    client.send("host: a\r\n\r\n").await;
+    rig.counts("cluster_upstream_rq_total", "", 1.0).await;
+    rig.apply(&here).await;
+    rig.apply(&config(backend.address, (BOTH, &["b"]), "20ms"))
+        .await;
+    assert_eq!(client.response().await.status, 503);
+}
+
+#[tokio::test]
+async fn a_request_that_waits_for_a_connection_is_drained_too() {
+    let silent = Gone::new().await;
+    let yaml = |hosts| config(silent.address, (hosts, BOTH), "20ms\nconnect_timeout: 1h");
+    let mut rig = Rig::start(&yaml(BOTH)).await;
+    let mut client = rig.connect().await;
+    client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    rig.counts("cluster_upstream_cx_total", "", 1.0).await;
+    rig.apply(&yaml(&["b"])).await;
+    assert_eq!(client.response().await.status, 503);
+    eventually("a line", || rig.log.lines().len() == 1).await;
+    assert_eq!(rig.log.lines()[0]["flags"], "LC");
+}
