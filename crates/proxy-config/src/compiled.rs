@@ -13,30 +13,36 @@ use model::ConfigRevision;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use crate::action::{Action, Asked, HostChange, PathChange, Redirect, Respond, Rewrite};
-pub use crate::balance::{Balance, HashOn, HashPolicy, NewCookie, SlowStart};
-pub use crate::clients::{ClientTimes, Clients};
-pub use crate::clusters::{ClusterChange, Clusters};
-pub use crate::connections::{ConnectionKeepalive, Connections, TcpKeepalive};
-pub use crate::header::{HeaderChange, HeaderChanges, HeaderTemplate, Variable};
-pub use crate::mirror::Mirror;
-pub use crate::origin::{Lookup, Origin, Source};
-pub use crate::outlier::{FailurePercentage, Outlier, SuccessRate};
-pub use crate::path::{EscapedSlashes, UrlRules};
-pub use crate::probe::{Probe, ProbeKind};
-pub use crate::proxy_protocol::{Introductions, ProxyProtocol, ProxyProtocolVersion};
-pub use crate::resource::Percent;
-pub use crate::retry::{AnswerVerdict, BackOff, GrpcStatuses, RetryAnswers, RetryOn, RetryPolicy};
-pub use crate::rewrite::RewriteFault;
-pub use crate::router::{RouteMatch, Router};
-pub use crate::sni::{TlsAsked, TlsRoute, TlsRoutes};
-pub use crate::subset::{Labels, SubsetFallback, Subsets};
-pub use crate::tls::{
+pub use crate::kind::cluster::discovery::{Lookup, Origin, Source};
+pub use crate::kind::listener::clients::{ClientTimes, Clients};
+pub use crate::kind::listener::passthrough::compiled::{TlsAsked, TlsRoute, TlsRoutes};
+pub use crate::kind::virtual_host::route::action::compiled::{
+    Action, Asked, HostChange, PathChange, Redirect, Respond, Rewrite,
+};
+pub use crate::kind::virtual_host::route::mirror::compiled::Mirror;
+pub use crate::kind::virtual_host::router::{RouteMatch, Router};
+pub use crate::pipeline::clusters::{ClusterChange, Clusters};
+pub use crate::policy::balance::compiled::{Balance, HashOn, HashPolicy, NewCookie, SlowStart};
+pub use crate::policy::connections::compiled::{ConnectionKeepalive, Connections, TcpKeepalive};
+pub use crate::policy::headers::compiled::{HeaderChange, HeaderChanges, HeaderTemplate, Variable};
+pub use crate::policy::health_check::compiled::{Probe, ProbeKind};
+pub use crate::policy::outlier::compiled::{FailurePercentage, Outlier, SuccessRate};
+pub use crate::policy::proxy_protocol::compiled::{
+    Introductions, ProxyProtocol, ProxyProtocolVersion,
+};
+pub use crate::policy::retry::compiled::{
+    AnswerVerdict, BackOff, GrpcStatuses, RetryAnswers, RetryOn, RetryPolicy,
+};
+pub use crate::policy::rewrite::RewriteFault;
+pub use crate::policy::subset::compiled::{Labels, SubsetFallback, Subsets};
+pub use crate::policy::tls::compiled::{
     CaSource, CertificateSource, ClientCertificate, ClusterTls, ForwardedClientCert, ListenerTls,
     TlsVersion,
 };
-pub use crate::upgrade::Upgrades;
-pub use crate::upstream_http::{HttpOptions, TunnelLimits, UpstreamHttp};
+pub use crate::policy::upgrade::Upgrades;
+pub use crate::policy::upstream_http::{HttpOptions, TunnelLimits, UpstreamHttp};
+pub use crate::resource::Percent;
+pub use crate::value::path::{EscapedSlashes, UrlRules};
 
 /// A resource's name within its kind. Shown as `name` in namespace `default`, else
 /// `namespace/name`.

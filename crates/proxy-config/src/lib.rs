@@ -3,88 +3,57 @@
 //!
 //! Pure: no I/O, no clock, no randomness. Never decides when a config comes into force.
 
-mod action;
-mod assemble;
-mod balance;
-mod clients;
-mod clusters;
-mod compile;
 pub mod compiled;
-mod connections;
-mod decimal;
-mod decode;
-mod diff;
-mod expect;
-mod explain;
-mod fault;
+mod diagnostic;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-mod graph;
-mod header;
-mod host;
-mod link;
-mod mirror;
-mod origin;
-mod outlier;
-mod parse;
-mod path;
-mod pattern;
-mod probe;
-mod proxy_protocol;
+mod inspect;
+mod kind;
+mod matching;
+mod pipeline;
+mod policy;
 mod registration;
 pub mod resource;
-mod retry;
-mod rewrite;
-mod router;
-mod schema;
-mod set;
-mod since;
-mod sni;
-mod subset;
-mod tls;
-mod tree;
-mod units;
-mod upgrade;
-mod upstream_http;
-mod words;
-mod written;
+mod syntax;
+mod validation;
+mod value;
 
-pub use compile::{Checked, Compiled, RESOURCES_MAX, check, compile};
-pub use diff::{ListenerDiff, diff};
-pub use explain::{
+pub use diagnostic::{Fault, Location};
+pub use inspect::explain::{
     Ask, AskFault, Chosen, EndpointHealth, ExplainedClients, ExplainedEjection, ExplainedEndpoint,
     ExplainedHeaders, ExplainedHost, ExplainedListener, ExplainedRetry, ExplainedTarget,
     ExplainedTls, Explanation, Hashable, HashedTo, Live, TriedRoute, Verdict, explain,
     explain_live,
 };
-pub use fault::{Fault, Location};
-pub use graph::{Graph, GraphEdge, GraphNode, GraphNodeKind, graph, graph_with};
-pub use header::{HeaderChange, HeaderChanges, HeaderTemplate, Variable};
-pub use host::{Authority, Domain, HostFault, normalize_host, split_host};
-pub use origin::ENDPOINTS_MAX;
-pub use parse::{
+pub use inspect::graph::{Graph, GraphEdge, GraphNode, GraphNodeKind, graph, graph_with};
+pub use kind::cluster::discovery::ENDPOINTS_MAX;
+pub use kind::virtual_host::router::{
+    Conditions, HeaderCondition, HeaderList, Headers, Mismatch, PathCondition, QueryCondition,
+    RequestView, RouteMatch, Router, ValueCondition, VirtualHost, first_scheme,
+};
+pub use pipeline::compile::{Checked, Compiled, RESOURCES_MAX, check, compile};
+pub use pipeline::diff::{ListenerDiff, diff};
+pub use pipeline::parse::{
     decode_text, parse_documents, parse_put, parse_settings, parse_sources, parse_value,
 };
-pub use path::{EscapedSlashes, PathFault, RequestPath, normalize_path};
-pub use pattern::{PathTemplate, Pattern};
+pub use pipeline::schema::json_schema;
+pub use pipeline::set::{Change, ConfigSet};
+pub use pipeline::since::newer_than;
+pub use policy::headers::compiled::{HeaderChange, HeaderChanges, HeaderTemplate, Variable};
+pub use policy::rewrite::{RewriteFault, SearchPattern, TemplateText};
+pub use policy::tls::compiled::Fingerprint;
 pub use registration::{
     REGISTRATION_BYTES_MAX, Registration, Registry, canonical_registration, check_registration,
 };
 pub use resource::{Kind, ParseKindError, RESOURCE_BYTES_MAX, Resource, ResourceId};
-pub use rewrite::{RewriteFault, SearchPattern, TemplateText};
-pub use router::{
-    Conditions, HeaderCondition, HeaderList, Headers, Mismatch, PathCondition, QueryCondition,
-    RequestView, RouteMatch, Router, ValueCondition, VirtualHost, first_scheme,
-};
-pub use schema::json_schema;
-pub use set::{Change, ConfigSet};
-pub use since::newer_than;
-pub use tls::Fingerprint;
-pub use tree::INPUT_BYTES_MAX;
-pub use units::{Size, Time, UnitFault, parse_duration};
-pub use words::{
+pub use syntax::locate::Written;
+pub use syntax::tree::INPUT_BYTES_MAX;
+pub use value::host::{Authority, Domain, HostFault, normalize_host, split_host};
+pub use value::path::{EscapedSlashes, PathFault, RequestPath, normalize_path};
+pub use value::pattern::{PathTemplate, Pattern};
+pub use value::units::{Size, Time, UnitFault, parse_duration};
+pub use value::{
     Address, AlpnName, Bind, CertificatePem, DEFAULT_NAMESPACE, DnsName, FilePath, GrpcName,
     HeaderName, HeaderText, HostPort, Method, Name, Network, PathText, PrivateKey, ProbePath,
     Reference, ServerName, SubjectName, TrustedCa, UpgradeName, WordFault,
 };
-pub use written::Written;

@@ -12,14 +12,14 @@ use imbl::OrdMap;
 use model::ENDPOINT_PREFIX;
 use serde::{Deserialize, Serialize};
 
-use crate::assemble::labels;
 use crate::compiled::{Endpoint, ResourceName, Source};
-use crate::fault::Fault;
-use crate::host::normalize_host;
-use crate::origin::PRIORITY_MAX;
-use crate::parse::{decode_text, parse_settings};
-use crate::set::Change;
-use crate::words::{Address, Name};
+use crate::diagnostic::Fault;
+use crate::kind::cluster::discovery::PRIORITY_MAX;
+use crate::pipeline::assemble::labels;
+use crate::pipeline::parse::{decode_text, parse_settings};
+use crate::pipeline::set::Change;
+use crate::value::host::normalize_host;
+use crate::value::{Address, Name};
 
 /// A value has at most so many bytes: what a proxy keeps of each of thousands of endpoints.
 pub const REGISTRATION_BYTES_MAX: usize = 16 * 1024;

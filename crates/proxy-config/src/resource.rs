@@ -3,27 +3,6 @@
 //! Owns identity (kind, namespace, name and the key made of them), what all kinds have in common,
 //! and the canonical JSON. Never looks at a second resource: that is `link`.
 
-mod action;
-mod cluster;
-mod connections;
-mod defaults;
-mod hash;
-mod headers;
-mod listener;
-mod matching;
-mod mirror;
-mod outlier;
-mod probe;
-mod proxy_protocol;
-mod retry;
-mod secret;
-pub(crate) mod selector;
-mod server_names;
-mod subsets;
-mod targets;
-mod tls;
-mod virtual_host;
-
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
@@ -34,34 +13,38 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::compiled::ResourceName;
-use crate::fault::{Location, suggest};
-use crate::words::{Name, PrivateKey};
+use crate::diagnostic::{Location, suggest};
+use crate::value::{Name, PrivateKey};
 
-pub use action::{RedirectSpec, RegexRewriteSpec, RespondSpec, RewriteSpec, Scheme};
-pub use cluster::{ClusterSpec, EndpointSpec, LimitsSpec, SlowStartSpec};
-pub use connections::{ConnectionKeepaliveSpec, ConnectionsSpec, TcpKeepaliveSpec};
-pub use defaults::DefaultsSpec;
-pub use hash::{CookieName, CookieSpec, HashSpec};
-pub use headers::{HeaderEditsSpec, HeadersSpec};
-pub use listener::{ListenerProtocol, ListenerSpec};
-pub use matching::{HeaderSpec, QuerySpec};
-pub use mirror::{MirrorSpec, Percent};
-pub use outlier::OutlierSpec;
-pub use probe::ProbeSpec;
-pub use proxy_protocol::{ProxyProtocolFields, ProxyProtocolSpec};
-pub use retry::{BackOffSpec, RetrySpec, RetryWord};
-pub use secret::SecretSpec;
-pub(crate) use secret::SecretUse;
-pub use selector::NodeSelector;
-pub use server_names::{TlsMatchSpec, TlsRouteSpec};
-pub use subsets::{FallbackWord, SubsetsSpec};
-pub use targets::{Target, Targets};
-pub(crate) use tls::NamedSecret;
-pub use tls::{
+pub use crate::kind::cluster::split::{Target, Targets};
+pub use crate::kind::cluster::{ClusterSpec, EndpointSpec, LimitsSpec, SlowStartSpec};
+pub use crate::kind::defaults::DefaultsSpec;
+pub use crate::kind::listener::passthrough::spec::{TlsMatchSpec, TlsRouteSpec};
+pub use crate::kind::listener::{ListenerProtocol, ListenerSpec};
+pub use crate::kind::secret::SecretSpec;
+pub(crate) use crate::kind::secret::SecretUse;
+pub use crate::kind::virtual_host::route::action::spec::{
+    RedirectSpec, RegexRewriteSpec, RespondSpec, RewriteSpec, Scheme,
+};
+pub use crate::kind::virtual_host::route::mirror::spec::{MirrorSpec, Percent};
+pub use crate::kind::virtual_host::{Expectation, MatchSpec, RouteSpec, VirtualHostSpec};
+pub use crate::matching::spec::{HeaderSpec, QuerySpec};
+pub use crate::policy::connections::spec::{
+    ConnectionKeepaliveSpec, ConnectionsSpec, TcpKeepaliveSpec,
+};
+pub use crate::policy::hash::{CookieName, CookieSpec, HashSpec};
+pub use crate::policy::headers::spec::{HeaderEditsSpec, HeadersSpec};
+pub use crate::policy::health_check::spec::ProbeSpec;
+pub use crate::policy::outlier::spec::OutlierSpec;
+pub use crate::policy::proxy_protocol::spec::{ProxyProtocolFields, ProxyProtocolSpec};
+pub use crate::policy::retry::spec::{BackOffSpec, RetrySpec, RetryWord};
+pub use crate::policy::subset::spec::{FallbackWord, SubsetsSpec};
+pub(crate) use crate::policy::tls::spec::NamedSecret;
+pub use crate::policy::tls::spec::{
     CertificateFiles, CertificateSpec, ClientCertificateMode, ClientCertificateSpec,
     ClusterTlsSpec, ListenerTlsSpec, TlsMode,
 };
-pub use virtual_host::{Expectation, MatchSpec, RouteSpec, VirtualHostSpec};
+pub use crate::value::selector::NodeSelector;
 
 /// The version of the stored form.
 pub(crate) const SCHEMA: u32 = 1;
@@ -346,6 +329,6 @@ impl Resource {
     }
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

@@ -6,14 +6,13 @@
 mod balancing;
 mod compiling;
 mod connections;
-mod datagrams;
+mod dns_endpoints;
 mod examples;
 mod explaining;
 mod headers;
 mod http_options;
 mod linking;
 mod mirroring;
-mod names;
 mod outliers;
 mod passthrough;
 mod reference;
@@ -21,6 +20,7 @@ mod retrying;
 mod rewriting;
 mod subsets;
 mod tls;
+mod udp;
 mod upgrades;
 
 use std::collections::BTreeMap;

@@ -1,0 +1,6 @@
+//! Route actions.
+
+pub(crate) mod compile;
+pub(crate) mod compiled;
+pub(crate) mod spec;
+pub(crate) mod validate;

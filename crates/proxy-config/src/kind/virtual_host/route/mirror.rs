@@ -1,0 +1,4 @@
+//! Request mirroring.
+
+pub(crate) mod compiled;
+pub(crate) mod spec;

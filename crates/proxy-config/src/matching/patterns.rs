@@ -1,0 +1,275 @@
+//! Many regular expressions, of which a text has to be tried with few.
+//!
+//! Owns that one pass over a text finds them: each by the literal in it that it shares with the fewest others,
+//! after Russ Cox, "Regular Expression Matching in the Wild" (`FilteredRE2`). Many that share theirs, or have
+//! none, are tried as one. Never decides what a match means.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aho_corasick::{AhoCorasick, AhoCorasickKind};
+use regex::bytes::{RegexSet, RegexSetBuilder};
+
+use super::bucket::{Bucket, Search, Which};
+use super::value::ValueCondition;
+use crate::kind::virtual_host::router::HashMap;
+use crate::value::pattern::{PATTERN_SIZE_MAX, literals};
+
+/// Fewer expressions are all candidates.
+const MANY: usize = 4;
+/// Of a longer literal a piece is looked for: so many literals at most then end at one byte of a text.
+const LITERAL_BYTES_MAX: usize = 16;
+/// The most memory of a set. More expressions than have room in it are several sets.
+const SET_SIZE_MAX: usize = 64 * PATTERN_SIZE_MAX;
+/// A text may make a set forget what it knows of others over and over, and then each byte costs as many
+/// steps as there are expressions. For longer ones all of a set are candidates.
+const TEXT_BYTES_MAX: usize = 1024;
+
+/// Routes by a regular expression that they have.
+#[derive(Debug, Default)]
+pub(crate) struct Patterns {
+    buckets: Vec<(ValueCondition, Bucket)>,
+    /// Their expressions, until all are there.
+    texts: Vec<Box<str>>,
+    /// Where they are many. Most are not, and there are many places.
+    index: Option<Box<Index>>,
+}
+
+#[derive(Debug)]
+struct Index {
+    /// Finds the numbers of groups, whatever the case.
+    literals: AhoCorasick,
+    groups: Vec<Group>,
+    without_literal: Group,
+}
+
+/// Expressions that no literal tells apart.
+#[derive(Debug)]
+struct Group {
+    /// The numbers of their buckets.
+    members: Vec<usize>,
+    /// All of them in that order, where they are many.
+    sets: Vec<RegexSet>,
+}
+
+impl Patterns {
+    /// Takes the routes with this demand, which `text` says as an expression.
+    pub(crate) fn push(
+        &mut self,
+        text: impl Into<Box<str>>,
+        demand: ValueCondition,
+        bucket: Bucket,
+    ) {
+        self.buckets.push((demand, bucket));
+        self.texts.push(text.into());
+    }
+
+    /// Makes the index, when all are there.
+    pub(crate) fn complete(&mut self) {
+        let texts = std::mem::take(&mut self.texts);
+        if texts.len() >= MANY {
+            self.index = Index::new(&texts, SET_SIZE_MAX).map(Box::new);
+        }
+    }
+
+    /// Tries the routes whose expression matches.
+    pub(crate) fn search(&self, text: &str, search: &mut Search<'_>) {
+        let is_any = search.which == Which::Placed;
+        let mut visit = |at: usize| {
+            let (demand, bucket) = &self.buckets[at];
+            if bucket.is_before(search) && (is_any || demand.holds(text)) {
+                bucket.search(search);
+            }
+        };
+        match &self.index {
+            Some(index) if !is_any => index.candidates(text, &mut visit),
+            _ => (0..self.buckets.len()).for_each(visit),
+        }
+    }
+}
+
+impl Index {
+    /// `None` if the literals are more than can be numbered.
+    fn new(texts: &[Box<str>], set_size_max: usize) -> Option<Self> {
+        let literals: Vec<_> = texts.iter().map(|text| literals(text)).collect();
+        let literals: Vec<_> = literals.iter().map(|own| pieces(own)).collect();
+        let mut sharing = HashMap::default();
+        for literal in literals.iter().flatten() {
+            *sharing.entry(literal).or_insert(0) += 1;
+        }
+        let mut members = BTreeMap::<_, Vec<_>>::new();
+        for (at, own) in literals.iter().enumerate() {
+            // A longer one is less often there by chance.
+            let cost = |one: &&&[u8]| (sharing[one], std::cmp::Reverse(one.len()));
+            let rarest = own.iter().min_by_key(cost);
+            members.entry(rarest).or_default().push(at);
+        }
+        let group = |members| Group::new(members, texts, set_size_max);
+        let without_literal = group(members.remove(&None).unwrap_or_default());
+        let literals = AhoCorasick::builder()
+            .ascii_case_insensitive(true)
+            // A DFA takes up to a thousand times the size of its literals.
+            .kind(Some(AhoCorasickKind::ContiguousNFA))
+            .build(members.keys().flatten());
+        Some(Self {
+            literals: literals.ok()?,
+            groups: members.into_values().map(group).collect(),
+            without_literal,
+        })
+    }
+
+    /// Visits each expression that matches, and few others.
+    fn candidates(&self, text: &str, visit: &mut dyn FnMut(usize)) {
+        self.without_literal.candidates(text, visit);
+        let mut seen = BTreeSet::new();
+        for found in self.literals.find_overlapping_iter(text) {
+            if seen.insert(found.pattern()) {
+                self.groups[found.pattern().as_usize()].candidates(text, visit);
+            }
+        }
+    }
+}
+
+/// All that could be looked for of these literals.
+fn pieces(literals: &[Vec<u8>]) -> BTreeSet<&[u8]> {
+    let all = literals.iter();
+    all.flat_map(|one| one.windows(one.len().min(LITERAL_BYTES_MAX)))
+        .collect()
+}
+
+impl Group {
+    fn new(members: Vec<usize>, texts: &[Box<str>], size_max: usize) -> Self {
+        let own: Vec<_> = members.iter().map(|at| &*texts[*at]).collect();
+        let size = size_max.min(own.len() * PATTERN_SIZE_MAX);
+        let sets = (own.len() >= MANY).then(|| sets(&own, size));
+        Self {
+            members,
+            sets: sets.flatten().unwrap_or_default(),
+        }
+    }
+
+    fn candidates(&self, text: &str, visit: &mut dyn FnMut(usize)) {
+        if self.sets.is_empty() || text.len() > TEXT_BYTES_MAX {
+            return self.members.iter().copied().for_each(visit);
+        }
+        let mut members = &self.members[..];
+        for set in &self.sets {
+            for at in set.matches(text.as_bytes()) {
+                visit(members[at]);
+            }
+            members = &members[set.len()..];
+        }
+    }
+}
+
+/// As few sets of these expressions as have room, by halves; `None` if one alone has none.
+fn sets(texts: &[&str], size: usize) -> Option<Vec<RegexSet>> {
+    let set = RegexSetBuilder::new(texts)
+        .unicode(false)
+        .size_limit(size)
+        .dfa_size_limit(size)
+        .build();
+    if let Ok(set) = set {
+        return Some(vec![set]);
+    }
+    let (first, second) = texts.split_at(texts.len() / 2);
+    if first.is_empty() {
+        return None;
+    }
+    let mut all = sets(first, size)?;
+    all.extend(sets(second, size)?);
+    Some(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::value::pattern::Pattern;
+
+    fn candidates(index: &Index, text: &str) -> Vec<usize> {
+        let mut found = Vec::new();
+        index.candidates(text, &mut |at| found.push(at));
+        found
+    }
+
+    #[test]
+    fn what_has_no_room_in_one_set_is_found_in_several() {
+        let texts = (0..40).map(|at| format!("^[xy]{{{}}}$", 50 + at).into());
+        let index = Index::new(&texts.collect::<Vec<_>>(), 16 * 1024).unwrap();
+        let count = index.without_literal.sets.len();
+        assert!(count > 2, "{count}");
+        for at in [0, 17, 39] {
+            assert_eq!(candidates(&index, &"x".repeat(50 + at)), [at]);
+        }
+        assert!(sets(&["a"], 10).is_none());
+    }
+
+    #[test]
+    fn a_long_text_is_tried_with_those_whose_rarest_literal_it_has() {
+        let texts = (0..500).map(|at| format!("(?i).*tenant=[a-z]+(-t{at};)+.*").into());
+        let index = Index::new(&texts.collect::<Vec<_>>(), SET_SIZE_MAX).unwrap();
+        let cookies = "tenant=x; ".repeat(TEXT_BYTES_MAX);
+        assert!(candidates(&index, &cookies).is_empty());
+        let text = format!("{cookies}Tenant=x-T417;-t417;");
+        assert_eq!(candidates(&index, &text), [417]);
+    }
+
+    #[test]
+    fn long_literals_that_lie_in_each_other_take_little_room_and_are_told_apart() {
+        let nested = (1..60).map(|length| "a".repeat(length));
+        let long = (0..20).map(|at| format!("{0}-{at}-{0}", "a".repeat(500)));
+        let texts: Vec<_> = long.chain(nested).map(Box::from).collect();
+        let index = Index::new(&texts, SET_SIZE_MAX).unwrap();
+        let bytes = index.literals.memory_usage();
+        assert!(bytes < 100_000, "{bytes}");
+        let found = candidates(&index, &texts[17]);
+        assert!(found.into_iter().filter(|at| *at < 20).eq([17]));
+    }
+
+    fn expression() -> impl Strategy<Value = Pattern> {
+        let parts = [
+            "a",
+            "b",
+            "A",
+            "é",
+            "ab",
+            "(ab)",
+            "(?i:a)",
+            "(?i:bA)",
+            "[Ab]",
+            "[aA]",
+            "(a|b)",
+            "a|b",
+            "b?",
+            "(ab)*",
+            "(ba)+",
+            "a{2}",
+            "(a.b)",
+            ".*",
+            r"\b",
+            "(?u:(?i)é)",
+        ];
+        let parts = prop::collection::vec(prop::sample::select(parts.to_vec()), 0..4);
+        parts.prop_map(|parts| parts.concat().parse().unwrap())
+    }
+
+    proptest! {
+        #[test]
+        fn every_expression_that_matches_is_a_candidate_once(
+            patterns in prop::collection::vec(expression(), 1..16),
+            texts in prop::collection::vec("[abABéÉ]{0,4}", 64),
+        ) {
+            let wholes: Vec<_> = patterns.iter().map(|one| one.whole().into()).collect();
+            let index = Index::new(&wholes, SET_SIZE_MAX).unwrap();
+            for text in texts {
+                let matches = |at: &usize| patterns[*at].matches(&text);
+                let mut found = candidates(&index, &text);
+                found.retain(matches);
+                found.sort_unstable();
+                let all: Vec<_> = (0..patterns.len()).filter(matches).collect();
+                prop_assert_eq!(found, all, "{}", text);
+            }
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! The index over a virtual host's routes: a tree of path segments whose nodes hold candidates.
+//!
+//! Owns that the first matching route wins at a cost that follows the request: one step per path
+//! segment, and per step only the routes with that very path, of which many are found by what they
+//! demand (`bucket`). At a template's variable the tree is followed two ways, and
+//! no template has many. Regular expressions wait where the segments that they surely begin with end;
+//! where they are many, few of them are tried (`patterns`). Never decides what a condition
+//! means.
+
+use std::collections::BTreeMap;
+
+use super::bucket::{Bucket, Search, Which, Within};
+use super::patterns::Patterns;
+use super::value::{ValueCondition, encoded};
+use crate::kind::virtual_host::router::{
+    Conditions, HashMap, HeaderList, PathCondition, RequestView,
+};
+use crate::value::pattern::{Pattern, Segment, split_segment};
+
+/// What the routes of one virtual host match, and the index over it. Where they lead is not in it.
+#[derive(Debug)]
+pub(crate) struct RouteTable {
+    /// By the number of the route.
+    conditions: Box<[Conditions]>,
+    /// The candidates for every path.
+    any: Bucket,
+    /// Regular expressions of which no segment is sure.
+    loose: Patterns,
+    /// The tree; the first node is `/`.
+    nodes: Vec<Node>,
+}
+
+/// One path segment, as reached from the root.
+#[derive(Debug, Default)]
+struct Node {
+    /// Routes whose prefix ends here. Most nodes have one of the three.
+    prefix: Option<Box<Bucket>>,
+    /// Routes whose exact path, or template, ends here.
+    exact: Option<Box<Bucket>>,
+    /// Routes whose template takes all that is left.
+    rest: Option<Box<Bucket>>,
+    /// Routes whose regular expression begins with the segments up to here, if any.
+    regexes: Option<Box<Patterns>>,
+    children: HashMap<Box<str>, u32>,
+    /// The child for a template's variable.
+    variable: Option<u32>,
+}
+
+impl RouteTable {
+    pub(crate) fn new(conditions: Vec<Conditions>) -> Self {
+        let mut table = Self {
+            conditions: conditions.into(),
+            any: Bucket::default(),
+            loose: Patterns::default(),
+            nodes: vec![Node::default()],
+        };
+        let mut expressions = BTreeMap::new();
+        for (index, conditions) in table.conditions.iter().enumerate() {
+            let at = u32::try_from(index).expect("a document cannot hold 2^32 routes");
+            match &conditions.path {
+                PathCondition::Any => table.any.push(at),
+                PathCondition::Prefix(prefix) => {
+                    let node = grow(&mut table.nodes, prefix.trim_end_matches('/'));
+                    node.prefix.get_or_insert_default().push(at);
+                }
+                PathCondition::Exact(path) => {
+                    let node = grow(&mut table.nodes, path);
+                    node.exact.get_or_insert_default().push(at);
+                }
+                PathCondition::Template(template) => {
+                    let (node, is_rest) = grow_template(&mut table.nodes, template.segments());
+                    let bucket = if is_rest {
+                        &mut node.rest
+                    } else {
+                        &mut node.exact
+                    };
+                    bucket.get_or_insert_default().push(at);
+                }
+                PathCondition::Regex(pattern) => {
+                    let same = expressions.entry(pattern.whole());
+                    same.or_insert_with(|| (pattern, Bucket::default()))
+                        .1
+                        .push(at);
+                }
+            }
+        }
+        let within = Within {
+            conditions: &table.conditions,
+            known: &[],
+        };
+        for (text, (pattern, mut bucket)) in expressions {
+            bucket.complete(within);
+            let place = match pattern.head() {
+                Some(head) => grow(&mut table.nodes, head).regexes.get_or_insert_default(),
+                None => &mut table.loose,
+            };
+            place.push(text, ValueCondition::Regex(Pattern::clone(pattern)), bucket);
+        }
+        table.loose.complete();
+        table.any.complete(within);
+        for node in &mut table.nodes {
+            let buckets = [&mut node.prefix, &mut node.exact, &mut node.rest];
+            for bucket in buckets.into_iter().flatten() {
+                bucket.complete(within);
+            }
+            if let Some(regexes) = &mut node.regexes {
+                regexes.complete();
+            }
+        }
+        // An allocator may leave a block that shrinks as it is.
+        let mut nodes = Vec::with_capacity(table.nodes.len());
+        nodes.append(&mut table.nodes);
+        table.nodes = nodes;
+        table
+    }
+
+    pub(crate) fn conditions(&self) -> &[Conditions] {
+        &self.conditions
+    }
+
+    /// The index of the first route whose conditions hold.
+    pub(crate) fn find(&self, request: &RequestView<'_>) -> Option<usize> {
+        let takes = |route: &Conditions| route.check_beyond_path(request).is_ok();
+        self.first(request, Which::Matching, self.conditions.len(), takes)
+    }
+
+    /// See [`crate::kind::virtual_host::router::VirtualHost::unreachable`]. A route that covers another one matches the plainest
+    /// request of it, so only the candidates for that request are looked at.
+    pub(crate) fn unreachable(&self) -> Vec<(usize, usize)> {
+        let mut found = Vec::new();
+        for (index, conditions) in self.conditions.iter().enumerate() {
+            let mut headers = BTreeMap::<&str, &str>::new();
+            for header in &conditions.headers {
+                let value = headers.entry(&header.name).or_default();
+                *value = header.exact().unwrap_or_default().max(value);
+            }
+            let headers: HeaderList = headers.into_iter().collect();
+            let path = match &conditions.path {
+                PathCondition::Any => "*".to_owned(),
+                PathCondition::Prefix(path) | PathCondition::Exact(path) => path.to_string(),
+                PathCondition::Template(template) => template.example(),
+                PathCondition::Regex(pattern) => match pattern.head() {
+                    Some(head) => format!("{head}/"),
+                    None => "*".to_owned(),
+                },
+            };
+            // Of several values the first one counts.
+            let (exact, loose): (Vec<_>, _) = conditions
+                .query
+                .iter()
+                .map(|one| (&one.name, one.value.exact()))
+                .partition(|(_, exact)| exact.is_some());
+            let query = exact.into_iter().chain::<Vec<_>>(loose);
+            let query = query.map(|(name, exact)| encoded(name, exact.unwrap_or_default()));
+            let query = query.collect::<Vec<_>>().join("&");
+            let method = conditions.methods.first().map_or("", |method| &**method);
+            let request = RequestView {
+                host: "",
+                path: &path,
+                query: &query,
+                method,
+                headers: &headers,
+            };
+            let by = self.first(&request, Which::Placed, index, |by| by.covers(conditions));
+            found.extend(by.map(|by| (index, by)));
+        }
+        found
+    }
+
+    /// Of the routes before `end` whose path condition holds, the first one that `takes` the request.
+    fn first(
+        &self,
+        request: &RequestView<'_>,
+        which: Which,
+        end: usize,
+        mut takes: impl FnMut(&Conditions) -> bool,
+    ) -> Option<usize> {
+        let search = &mut Search {
+            request,
+            which,
+            takes: &mut |route| takes(&self.conditions[route as usize]),
+            before: u32::try_from(end).expect("a document cannot hold 2^32 routes"),
+        };
+        self.any.search(search);
+        self.loose.search(request.path, search);
+        if let Some(rest) = request.path.strip_prefix('/') {
+            self.descend(0, Some(rest), search);
+        }
+        Some(search.before as usize).filter(|found| *found < end)
+    }
+
+    /// Tries what lies at a node and below it on the way of the path of which `rest` is left.
+    /// Calls itself once for each variable on the way, of which no template has many.
+    fn descend(&self, at: u32, mut rest: Option<&str>, search: &mut Search<'_>) {
+        let mut node = &self.nodes[at as usize];
+        loop {
+            if let Some(bucket) = &node.prefix {
+                bucket.search(search);
+            }
+            if let Some(regexes) = &node.regexes {
+                regexes.search(search.request.path, search);
+            }
+            let Some(left) = rest else {
+                if let Some(bucket) = &node.exact {
+                    bucket.search(search);
+                }
+                return;
+            };
+            if let Some(bucket) = node.rest.as_ref().filter(|_| !left.is_empty()) {
+                bucket.search(search);
+            }
+            let (segment, after) = split_segment(left);
+            if let Some(variable) = node.variable
+                && !segment.is_empty()
+            {
+                self.descend(variable, after, search);
+            }
+            let Some(child) = node.children.get(segment) else {
+                return;
+            };
+            node = &self.nodes[*child as usize];
+            rest = after;
+        }
+    }
+
+    /// How many routes a look-up takes a look at.
+    #[cfg(test)]
+    pub(crate) fn looked_at(&self, request: &RequestView<'_>) -> usize {
+        let mut count = 0;
+        self.first(request, Which::Matching, self.conditions.len(), |route| {
+            count += 1;
+            route.check_beyond_path(request).is_ok()
+        });
+        count
+    }
+}
+
+/// The node of `path`, made where it is missing. `""` is the root, `/` a child of it.
+fn grow<'a>(nodes: &'a mut Vec<Node>, path: &str) -> &'a mut Node {
+    let mut at = 0;
+    for segment in path.split('/').skip(1) {
+        at = child(nodes, at, segment);
+    }
+    &mut nodes[at]
+}
+
+/// The node where a template ends, and whether it takes all that is left there.
+fn grow_template<'a>(nodes: &'a mut Vec<Node>, segments: &[Segment]) -> (&'a mut Node, bool) {
+    let mut at = 0;
+    for segment in segments {
+        at = match segment {
+            Segment::Literal(literal) => child(nodes, at, literal),
+            Segment::One => variable(nodes, at),
+            Segment::Rest => return (&mut nodes[at], true),
+        };
+    }
+    (&mut nodes[at], false)
+}
+
+fn child(nodes: &mut Vec<Node>, at: usize, segment: &str) -> usize {
+    if let Some(child) = nodes[at].children.get(segment) {
+        return *child as usize;
+    }
+    let id = new_node(nodes);
+    nodes[at].children.insert(segment.into(), id);
+    id as usize
+}
+
+fn variable(nodes: &mut Vec<Node>, at: usize) -> usize {
+    if let Some(variable) = nodes[at].variable {
+        return variable as usize;
+    }
+    let id = new_node(nodes);
+    nodes[at].variable = Some(id);
+    id as usize
+}
+
+fn new_node(nodes: &mut Vec<Node>) -> u32 {
+    let id = u32::try_from(nodes.len()).expect("a document cannot hold 2^32 segments");
+    nodes.push(Node::default());
+    id
+}

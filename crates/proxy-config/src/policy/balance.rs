@@ -1,0 +1,4 @@
+//! Load balancing.
+
+pub(crate) mod compiled;
+pub(crate) mod validate;

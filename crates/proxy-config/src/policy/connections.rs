@@ -1,0 +1,6 @@
+//! Lifetime and keepalive of connections.
+
+pub(crate) mod compile;
+pub(crate) mod compiled;
+pub(crate) mod spec;
+pub(crate) mod validate;

@@ -1,0 +1,7 @@
+//! Header mutations.
+
+pub(crate) mod compile;
+pub(crate) mod compiled;
+pub(crate) mod explain;
+pub(crate) mod spec;
+pub(crate) mod validate;

@@ -1,0 +1,6 @@
+//! Active health checks.
+
+pub(crate) mod compile;
+pub(crate) mod compiled;
+pub(crate) mod spec;
+pub(crate) mod validate;

@@ -1,0 +1,4 @@
+//! The PROXY protocol.
+
+pub(crate) mod compiled;
+pub(crate) mod spec;

@@ -1,0 +1,7 @@
+//! TLS settings of listeners and clusters.
+
+pub(crate) mod compile;
+pub(crate) mod compiled;
+pub(crate) mod explain;
+pub(crate) mod spec;
+pub(crate) mod validate;
