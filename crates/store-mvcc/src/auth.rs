@@ -4,9 +4,9 @@
 //! a user's password makes the tokens from before it worthless. What a caller may do is in
 //! `checks`. Never sees a password: it is handed hashes, and compares none.
 
-mod changes;
-mod checks;
 mod key_set;
+mod ops;
+mod permissions;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -17,8 +17,8 @@ use imbl::OrdMap;
 use self::key_set::KeySet;
 use crate::KeyRange;
 
-pub use self::changes::{AuthOp, Hash};
-pub use self::checks::Caller;
+pub use self::ops::{AuthOp, Hash};
+pub use self::permissions::Caller;
 
 /// The user without whom auth cannot be enabled, and the role that may do everything.
 pub(crate) const ROOT: &str = "root";

@@ -3,6 +3,10 @@
 //! Owns the shapes, which mirror etcd's requests, and the question whether a command touches
 //! config. What they do is in `edit`, `query` and `execute`.
 
+pub(crate) mod response;
+pub(crate) mod validate;
+pub(crate) mod write_set;
+
 use bytes::Bytes;
 use model::{CONFIG_PREFIX, ConfigRevision, Version};
 

@@ -6,16 +6,24 @@
 //! Older versions of a key are reached from a newer one through the history (see `past`), so nearly every put adds
 //! to one tree and one vector only.
 
+pub(crate) mod builder;
+pub(crate) mod compact;
+pub(crate) mod cost;
+pub(crate) mod delta;
+pub(crate) mod edit;
+pub(crate) mod growth;
+pub(crate) mod historical;
+pub(crate) mod query;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::{OrdMap, Vector};
 use model::{ConfigRevision, Version};
 
-use crate::leases::Leases;
+use crate::lease::Leases;
 use crate::{
-    Auth, Changes, CommandError, Compacted, KeyRange, KeyValue, RangeEnd, RangeOp, RangeResult,
-    Row, query,
+    Auth, Changes, CommandError, Compacted, KeyRange, KeyValue, RangeEnd, RangeOp, RangeResult, Row,
 };
 
 /// The revision of an empty store, as etcd counts: the first write makes revision 2.

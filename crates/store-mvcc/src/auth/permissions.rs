@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::key_set::{End, KeySet, cover, reach};
 use super::{Auth, AuthError, ROOT, Role, User};
-use crate::leases::Leases;
+use crate::lease::Leases;
 use crate::{Command, Image, KeyRange, Op, PutOp, TxnOp};
 
 /// In whose name something is asked for.

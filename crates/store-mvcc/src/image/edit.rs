@@ -12,9 +12,10 @@ use model::{CONFIG_PREFIX, ConfigRevision};
 use smallvec::SmallVec;
 
 use crate::image::KeyAt;
+use crate::image::query;
 use crate::{
     ChangedRow, Changes, DeleteOp, DeleteResult, Image, KeyValue, Op, PutOp, PutResult, RangeOp,
-    RangeResult, Response, Row, TxnOp, TxnResult, query,
+    RangeResult, Response, Row, TxnOp, TxnResult,
 };
 
 /// One revision in the making.

@@ -11,7 +11,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use crate::image::KeyAt;
-use crate::long::LONG_ROWS;
+use crate::image::cost::LONG_ROWS;
 use crate::{ChangedRow, Image, KeyRange, KeyValue, RangeEnd, Row};
 
 /// An image's rows as of the revision `at`, which must not be compacted.

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 
-use crate::edit::Edit;
+use crate::image::edit::Edit;
 use crate::{
     CommandError, GrantOp, GrantResult, Image, KeepAliveOp, KeepAliveResult, Lease, LeaseDelta,
     TickOp, TickResult,

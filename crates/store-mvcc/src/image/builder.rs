@@ -6,7 +6,7 @@
 
 use crc32fast::Hasher;
 
-use crate::edit::Edit;
+use crate::image::edit::Edit;
 use crate::{Auth, Image, ImageMeta, Lease, Row, RowsError};
 
 impl Image {

@@ -4,7 +4,7 @@
 //! keys written twice. A server runs them before it proposes, with its limit; apply runs them
 //! again without one, so that no log entry can make a state that these rules exclude.
 
-use crate::written::Written;
+use crate::command::write_set::Written;
 use crate::{Command, CommandError, DeleteOp, KeyRange, Op, PutOp, RangeOp, TxnOp};
 
 /// The usual limit of operations in one list of a transaction (etcd's default).

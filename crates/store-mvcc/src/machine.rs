@@ -3,9 +3,12 @@
 //! Owns the order of judgement (rights, guard, form, state) and the promise that a refused command changes
 //! nothing. Never waits, never fails half-way.
 
+pub(crate) mod cluster_version;
+pub(crate) mod leases;
+
 use model::CONFIG_PREFIX;
 
-use crate::edit::Edit;
+use crate::image::edit::Edit;
 use crate::{
     Command, CommandError, Compare, CompareResult, CompareTarget, Image, KeyValue, Op, Outcome,
     Proposal, PutOp, Response, TxnOp, TxnResult, touches_config,
