@@ -13,14 +13,15 @@ use bincode::{Decode, Encode};
 use model::{MeshId, NodeId};
 
 use crate::codec::{self, CodecError, Format};
-use crate::doubt::DOUBT;
-use crate::durable;
+use crate::data_dir::corruption_marker::DOUBT;
+use crate::file::durable;
 
+pub(crate) mod corruption_marker;
 mod error;
-mod fresh;
 mod replace;
+mod staging;
 
-pub use fresh::{FreshDataDir, FreshError};
+pub use staging::{FreshDataDir, FreshError};
 
 pub use error::{OpenError, SaveError};
 

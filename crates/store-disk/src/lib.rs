@@ -20,31 +20,28 @@
 //! <data-dir>/rows.written    there have been rows: none are a loss
 //! ```
 
+mod backend;
 mod codec;
 mod data_dir;
-mod doubt;
-mod durable;
+mod file;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod histogram;
 mod panics;
-mod room;
-mod rows;
 mod snapshot;
-mod unfinished;
 mod wal;
 
+pub use backend::{Loaded, ROWS_PENDING_BYTES_MAX, Rows, RowsBatch, RowsError};
+pub use data_dir::corruption_marker::Doubt;
 pub use data_dir::{DataDir, FreshDataDir, FreshError, Identity, OpenError, Promise, SaveError};
-pub use doubt::Doubt;
-pub use durable::replace_file;
+pub use file::durable::replace_file;
+pub use file::partial::UnfinishedFile;
+pub use file::space::is_full;
 pub use histogram::{Histogram, SharedHistogram};
-pub use room::is_full;
-pub use rows::{Loaded, ROWS_PENDING_BYTES_MAX, Rows, RowsBatch, RowsError};
 pub use snapshot::{
     Archive, ArchiveError, ArchiveWriter, DamagedSnapshot, SealedSnapshot, Snapshot,
     SnapshotBlocks, SnapshotStore, SnapshotWriter, archive_bytes,
 };
-pub use unfinished::UnfinishedFile;
 pub use wal::{
     Disk, Done, ENTRY_BYTES_MAX, Purged, QUEUE_BYTES_MAX, QUEUE_JOBS_MAX, RealDisk, Recovered,
     SYNC_TIMES, TornTail, Wal, WalCounters, WalError, WalOptions, WalState,

@@ -20,7 +20,7 @@ use rustix::io::Errno;
 
 use crate::codec::Format;
 use crate::data_dir::DataDir;
-use crate::durable;
+use crate::file::durable;
 
 mod archive;
 mod block;

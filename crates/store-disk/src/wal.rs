@@ -19,33 +19,33 @@ use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
 
-use self::ledger::{Ledger, Location, Source};
-use self::outline::Outline;
+use self::index::{Ledger, Location, Source};
 use self::queue::{Failure, Shared};
 use self::record::{HEADER_BYTES, Header, Kind, Record};
 use self::recovery::Recovery;
 use self::segment::{Opening, Segment};
+use self::summary::Outline;
 use self::writer::{Active, Writer};
 use crate::data_dir::DataDir;
-use crate::durable;
+use crate::file::durable;
 
 mod disk;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-mod ledger;
-mod outline;
+mod index;
 mod queue;
 mod record;
 mod recovery;
 mod scan;
 mod segment;
+mod summary;
 mod writer;
 
 pub use disk::{Disk, RealDisk};
 pub use error::WalError;
-pub use outline::Purged;
 pub use queue::{Done, QUEUE_BYTES_MAX, QUEUE_JOBS_MAX, SYNC_TIMES, WalCounters};
+pub use summary::Purged;
 
 /// Payload bytes that one entry, vote or id may have. More is refused.
 pub const ENTRY_BYTES_MAX: usize = 64 * 1024 * 1024;

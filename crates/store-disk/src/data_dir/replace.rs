@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::{DataDir, FreshError, IDENTITY, LATER_NAMES, MARKER, OpenError, REPLACING, acquire};
-use crate::durable;
+use crate::file::durable;
 
 /// Where the new content is made.
 const NEW: &str = "recovered";

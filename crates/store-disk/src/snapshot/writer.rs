@@ -11,7 +11,7 @@ use planted::Bug;
 use super::block::{self, BLOCK_BYTES, HEADER_BYTES, Kind};
 use super::{END_FORMAT, EndRecord, HEAD_FORMAT, HeadRecord, Snapshot, SnapshotStore};
 use crate::codec;
-use crate::durable;
+use crate::file::durable;
 
 /// A snapshot is synced each time this many bytes were written: it shares the disk with the log,
 /// whose syncs would otherwise wait for all of it at once.

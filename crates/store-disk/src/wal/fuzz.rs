@@ -7,10 +7,10 @@ use std::os::unix::fs::FileExt;
 use bytes::Bytes;
 
 use super::disk::RealDisk;
-use super::outline::Outline;
 use super::record::{self, Kind, Place, Record};
 use super::recovery::recover;
 use super::segment::{FIRST_RECORD, Opening, Segment};
+use super::summary::Outline;
 use crate::codec;
 use crate::fuzz::{Raw, folder, piece};
 
@@ -40,7 +40,7 @@ pub(crate) fn log(bytes: &[u8]) {
         head => Record {
             kind: Kind::Head,
             index: 0,
-            payload: Bytes::from(codec::encode(super::outline::HEAD_FORMAT, &Raw(head))),
+            payload: Bytes::from(codec::encode(super::summary::HEAD_FORMAT, &Raw(head))),
         },
     };
     put(&head, 0, true);

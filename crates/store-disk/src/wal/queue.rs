@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::ENTRY_BYTES_MAX;
-use super::ledger::Ledger;
-use super::outline::Misfit;
+use super::index::Ledger;
 use super::record::{Kind, Record};
-use crate::room::is_full;
+use super::summary::Misfit;
+use crate::file::space::is_full;
 
 /// Called once, when an operation and all before it are on stable storage, or with the error that
 /// keeps them from it. Runs on the writer thread (after a misuse: on the caller's): be brief.

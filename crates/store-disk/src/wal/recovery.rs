@@ -13,11 +13,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::ledger::{Ledger, Location};
-use super::outline::Outline;
+use super::index::{Ledger, Location};
 use super::record::{Kind, Record};
 use super::scan::{self, Scanner, Step, Stop};
 use super::segment::{self, FIRST_RECORD, Segment};
+use super::summary::Outline;
 use super::writer::Active;
 use super::{TornTail, WalError};
 

@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 
 use super::WalError;
 use super::disk::Disk;
-use super::outline::Outline;
 use super::record::{self, Place, Record};
-use crate::{durable, room};
+use super::summary::Outline;
+use crate::file::{durable, space};
 
 /// Where the first record of a segment begins.
 pub(super) const FIRST_RECORD: u64 = 64;
@@ -82,7 +82,7 @@ impl Segment {
             .create(true)
             .truncate(true)
             .open(&temp)?;
-        if let Err(error) = room::reserve(&file, length) {
+        if let Err(error) = space::reserve(&file, length) {
             // What there was of it may help others. Who finds the file removes it, too.
             let _ = fs::remove_file(&temp);
             return Err(error);

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use super::*;
 
+mod basic;
+mod corruption;
 mod crash;
-mod damage;
 mod disks;
-mod everyday;
-mod group;
+mod group_commit;
 mod model;
 
 /// Long enough for any machine, short enough to end a hung test.

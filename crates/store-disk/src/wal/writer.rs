@@ -15,13 +15,13 @@ use std::time::Instant;
 use planted::Bug;
 
 use super::WalOptions;
-use super::ledger::Location;
-use super::outline::Outline;
+use super::index::Location;
 use super::queue::{BATCH_BYTES_MAX, Failure, Job, Queued, Shared};
 use super::record::{self, Kind};
 use super::segment::{Opening, Segment};
+use super::summary::Outline;
 use crate::data_dir::DataDir;
-use crate::durable;
+use crate::file::durable;
 use crate::panics::describe;
 
 /// How far ahead of the records zeros are written. Preallocated blocks that were never written

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{DataDir, IDENTITY, LATER_NAMES, LOCK, MARKER, OpenError, acquire, classify, create};
-use crate::durable;
+use crate::file::durable;
 
 /// What the marker says to whoever looks.
 const MARKER_TEXT: &str = "\

@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::durable;
+use crate::file::durable;
 
 /// The file is synced each time that this many bytes were written: whoever else uses the disk would
 /// otherwise wait for all of it at once.

@@ -19,20 +19,20 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use crate::data_dir::DataDir;
-use crate::durable;
+use crate::file::durable;
 use crate::histogram::SharedHistogram;
 
 mod db;
-mod pending;
+mod queue;
 mod run;
 mod tree;
 mod writer;
 
 use db::{LOOKS, Pulse};
-use pending::Shared;
+use queue::Shared;
 use tree::{Fault, RowTree};
 
-pub use pending::ROWS_PENDING_BYTES_MAX;
+pub use queue::ROWS_PENDING_BYTES_MAX;
 
 const FOLDER: &str = "rows";
 

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::outline::{Misfit, Outline};
 use super::record::{Kind, Record};
 use super::segment::Segment;
+use super::summary::{Misfit, Outline};
 
 /// Where one entry's record lies. Small, because there is one for each entry of the log.
 #[derive(Debug, Clone, Copy)]

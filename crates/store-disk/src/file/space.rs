@@ -9,7 +9,7 @@ use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
 use crate::data_dir::DataDir;
-use crate::durable;
+use crate::file::durable;
 
 /// Whether `error` ends by itself when somebody makes room.
 pub fn is_full(error: &io::Error) -> bool {

@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 
 use crate::data_dir::DataDir;
-use crate::durable;
+use crate::file::durable;
 
 /// The file's name.
 pub(crate) const DOUBT: &str = "doubt";

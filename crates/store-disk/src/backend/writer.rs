@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::db::{LOOKS, LOOKS_AFTER_FAILURE, Pulse, caught};
-use super::pending::{Changes, Shared};
+use super::queue::{Changes, Shared};
 use super::tree::{Fault, RowTree};
-use crate::durable;
+use crate::file::durable;
 use crate::histogram::SharedHistogram;
 
 pub(super) struct Writer {
