@@ -2,6 +2,8 @@
 //!
 //! Owns the numbers that are not openraft's defaults, with the reasons.
 
+pub(crate) mod timings;
+
 use std::time::Duration;
 
 use model::Version;
@@ -9,7 +11,7 @@ use openraft::{Config, SnapshotPolicy};
 use store_disk::{DataDir, WalOptions};
 use tls::Dialer;
 
-use crate::timings::Timings;
+use crate::config::timings::Timings;
 
 /// Sending and installing a snapshot may take so long; silence in between is found much sooner.
 const INSTALL_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30 * 60);

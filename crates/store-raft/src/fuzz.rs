@@ -12,7 +12,7 @@ use store_disk::Loaded;
 use store_mvcc::{Image, Machine};
 
 use crate::snapshot::{read_records, write_records};
-use crate::{convert, rows, wire};
+use crate::{backend, convert, wire};
 
 type Feed = fn(&[u8]);
 
@@ -161,7 +161,7 @@ fn stored_rows(bytes: &[u8]) {
     while let (Some(key), Some(value)) = (piece(), piece()) {
         rows.push((key, value));
     }
-    if let Ok(Some(found)) = rows::state_of(Loaded { applied, rows }) {
+    if let Ok(Some(found)) = backend::state_of(Loaded { applied, rows }) {
         survives(&found.state.image);
     }
 }

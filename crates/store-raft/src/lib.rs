@@ -3,58 +3,46 @@
 //! Owns everything that names openraft, whose types appear in no public signature. Serves no port
 //! and knows no gossip: the node hands its peer service to a server and its members in.
 
-mod addresses;
-mod archive;
-mod auth_row;
+mod backend;
+mod backup;
 mod config;
 pub mod convert;
-mod counters;
-mod follower_lease;
-mod full_disk;
+mod corruption_check;
+mod election;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-mod leadership;
-mod lease_pages;
 mod log;
-mod machine;
 mod membership;
-mod mesh;
-mod network;
-mod propose;
-mod pulse;
-mod reads;
-mod recover;
+mod peer_service;
+mod proposal;
+mod read_index;
 mod recovery;
-mod renew;
 mod retention;
-mod rows;
-mod service;
 mod snapshot;
-mod soundness;
+mod state_machine;
 mod status;
 mod store;
-mod timings;
+mod transport;
 mod types;
-mod uncompacted;
 mod wire;
 
-pub use archive::{ArchiveInfo, ArchiveReadError, Outgoing, read_archive};
+pub use backup::archive::{ArchiveInfo, ArchiveReadError, Outgoing, read_archive};
+pub use backup::recover::{Left, RecoverError, Uncertain};
+pub use backup::restore::{RenewError, Renewed, restore, restore_with};
+pub use config::timings::{Timings, TimingsError};
 pub use config::{COMPARE_EVERY, SnapshotLimits, StoreConfig};
-pub use counters::{Counters, SyncTimes};
+pub use corruption_check::Soundness;
 pub use membership::MembershipError;
-pub use network::PeerStats;
-pub use propose::{PROPOSAL_BYTES_MAX, PROPOSALS_MAX, ProposeError, Unfit, check_fit};
-pub use reads::{READERS_MAX, ReadError};
-pub use recover::{Left, RecoverError, Uncertain};
+pub use peer_service::PeerService;
+pub use proposal::{PROPOSAL_BYTES_MAX, PROPOSALS_MAX, ProposeError, Unfit, check_fit};
+pub use read_index::{READERS_MAX, ReadError};
 pub use recovery::{Recovery, Source};
-pub use renew::{RenewError, Renewed, restore, restore_with};
-pub use service::PeerService;
-pub use soundness::Soundness;
+pub use state_machine::uncompacted::Uncompacted;
+pub use status::counters::{Counters, SyncTimes};
 pub use status::{Leader, Member, RaftStatus, Role};
 pub use store::{StartError, Store};
 pub use store_disk::Histogram;
-pub use timings::{Timings, TimingsError};
-pub use uncompacted::Uncompacted;
+pub use transport::PeerStats;
 
 /// openraft, with our types.
-pub(crate) type Raft = openraft::Raft<types::Types, machine::StateMachine>;
+pub(crate) type Raft = openraft::Raft<types::Types, state_machine::StateMachine>;

@@ -7,9 +7,9 @@ use std::io;
 
 use store_disk::{DataDir, Doubt, Rows, RowsError, SnapshotStore, Wal};
 
+use crate::backend::{InRows, state_of};
 use crate::log::{cut_short, reach};
-use crate::machine::State;
-use crate::rows::{InRows, state_of};
+use crate::state_machine::State;
 
 /// Where a store's state came from when it started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::Raft;
 use crate::config::SnapshotLimits;
-use crate::machine::State;
+use crate::state_machine::State;
 use crate::types::{LogId, Types};
 
 /// The log is known to the precision of this part of what is kept.

@@ -3,6 +3,8 @@
 //! Owns the record format, sending and receiving. Never lets a received snapshot count before Raft
 //! accepts it: until then it is an unfinished file that a crash removes.
 
+pub(crate) mod full_disk;
+
 use std::convert::Infallible;
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -22,7 +24,6 @@ use tonic::Status;
 use crate::convert;
 use crate::convert::auth::{auth_from_pb, auth_to_pb};
 use crate::convert::leases::{PAGE_LEASES, leases_from_pb, leases_to_pb};
-use crate::full_disk;
 use crate::retention::Outgoing;
 use crate::types::{SnapshotMeta, VoteId};
 use crate::wire;

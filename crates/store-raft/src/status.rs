@@ -2,6 +2,8 @@
 //!
 //! Owns the translation from openraft's metrics. Never decides anything by it.
 
+pub(crate) mod counters;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,13 +14,13 @@ use openraft::type_config::alias::{SerdeInstantOf, WatchReceiverOf};
 use openraft::{Instant, RaftMetrics, ServerState};
 use tokio::sync::watch;
 
-use crate::counters::Counting;
-use crate::leadership::Leadership;
+use crate::election::leader_liveness::Pulse;
 use crate::log::LogStore;
-use crate::mesh::MeshSeat;
-use crate::network::Links;
-use crate::pulse::Pulse;
 use crate::recovery::{Recovery, Source};
+use crate::status::counters::Counting;
+use crate::transport::Links;
+use crate::transport::acks::Leadership;
+use crate::transport::identity::MeshSeat;
 use crate::types::{LeaderId, MemberInfo, StoredMembership, Types};
 
 /// A node of the mesh, as the membership records it.

@@ -4,7 +4,7 @@
 //! handed out.
 
 mod metrics;
-mod parts;
+mod tasks;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,26 +21,26 @@ use store_mvcc::{Image, Outcome, Proposal};
 use tls::Dialer;
 use tokio::sync::{Notify, mpsc, watch};
 
-use self::parts::Parts;
+use self::tasks::Parts;
 use crate::Raft;
+use crate::backend::RowsTask;
 use crate::config::StoreConfig;
-use crate::counters::{Counters, Counting, SyncTimes};
-use crate::leadership::Leadership;
+use crate::corruption_check::digest::Digests;
+use crate::corruption_check::{Keeper, Soundness};
+use crate::election::leader_liveness::Pulse;
 use crate::log::LogStore;
-use crate::machine::{Published, State, StateMachine};
-use crate::mesh::MeshSeat;
-use crate::network::{Links, Network};
-use crate::propose::{ProposeError, Proposer};
-use crate::pulse::Pulse;
-use crate::reads::{ReadError, Reads};
+use crate::peer_service::PeerService;
+use crate::proposal::{ProposeError, Proposer};
+use crate::read_index::{ReadError, Reads};
 use crate::recovery::{self, Recovered, RecoveryError};
 use crate::retention::{Outgoing, Retention};
-use crate::rows::RowsTask;
-use crate::service::PeerService;
-use crate::soundness::digest::Digests;
-use crate::soundness::{Keeper, Soundness};
+use crate::state_machine::uncompacted::Uncompacted;
+use crate::state_machine::{Published, State, StateMachine};
+use crate::status::counters::{Counters, Counting, SyncTimes};
 use crate::status::{RaftStatus, Role};
-use crate::uncompacted::Uncompacted;
+use crate::transport::acks::Leadership;
+use crate::transport::identity::MeshSeat;
+use crate::transport::{Links, Network};
 
 /// Why a store does not start. Every text names the remedy.
 #[derive(Debug, thiserror::Error)]

@@ -13,7 +13,7 @@ use openraft::raft::{
 };
 use store_api::skeinpb as pb;
 
-use crate::soundness::digest::Digest;
+use crate::corruption_check::digest::Digest;
 use crate::types::{
     EncodedBatch, Entry, LeaderId, LogId, MemberInfo, Membership, SnapshotMeta, StoredMembership,
     Types, VoteId,

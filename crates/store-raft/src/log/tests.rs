@@ -7,7 +7,7 @@ use store_disk::{DataDir, SnapshotStore, WalOptions};
 use tempfile::TempDir;
 
 use super::*;
-use crate::machine::{Published, State, StateMachine};
+use crate::state_machine::{Published, State, StateMachine};
 use crate::types::LeaderId;
 
 struct Fresh;

@@ -8,8 +8,8 @@ use model::NodeId;
 use store_disk::Histogram;
 
 use super::Store;
-use crate::network::PeerStats;
-use crate::timings::Timings;
+use crate::config::timings::Timings;
+use crate::transport::PeerStats;
 
 impl Store {
     /// The timings that this store was started with.

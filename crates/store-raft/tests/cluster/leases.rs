@@ -6,7 +6,7 @@ use store_mvcc::{
 use store_raft::SnapshotLimits;
 
 use crate::harness::{Mesh, Options, until};
-use crate::recovery::restart_in_order;
+use crate::restart::restart_in_order;
 
 fn often() -> Options {
     let snapshots = SnapshotLimits {

@@ -1,21 +1,27 @@
 //! Real nodes in one process, each on a runtime of its own: killing one drops all that it had.
 
 #[cfg(test)]
+mod bootstrap;
+#[cfg(test)]
+mod chaos;
+#[cfg(test)]
 mod compaction;
 #[cfg(test)]
-mod corruption;
+mod corruption_check;
 #[cfg(test)]
-mod damage;
+mod delayed_messages;
 #[cfg(test)]
-mod faults;
+mod disk_corruption;
+#[cfg(test)]
+mod disk_failure;
+#[cfg(test)]
+mod failover;
 #[cfg(test)]
 mod files;
 #[cfg(test)]
-mod formation;
-#[cfg(test)]
 mod harness;
 #[cfg(test)]
-mod interrupted;
+mod joint_consensus;
 #[cfg(test)]
 mod latency;
 #[cfg(test)]
@@ -23,14 +29,8 @@ mod leases;
 #[cfg(test)]
 mod peers;
 #[cfg(test)]
-mod recovery;
-#[cfg(test)]
 mod relay;
 #[cfg(test)]
-mod renewal;
+mod restart;
 #[cfg(test)]
-mod storm;
-#[cfg(test)]
-mod takeover;
-#[cfg(test)]
-mod wires;
+mod restore;

@@ -9,7 +9,7 @@ use store_api::skeinpb::raft_client::RaftClient;
 use tls::Dialer;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::timings::Timings;
+use crate::config::timings::Timings;
 
 /// The largest message between members. Entries are cut far below it; one entry never reaches it.
 pub(crate) const RAFT_MESSAGE_MAX: usize = 32 * 1024 * 1024;

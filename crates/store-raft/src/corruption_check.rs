@@ -5,11 +5,11 @@
 //! answers nothing from its state until it has another's (`healing`). Never touches log and vote:
 //! what is damaged is what was made of the log, so the member goes on voting and storing entries.
 
-pub(crate) mod comparison;
-pub(crate) mod digest;
 #[cfg(test)]
-mod fixed_log;
-pub(crate) mod healing;
+mod determinism_tests;
+pub(crate) mod digest;
+pub(crate) mod repair;
+pub(crate) mod rounds;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -151,7 +151,7 @@ impl Keeper {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::State;
+    use crate::state_machine::State;
 
     #[tokio::test]
     async fn what_is_found_is_on_the_disk_until_it_is_healed() {

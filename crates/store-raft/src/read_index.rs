@@ -15,10 +15,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::Raft;
-use crate::counters::Counting;
-use crate::leadership::Leadership;
-use crate::soundness::Soundness;
+use crate::corruption_check::Soundness;
+use crate::status::counters::Counting;
 use crate::status::{Leader, RaftStatus, Role};
+use crate::transport::acks::Leadership;
 use crate::types::Types;
 
 /// Readers that wait for one round. At the limit new ones are refused as [`ReadError::Overloaded`].

@@ -20,10 +20,10 @@ use store_api::skeinpb as pb;
 use store_disk::{DataDir, FreshError, OpenError, Rows, SnapshotStore, Wal, WalError, WalOptions};
 use store_mvcc::{Auth, Image};
 
+use crate::backup::restore::{RenewError, Renewed, found_from};
 use crate::log::{LogStore, cut_short};
-use crate::machine::{Published, State, StateMachine};
 use crate::recovery;
-use crate::renew::{RenewError, Renewed, found_from};
+use crate::state_machine::{Published, State, StateMachine};
 use crate::status::{Member, members};
 use crate::store::{StartError, open_snapshots};
 use crate::types::Entry;

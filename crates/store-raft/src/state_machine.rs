@@ -3,7 +3,8 @@
 //! Owns the order "apply, publish, answer", so that whoever has an answer finds its effect in the
 //! image. Never skips an entry that it does not understand: it stops, and says why.
 
-mod fitting;
+pub(crate) mod uncompacted;
+mod version;
 
 use std::io;
 use std::sync::Arc;
@@ -20,14 +21,14 @@ use store_disk::SnapshotStore;
 use store_mvcc::{Command, Image, LONG_ROWS, Machine, Outcome, Proposal};
 use tokio::sync::{Mutex, watch};
 
-pub(crate) use self::fitting::check_version;
+pub(crate) use self::version::check_version;
 use crate::convert;
-use crate::full_disk;
 use crate::log::LogStore;
+use crate::snapshot::full_disk;
 use crate::snapshot::{self, Received, SnapshotFile};
+use crate::state_machine::uncompacted::Uncompacted;
 use crate::store::StartError;
 use crate::types::{EncodedBatch, LogId, SnapshotMeta, StoredMembership, Types};
-use crate::uncompacted::Uncompacted;
 
 /// Entries that are applied before the image is published and their proposers are answered.
 const APPLY_ENTRIES: usize = 64;
@@ -170,7 +171,7 @@ impl StateMachine {
             snapshots,
             log,
         };
-        new.check_fit().map_err(fitting::refused)?;
+        new.check_fit().map_err(version::refused)?;
         Ok(new)
     }
 
@@ -179,7 +180,7 @@ impl StateMachine {
         self.fit_due = match check_version(self.version, &self.machine.image()) {
             Ok(()) => None,
             Err(misfit) => {
-                let from = fitting::fits_from(self.version, &self.state(), &self.log)?;
+                let from = version::fits_from(self.version, &self.state(), &self.log)?;
                 Some(from.ok_or(misfit)?)
             }
         };

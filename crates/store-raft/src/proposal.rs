@@ -19,8 +19,8 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use crate::Raft;
 use crate::convert;
-use crate::counters::Counting;
-use crate::soundness::Soundness;
+use crate::corruption_check::Soundness;
+use crate::status::counters::Counting;
 use crate::status::{Leader, RaftStatus, Role};
 use crate::types::{EncodedBatch, Reply, Types};
 

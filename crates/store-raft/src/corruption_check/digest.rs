@@ -17,7 +17,7 @@ use crc32fast::Hasher;
 use prost::Message;
 use tokio::sync::watch;
 
-use crate::machine::State;
+use crate::state_machine::State;
 use crate::{snapshot, wire};
 
 /// How the digest is made. A new number whenever equal states come to other digests.

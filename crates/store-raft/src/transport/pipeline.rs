@@ -152,12 +152,12 @@ mod tests {
     use tokio::sync::watch;
 
     use super::*;
-    use crate::mesh::{Address, MeshSeat};
-    use crate::network::Links;
-    use crate::network::heartbeat::Heartbeats;
-    use crate::network::lane::Lane;
-    use crate::soundness::Soundness;
-    use crate::timings::Timings;
+    use crate::config::timings::Timings;
+    use crate::corruption_check::Soundness;
+    use crate::transport::Links;
+    use crate::transport::connection::Lane;
+    use crate::transport::heartbeat::Heartbeats;
+    use crate::transport::identity::{Address, MeshSeat};
 
     #[tokio::test]
     async fn nobody_is_called_before_there_is_something_to_say() {

@@ -9,8 +9,8 @@ use store_api::skeinpb::raft_client::RaftClient;
 use tonic::transport::Channel;
 
 use super::Links;
-use crate::mesh::Address;
 use crate::status::Member;
+use crate::transport::identity::Address;
 
 /// Calls from one node. Clones share everything.
 #[derive(Clone)]

@@ -19,9 +19,9 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::Raft;
+use crate::config::timings::Timings;
 use crate::log::LogStore;
-use crate::network::Links;
-use crate::timings::Timings;
+use crate::transport::Links;
 use crate::types::{LeaderId, VoteId};
 
 /// For so long heirs of a dead leader stand again; openraft's own elections come before.

@@ -21,8 +21,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::Keeper;
 use super::digest::Digest;
 use crate::Raft;
-use crate::network::Calls;
 use crate::status::{Member, RaftStatus, Role};
+use crate::transport::Calls;
 use crate::types::{EncodedBatch, Reply};
 use crate::wire;
 

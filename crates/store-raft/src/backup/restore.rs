@@ -13,10 +13,10 @@ use openraft::LogId as RaftLogId;
 use store_disk::{DataDir, FreshError, SnapshotStore, Wal, WalOptions};
 use store_mvcc::{Image, ImageMeta, KeyRange, KeyValue, Row};
 
-use crate::archive::{ArchiveInfo, ArchiveReadError, read_archive};
+use crate::backup::archive::{ArchiveInfo, ArchiveReadError, read_archive};
 use crate::log::begin_after;
-use crate::machine::check_version;
 use crate::snapshot;
+use crate::state_machine::check_version;
 use crate::types::{LeaderId, MemberInfo, Membership, SnapshotMeta, StoredMembership};
 
 /// Tells of a restoring to a later revision, and is what that revision wrote.

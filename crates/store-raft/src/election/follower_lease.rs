@@ -12,7 +12,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 
 use crate::Raft;
-use crate::pulse::Pulse;
+use crate::election::leader_liveness::Pulse;
 use crate::types::Types;
 
 /// Switches openraft's lease off for each leader that node `me` follows. Runs until its task is aborted.

@@ -14,8 +14,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Links;
-use crate::mesh::Address;
 use crate::status::{Member, RaftStatus, Role};
+use crate::transport::identity::Address;
 
 /// The pause between two rounds of probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,9 +3,12 @@
 //! Owns connections, deadlines and the window of unanswered appends. Never retries: openraft
 //! decides what to send again.
 
+pub(crate) mod acks;
+pub(crate) mod addresses;
 mod calls;
+mod connection;
 mod heartbeat;
-mod lane;
+pub(crate) mod identity;
 mod links;
 mod pipeline;
 pub(crate) mod probes;
@@ -32,18 +35,18 @@ use tokio::time::Instant;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 
-use crate::leadership::{Leadership, NO_QUORUM_KEY};
-use crate::mesh::Address;
+use crate::corruption_check::Soundness;
 use crate::retention::Outgoing;
 use crate::snapshot::{SnapshotFile, chunks};
-use crate::soundness::Soundness;
+use crate::transport::acks::{Leadership, NO_QUORUM_KEY};
+use crate::transport::identity::Address;
 use crate::types::{LeaderId, MemberInfo, Types, VoteId};
 use crate::wire;
 
 pub(crate) use calls::Calls;
+use connection::Lane;
+pub(crate) use connection::RAFT_MESSAGE_MAX;
 use heartbeat::Heartbeats;
-use lane::Lane;
-pub(crate) use lane::RAFT_MESSAGE_MAX;
 pub(crate) use links::Links;
 pub use links::PeerStats;
 

@@ -21,12 +21,12 @@ use tokio::time::{sleep, timeout};
 
 use super::{Keeper, Soundness};
 use crate::Raft;
+use crate::election::leader_liveness::Pulse;
 use crate::log::LogStore;
-use crate::machine::{Published, State};
-use crate::network::Calls;
-use crate::pulse::Pulse;
 use crate::snapshot::{self, Checksum};
+use crate::state_machine::{Published, State};
 use crate::status::{Member, RaftStatus, Role};
+use crate::transport::Calls;
 use crate::types::{LogId, VoteId};
 use crate::wire;
 

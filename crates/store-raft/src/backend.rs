@@ -3,6 +3,9 @@
 //! Owns what is written when, and the rebuilding of a state from what was read. Never holds a
 //! commit up, never runs ahead of the durable log, and is never the only copy.
 
+pub(crate) mod auth;
+pub(crate) mod leases;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,12 +18,12 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinError;
 use tokio::time::Instant;
 
-use crate::auth_row;
+use crate::backend::auth as auth_row;
+use crate::backend::leases::{LeasePages, PageReader};
 use crate::convert;
-use crate::lease_pages::{LeasePages, PageReader};
 use crate::log::Durable;
-use crate::machine::State;
 use crate::snapshot::{image_meta_from_pb, image_meta_to_pb};
+use crate::state_machine::State;
 use crate::types::LogId;
 use crate::wire;
 

@@ -17,10 +17,10 @@ use tls::Dialer;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use super::{CallResult, lane, unreachable};
-use crate::addresses::Addresses;
-use crate::mesh::MeshSeat;
-use crate::timings::Timings;
+use super::{CallResult, connection, unreachable};
+use crate::config::timings::Timings;
+use crate::transport::addresses::Addresses;
+use crate::transport::identity::MeshSeat;
 
 /// The end of the first bucket of round-trip times, as in etcd.
 const ROUND_TRIP_BUCKET: Duration = Duration::from_micros(100);
@@ -109,7 +109,7 @@ impl Links {
 
     /// A client with a connection of its own.
     pub(super) fn connect(&self, peer_addr: &str) -> Result<RaftClient<Channel>, String> {
-        lane::connect(peer_addr, self.tls.as_ref(), &self.timings)
+        connection::connect(peer_addr, self.tls.as_ref(), &self.timings)
     }
 
     /// The client of the control connection to a member, at its current address or else at `recorded`.

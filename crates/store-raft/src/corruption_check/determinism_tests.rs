@@ -12,7 +12,7 @@ use store_mvcc::{
 };
 
 use super::digest::Digest;
-use crate::machine::State;
+use crate::state_machine::State;
 
 #[test]
 fn a_log_comes_to_the_same_end_in_every_build() {

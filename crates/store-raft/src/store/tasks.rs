@@ -13,22 +13,22 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use super::{Inner, Store};
 use crate::Raft;
-use crate::counters::Counting;
-use crate::follower_lease;
-use crate::leadership::Leadership;
+use crate::corruption_check::Keeper;
+use crate::corruption_check::digest;
+use crate::corruption_check::repair::Healing;
+use crate::corruption_check::rounds::Rounds;
+use crate::election::follower_lease;
+use crate::election::leader_liveness::{Pulse, Watch};
 use crate::log::LogStore;
-use crate::machine::Published;
-use crate::mesh::MeshSeat;
-use crate::network::{Calls, Links, probes};
-use crate::propose::Proposer;
-use crate::pulse::{Pulse, Watch};
-use crate::reads::{self, Reads};
+use crate::proposal::Proposer;
+use crate::read_index::{self, Reads};
 use crate::recovery;
-use crate::soundness::Keeper;
-use crate::soundness::comparison::Rounds;
-use crate::soundness::digest;
-use crate::soundness::healing::Healing;
+use crate::state_machine::Published;
+use crate::status::counters::Counting;
 use crate::status::{RaftStatus, StatusTask};
+use crate::transport::acks::Leadership;
+use crate::transport::identity::MeshSeat;
+use crate::transport::{Calls, Links, probes};
 
 /// What the tasks of a store share.
 pub(super) struct Parts {
@@ -85,7 +85,7 @@ impl Parts {
             published.applied.subscribe(),
             timings.request,
         );
-        let rounds = reads::Rounds {
+        let rounds = read_index::Rounds {
             raft: raft.clone(),
             leadership,
             queued,

@@ -20,13 +20,13 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::Raft;
-use crate::follower_lease;
-use crate::leadership::NO_QUORUM_KEY;
-use crate::network::{Links, RAFT_MESSAGE_MAX};
-use crate::pulse::Pulse;
+use crate::corruption_check::rounds::BEYOND;
+use crate::corruption_check::{Keeper, repair};
+use crate::election::follower_lease;
+use crate::election::leader_liveness::Pulse;
 use crate::snapshot;
-use crate::soundness::comparison::BEYOND;
-use crate::soundness::{Keeper, healing};
+use crate::transport::acks::NO_QUORUM_KEY;
+use crate::transport::{Links, RAFT_MESSAGE_MAX};
 use crate::types::{Types, VoteId};
 use crate::wire;
 
@@ -268,7 +268,7 @@ impl RaftCalls for PeerService {
             return Err(damaged());
         }
         let vote = self.raft.metrics().borrow_watched().vote;
-        let chunks = healing::chunks(&vote, self.keeper.digests().state()).map(Ok);
+        let chunks = repair::chunks(&vote, self.keeper.digests().state()).map(Ok);
         Ok(Response::new(chunks.boxed()))
     }
 }

@@ -1,0 +1,4 @@
+//! Leader failure detection and election timing, on top of openraft's own.
+
+pub(crate) mod follower_lease;
+pub(crate) mod leader_liveness;
