@@ -16,12 +16,12 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
-pub(crate) mod opening;
+pub(crate) mod preamble;
 
-use crate::strangers::Strangers;
-use crate::unread::Unread;
-use opening::Opening;
-pub use opening::Speaks;
+use crate::memory::budget::Unread;
+use crate::mismatch::Strangers;
+use preamble::Opening;
+pub use preamble::Speaks;
 
 /// How long a connection that this side ended is read on, so that nobody's last words meet a closed
 /// door: the reset that answers them can cost the other side what it has not read yet.

@@ -11,8 +11,8 @@ use tonic::body::Body;
 use tonic::codegen::http::HeaderValue;
 use tonic::{Code, Status};
 
-use crate::answer::HEAD_BYTES;
-use crate::connection::opening::{Opening, Speaks};
+use crate::connection::preamble::{Opening, Speaks};
+use crate::methods::HEAD_BYTES;
 use crate::{Call, decompressed};
 
 type Feed = fn(&[u8]);

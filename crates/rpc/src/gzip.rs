@@ -16,8 +16,8 @@ use tonic::body::Body;
 use tonic::codegen::http::HeaderValue;
 use tonic::metadata::MetadataValue;
 
-use crate::answer::{HEAD_BYTES, check_size};
-use crate::backlog::{Waiting, kept};
+use crate::memory::backlog::{Waiting, kept};
+use crate::methods::{HEAD_BYTES, check_size};
 use crate::service::Call;
 
 /// Output beyond this takes long enough to hold up the thread's other tasks.

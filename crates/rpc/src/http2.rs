@@ -32,8 +32,8 @@ use self::request::Receivers;
 use self::resets::ResetRate;
 use self::response::Outcome;
 use self::transport::Transport;
+use crate::memory::budget::Unread;
 use crate::service::Answer;
-use crate::unread::Unread;
 
 /// Request bytes that one call may have unread. At the limit its client waits.
 const STREAM_WINDOW: u32 = 1 << 20;

@@ -3,29 +3,28 @@
 //! Owns the server's side of the client and the peer port. Knows no service: the generated code of the
 //! `.proto` files is built on it, and who answers is handed in.
 
-mod answer;
-mod backlog;
 mod connection;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod gzip;
 mod http2;
 mod identity;
+mod memory;
+mod methods;
 mod metrics;
+mod mismatch;
 mod serve;
 mod service;
-mod strangers;
-mod unread;
 
-pub use answer::{TIMEOUT, answer_within, answers_stream, asks_stream, both_stream, unary, whole};
-pub use backlog::{KeptBody, kept};
 pub use connection::Speaks;
 pub use gzip::decompressed;
 pub use identity::CommonName;
+pub use memory::backlog::{KeptBody, kept};
+pub use memory::budget::Room;
+pub use methods::{TIMEOUT, answer_within, answers_stream, asks_stream, both_stream, unary, whole};
 pub use metrics::{CallMetrics, MethodInfo};
 pub use serve::{Port, serve};
 pub use service::{
     Answer, Answering, Call, InProcess, MessageLimits, Service, Services, method, no_such_method,
     refuse,
 };
-pub use unread::Room;

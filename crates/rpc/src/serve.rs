@@ -22,13 +22,13 @@ use tokio::time::{Instant, sleep_until};
 use tonic::body::Body;
 use tonic::codegen::http;
 
-use crate::backlog::Arriving;
 use crate::connection::{Connection, Speaks};
 use crate::http2::{self, Closed};
 use crate::identity::identified;
+use crate::memory::backlog::Arriving;
+use crate::memory::budget::{AllUnread, CONNECTION, Unread};
+use crate::mismatch::Strangers;
 use crate::service::{Answer, Infallibly};
-use crate::strangers::Strangers;
-use crate::unread::{AllUnread, CONNECTION, Unread};
 
 /// A silent connection is asked for a sign of life after so long: a watch over HTTP/1.1 may be
 /// silent for ever, and has no pings of its own.

@@ -20,7 +20,7 @@ use http_body_util::Full;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::backlog::{Arriving, Waiting};
+use crate::memory::backlog::{Arriving, Waiting};
 
 /// Larger buffers count towards the port's memory limit.
 const COUNTED_BYTES: usize = 4 << 10;

@@ -14,7 +14,7 @@ use http_body::Body as _;
 use tonic::body::Body;
 use tonic::codegen::http::{self, HeaderMap, header};
 
-use crate::backlog::Waiting;
+use crate::memory::backlog::Waiting;
 use crate::service::{Answer, Call};
 
 /// What a stream may queue before it checks that its client keeps up. Not checking for each frame

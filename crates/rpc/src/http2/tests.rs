@@ -16,8 +16,8 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::*;
+use crate::memory::budget::CONNECTION;
 use crate::service::{Answering, Call};
-use crate::unread::CONNECTION;
 use crate::{Port, Speaks};
 
 const DATA: u8 = 0;

@@ -13,7 +13,7 @@ use tonic::codegen::http::{HeaderMap, Response};
 use tonic::{Code, Status};
 
 use super::{Method, Traffic};
-use crate::backlog::Message;
+use crate::memory::backlog::Message;
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
 

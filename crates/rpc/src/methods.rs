@@ -22,10 +22,10 @@ use tonic::server::{ClientStreamingService, Grpc, ServerStreamingService, Stream
 use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::backlog::{KeptBody, kept};
 use crate::gzip::decompressed;
+use crate::memory::backlog::{KeptBody, kept};
+use crate::memory::budget::room_for;
 use crate::service::{Answering, Call, MessageLimits};
-use crate::unread::room_for;
 
 /// A flag and the length.
 pub(crate) const HEAD_BYTES: usize = 5;

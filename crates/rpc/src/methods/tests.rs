@@ -8,7 +8,7 @@ use http_body_util::StreamBody;
 use tonic::Code;
 
 use super::*;
-use crate::unread::Unread;
+use crate::memory::budget::Unread;
 
 #[derive(Clone, PartialEq, Message)]
 struct Text {

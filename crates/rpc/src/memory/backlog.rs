@@ -11,8 +11,8 @@ use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use tonic::body::Body;
 
-use crate::answer::HEAD_BYTES;
-use crate::unread::{CONNECTION, Unread};
+use crate::memory::budget::{CONNECTION, Unread};
+use crate::methods::HEAD_BYTES;
 
 /// What a call takes before its first message: 5 KiB, and up to 30 more for its headers.
 const CALL_BYTES: usize = 16 << 10;
@@ -214,7 +214,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::unread::AllUnread;
+    use crate::memory::budget::AllUnread;
 
     fn connection() -> Unread {
         Unread::new(&Arc::<AllUnread>::default())
