@@ -12,11 +12,11 @@ use tls::Dialer;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
-use crate::call::CallChannel;
+use crate::channel::CallChannel;
+use crate::credentials::{Credentials, SignIn};
 use crate::endpoint::Endpoint;
 use crate::error::{ClientError, Tried, WriteFailure, read_elsewhere, reason, sort_write};
 use crate::selection::{CallKind, Selection};
-use crate::sign_in::{Credentials, SignIn};
 
 /// How a client connects, its times, and who calls.
 #[derive(Debug, Clone)]

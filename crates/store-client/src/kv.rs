@@ -8,7 +8,7 @@ use store_api::etcdserverpb::cluster_client::ClusterClient;
 use store_api::etcdserverpb::kv_client::KvClient;
 use store_api::etcdserverpb::maintenance_client::MaintenanceClient;
 
-use crate::call::CallChannel;
+use crate::channel::CallChannel;
 use crate::client::Client;
 use crate::error::ClientError;
 

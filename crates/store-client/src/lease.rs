@@ -11,7 +11,7 @@ use store_api::etcdserverpb::lease_client::LeaseClient;
 use tokio::time::sleep;
 use tonic::Code;
 
-use crate::call::CallChannel;
+use crate::channel::CallChannel;
 use crate::client::Client;
 use crate::error::ClientError;
 

@@ -6,22 +6,22 @@
 //! duplicate. Never decides anything about keys, and never retries a write whose fate is unknown.
 
 mod auth;
-mod call;
+mod channel;
 mod client;
+mod credentials;
 mod endpoint;
 mod error;
 mod kv;
 mod lease;
 mod probe;
 mod selection;
-mod sign_in;
 mod snapshot;
 mod watch;
 
-pub use call::CallChannel;
+pub use channel::CallChannel;
 pub use client::{Client, ClientOptions, Failover};
+pub use credentials::Credentials;
 pub use error::{ClientError, Tried};
 pub use kv::prefix_end;
-pub use sign_in::Credentials;
 pub use snapshot::SnapshotStream;
 pub use watch::{WatchBatch, WatchError, Watcher};

@@ -11,7 +11,7 @@ use tonic::body::Body;
 use tonic::codegen::{Body as _, Service, http};
 use tonic::{Code, Status};
 
-use crate::call::CallChannel;
+use crate::channel::CallChannel;
 use crate::client::no_answer;
 use crate::endpoint::Endpoint;
 use crate::error::reason;

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::codegen::http::HeaderValue;
 use tonic::{Request, Status};
 
-use crate::call::{CallChannel, TOKEN_KEY};
+use crate::channel::{CallChannel, TOKEN_KEY};
 use crate::client::no_answer;
 use crate::endpoint::Endpoint;
 use crate::error::{read_elsewhere, reason};
