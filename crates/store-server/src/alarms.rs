@@ -13,7 +13,7 @@ use store_api::verdict::Proposed;
 use store_mvcc::{Caller, Command, DeleteOp, Image, KeyRange, Op, PutOp, RangeEnd, TxnOp};
 use tonic::Status;
 
-use crate::answer::auth_error;
+use crate::request::response::auth_error;
 
 const PREFIX: &str = "/skein/alarms/";
 /// An older leader would neither store an alarm nor obey it.

@@ -11,12 +11,12 @@ use store_api::skeinpb::change_members_request::Change;
 use store_api::verdict::Proposed;
 use store_mvcc::{Caller, TokenKey};
 
-use crate::admit::{asking, member_to_pb};
-use crate::join::{join_request, members};
-use crate::leader_calls::written;
-use crate::members::{joinable, peer_address};
-use crate::tokens::Tokens;
-use crate::writes::WriteError;
+use crate::auth::tokens::Tokens;
+use crate::forward::client::written;
+use crate::membership::changes::{joinable, peer_address};
+use crate::membership::join_client::{join_request, members};
+use crate::membership::join_handler::{asking, member_to_pb};
+use crate::write::WriteError;
 use crate::{gateway, watch};
 
 type Feed = fn(&[u8]);

@@ -4,11 +4,11 @@
 //! and goes through the very services that gRPC's clients use; no message has code of its own here.
 //! Never stands in a gRPC call's way: it is asked only for paths that no gRPC service has.
 
+mod body;
 mod call;
-mod fault;
+mod error;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-mod objects;
 mod pages;
 mod routes;
 mod transcode;
@@ -20,7 +20,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http;
 
-use crate::access::Guarded;
+use crate::auth::guard::Guarded;
 
 use self::pages::Page;
 use self::routes::Methods;
@@ -68,15 +68,15 @@ impl Shared {
             return self.pages.answer(page, request).await;
         }
         let Some(method) = self.methods.find(path) else {
-            return fault::not_found(path);
+            return error::not_found(path);
         };
         if request.method() != http::Method::POST {
-            return fault::method_not_allowed("POST");
+            return error::method_not_allowed("POST");
         }
         // Only browsers say it. A page of any site could write here with the rights of whoever
         // looks at it: such calls need no permission of ours to be sent.
         if request.headers().contains_key(http::header::ORIGIN) {
-            return fault::from_a_web_page();
+            return error::from_a_web_page();
         }
         let services = InProcess(Arc::clone(&self.counted));
         call::call(services, method.clone(), request).await

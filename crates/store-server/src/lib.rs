@@ -4,68 +4,42 @@
 //! neither openraft nor what a config value means; listens on no port itself: the services are
 //! handed out.
 
-mod access;
-mod admit;
 mod alarms;
-mod answer;
 mod auth;
-mod autopilot;
-mod cluster;
-mod damaged;
-mod downgrade;
-mod election;
+mod compaction;
+mod corruption;
 #[cfg(test)]
 mod fixture;
 mod forward;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod gateway;
-mod header;
-mod health;
-mod history;
-mod join;
-mod keys;
-mod kv;
-mod lane;
-mod leader_calls;
 mod lease;
 mod limits;
-mod lock;
-mod long;
-mod maintenance;
-mod members;
+mod membership;
 mod metrics;
-mod passwords;
-mod patience;
-mod quota;
-mod reads;
-mod refusal;
-mod relay;
-mod relayed;
-mod require_leader;
-mod reserved;
+mod read;
+mod request;
 mod server;
-mod tokens;
-mod turns;
-mod versions;
+mod services;
 mod watch;
-mod writes;
+mod write;
 
-pub use access::caller_of;
-pub use answer::{Answer, Written};
-pub use autopilot::{Judgement, Liveness, VOTERS_MAX, VOTERS_MIN};
-pub use damaged::fault as state_fault;
-pub use forward::{ForwardService, Introduction, KeyShelf};
+pub use auth::guard::caller_of;
+pub use auth::passwords::{PasswordError, hash_password};
+pub use corruption::fault as state_fault;
+pub use forward::data_keys::share_keys;
 pub use gateway::MetricsText;
-pub use join::{JoinError, Joined, request_join, request_record};
-pub use keys::share_keys;
 pub use limits::{
     AUTH_TOKEN_TTL, HistoryLimits, LEASE_TTL_MIN, Limits, QUOTA_BYTES, REMOVE_DEAD_AFTER,
     REQUEST_BYTES, TXN_OPS,
 };
-pub use passwords::{PasswordError, hash_password};
-pub use patience::Patience;
-pub use refusal::{Admission, Refusal};
+pub use membership::autopilot::{Judgement, Liveness, VOTERS_MAX, VOTERS_MIN};
+pub use membership::join_client::{JoinError, Joined, request_join, request_record};
+pub use request::deadline::Patience;
+pub use request::response::{Answer, Written};
 pub use server::StoreServer;
+pub use services::forward::{ForwardService, Introduction, KeyShelf};
 pub use watch::WatchHub;
-pub use writes::Writes;
+pub use write::Writes;
+pub use write::admission::{Admission, Refusal};

@@ -20,8 +20,8 @@ use store_raft::{Role, Store, SyncTimes};
 pub(crate) use self::calls::call_metrics;
 
 use crate::limits::Limits;
-use crate::maintenance::API_VERSION;
-use crate::require_leader::has_leader;
+use crate::request::require_leader::has_leader;
+use crate::services::maintenance::API_VERSION;
 use crate::watch::WatchHub;
 
 /// Reads one store.

@@ -21,33 +21,33 @@ use telemetry::Registry;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use crate::access::{Access, Guarded};
-use crate::auth::AuthService;
-use crate::autopilot::{self, Liveness};
-use crate::cluster::ClusterService;
-use crate::damaged;
-use crate::election::ElectionService;
-use crate::forward::{ForwardService, Introduction, KeyShelf};
+use crate::auth::guard::{Access, Guarded};
+use crate::compaction;
+use crate::corruption;
+use crate::forward::client::LeaderCalls;
 use crate::gateway::{self, MetricsText, Pages};
-use crate::header::Headers;
-use crate::health::HealthService;
-use crate::history;
-use crate::kv::KvService;
-use crate::leader_calls::LeaderCalls;
-use crate::lease::{LeaseService, LeaseTime};
 use crate::limits::{Limits, REQUEST_SLACK};
-use crate::lock::LockService;
-use crate::maintenance::MaintenanceService;
-use crate::members::Members;
+use crate::membership::autopilot::{self, Liveness};
+use crate::membership::changes::Members;
+use crate::membership::cluster_version::Versions;
 use crate::metrics::{StoreCollector, call_metrics};
-use crate::patience::Patience;
-use crate::reads::Reads;
-use crate::refusal::Admission;
-use crate::require_leader::{self, RequireLeader};
-use crate::turns::{Calls, Turns};
-use crate::versions::Versions;
+use crate::read::Reads;
+use crate::request::deadline::Patience;
+use crate::request::header::Headers;
+use crate::request::require_leader::{self, RequireLeader};
+use crate::services::auth::AuthService;
+use crate::services::cluster::ClusterService;
+use crate::services::election::ElectionService;
+use crate::services::forward::{ForwardService, Introduction, KeyShelf};
+use crate::services::health::HealthService;
+use crate::services::kv::KvService;
+use crate::services::lease::{LeaseService, LeaseTime};
+use crate::services::lock::LockService;
+use crate::services::maintenance::MaintenanceService;
+use crate::services::wait_queue::{Calls, Turns};
 use crate::watch::{WatchHub, WatchService};
-use crate::writes::Writes;
+use crate::write::Writes;
+use crate::write::admission::Admission;
 
 /// The servers of one store. A clone serves the same.
 #[derive(Clone)]
@@ -272,7 +272,7 @@ impl StoreServer {
 
     /// Hands the store's changes to watchers until the store or the node stops: run it as a task.
     pub fn watch_task(&self) -> impl Future<Output = ()> + Send + 'static {
-        let damage = damaged::follow(self.store.clone(), self.hub.clone());
+        let damage = corruption::follow(self.store.clone(), self.hub.clone());
         let leader_wait = require_leader::patience(self.store.timings());
         let hub = self.hub.clone().follow(leader_wait);
         async move {
@@ -301,7 +301,7 @@ impl StoreServer {
         let versions = Versions::new(self.store.clone(), self.liveness.clone());
         let versions = versions.run(self.shutdown.clone());
         let (limits, shutdown) = (self.limits.clone(), self.shutdown.clone());
-        let history = history::run(self.store.clone(), limits, shutdown);
+        let history = compaction::run(self.store.clone(), limits, shutdown);
         async move {
             tokio::join!(members, versions, history);
         }

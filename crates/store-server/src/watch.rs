@@ -5,17 +5,17 @@
 //! because that would encode every event anew for every watcher.
 
 mod batch;
+mod deferred;
 mod frame;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-mod held;
 mod hub;
 mod mailbox;
 mod pacing;
 mod registry;
 mod session;
 mod signals;
-mod waiting;
+mod wait;
 mod watcher;
 mod woken;
 
@@ -33,11 +33,11 @@ pub use self::hub::WatchHub;
 
 use self::frame::{Frame, WatchCodec};
 use self::session::Session;
-use crate::access::caller_of;
-use crate::header::Headers;
+use crate::auth::guard::caller_of;
 use crate::limits::{Limits, REQUEST_SLACK};
-use crate::reads::Reads;
-use crate::require_leader;
+use crate::read::Reads;
+use crate::request::header::Headers;
+use crate::request::require_leader;
 
 /// The service for the client port. A clone serves the same hub.
 #[derive(Clone)]

@@ -11,16 +11,17 @@ use store_api::verdict::Proposed;
 use store_mvcc::{Auth, AuthOp};
 use tonic::Status;
 
-use super::ROOT;
+/// The role that may do everything, whatever permissions it has.
+pub(crate) const ROOT: &str = "root";
 
 /// Whether `op` is of a kind that [`check`] may refuse.
-pub(super) fn is_possible(op: &AuthOp) -> bool {
+pub(crate) fn is_possible(op: &AuthOp) -> bool {
     matches!(op, AuthOp::Enable { .. }) || demoted_user(op).is_some()
 }
 
 /// Checks `op`, requested with a client certificate of `common_name`. What apply refuses anyway
 /// passes, so that the client gets etcd's error for it.
-pub(super) fn check(auth: &Auth, op: &AuthOp, common_name: Option<&str>) -> Result<(), Status> {
+pub(crate) fn check(auth: &Auth, op: &AuthOp, common_name: Option<&str>) -> Result<(), Status> {
     let demoted = demoted_user(op);
     if has_administrator(auth, common_name, demoted) {
         return Ok(());

@@ -22,8 +22,8 @@ use tonic::codegen::http::{self, HeaderMap, HeaderName, StatusCode, header};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Status, Streaming};
 
-use super::fault;
-use super::objects::{self, Objects};
+use super::body::{self, Objects};
+use super::error;
 use super::routes::{Method, Shape};
 
 /// What grpc-gateway puts before the name of metadata in a header.
@@ -54,7 +54,7 @@ pub(super) async fn call(
             done.unwrap_or_else(|_| Err(errors::deadline_exceeded()))
         }
     };
-    done.unwrap_or_else(|status| fault::answer(&status))
+    done.unwrap_or_else(|status| error::answer(&status))
 }
 
 async fn unary(
@@ -63,7 +63,7 @@ async fn unary(
     head: Parts,
     body: Body,
 ) -> Result<http::Response<Body>, Status> {
-    let json = objects::whole(&head.headers, body).await?;
+    let json = body::whole(&head.headers, body).await?;
     let message = method.request.to_protobuf(&json)?;
     let path = method.grpc_path.clone();
     let answer = client(services)
@@ -78,7 +78,7 @@ async fn unary(
         None => rpc::kept(Bytes::from(json)),
         Some(room) => room.held_by(json),
     };
-    Ok(fault::json_answer(StatusCode::OK, json))
+    Ok(error::json_answer(StatusCode::OK, json))
 }
 
 async fn streaming(
@@ -99,7 +99,7 @@ async fn streaming(
             first.chain(rest(objects, method.clone(), tell)).boxed()
         }
         Shape::Unary | Shape::AnswersStream => {
-            let json = objects::whole(&head.headers, body).await?;
+            let json = body::whole(&head.headers, body).await?;
             let message = method.request.to_protobuf(&json)?;
             stream::once(std::future::ready(message)).boxed()
         }
@@ -120,7 +120,7 @@ async fn streaming(
         let mut answers = answers?;
         match answers.next().await? {
             Ok(line) => Some((line, Some(answers))),
-            Err(status) => Some((fault::line(&status), None)),
+            Err(status) => Some((error::line(&status), None)),
         }
     });
     let lines = stream::iter(first).chain(rest);

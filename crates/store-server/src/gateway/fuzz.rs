@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::{Bytes, BytesMut};
 
-use super::objects::Cut;
+use super::body::Cut;
 use super::routes::{Method, Methods};
 
 /// The objects of a body are the same however it arrives, and a message that is understood says the same

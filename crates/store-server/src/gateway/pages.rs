@@ -16,11 +16,11 @@ use tonic::Request;
 use tonic::body::Body;
 use tonic::codegen::http::{self, Method, Response, StatusCode};
 
-use super::fault;
+use super::error;
 use crate::limits::{Limits, METRICS_AT_ONCE_MAX};
-use crate::maintenance::{API_VERSION, MaintenanceService};
-use crate::patience::Patience;
-use crate::reads::Reads;
+use crate::read::Reads;
+use crate::request::deadline::Patience;
+use crate::services::maintenance::{API_VERSION, MaintenanceService};
 
 /// Writes all metrics of the node in OpenMetrics' text. Called where blocking is allowed.
 pub type MetricsText = Arc<dyn Fn() -> String + Send + Sync>;
@@ -130,7 +130,7 @@ impl Pages {
     /// Answers a request for `page`.
     pub(super) async fn answer(&self, page: Page, request: http::Request<Body>) -> Response<Body> {
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
-            return fault::method_not_allowed("GET, HEAD");
+            return error::method_not_allowed("GET, HEAD");
         }
         let query = Query(request.uri().query().unwrap_or_default());
         match page {
@@ -163,7 +163,7 @@ impl Pages {
         };
         match tokio::task::spawn_blocking(work).await {
             Ok(body) => {
-                let mut response = fault::whole(StatusCode::OK, TEXT, body.into());
+                let mut response = error::whole(StatusCode::OK, TEXT, body.into());
                 for (name, value) in exposition.headers() {
                     let value = http::HeaderValue::from_static(value);
                     response.headers_mut().insert(name, value);
@@ -281,5 +281,5 @@ impl<'a> Query<'a> {
 }
 
 fn text(status: StatusCode, kind: &'static str, body: String) -> Response<Body> {
-    fault::whole(status, kind, body.into())
+    error::whole(status, kind, body.into())
 }

@@ -2,7 +2,7 @@
 //!
 //! The messages are made by the generated types, which the gateway does not use.
 
-mod pairs;
+mod cases;
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
@@ -21,7 +21,7 @@ use tonic::codegen::http;
 use tonic::{Code, Status};
 
 use super::call::call;
-use super::fault;
+use super::error;
 use super::routes::Methods;
 
 /// Stands for all services: takes note of what arrives, and says what it was told to.
@@ -91,7 +91,7 @@ async fn ask(fake: &Fake, path: &str, body: &str) -> Told {
 #[tokio::test]
 async fn every_route_takes_and_gives_what_its_messages_say() {
     let mut asked = Vec::new();
-    for pair in pairs::all() {
+    for pair in cases::all() {
         for prefix in ["/v3/", "/v3beta/"] {
             let fake = Fake {
                 answers: vec![pair.answer.clone()],
@@ -280,7 +280,7 @@ async fn errors_have_grpc_gateways_form_and_status() {
         (Code::Unauthenticated, 401),
     ];
     for (code, http) in statuses {
-        assert_eq!(fault::http_status(code), http, "{code:?}");
+        assert_eq!(error::http_status(code), http, "{code:?}");
     }
 }
 

@@ -14,7 +14,7 @@ use store_raft::{RaftStatus, Role, Uncompacted};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until};
 
-use crate::require_leader;
+use crate::request::require_leader;
 
 use super::batch::Wants;
 use super::mailbox::Serial;

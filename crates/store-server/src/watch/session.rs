@@ -19,14 +19,14 @@ use tonic::Status;
 
 use super::Shared;
 use super::batch::Batch;
+use super::deferred::Held;
 use super::frame::Frame;
-use super::held::Held;
 use super::hub::AuthMark;
 use super::mailbox::{Mail, Mailbox, Serial};
 use super::signals::signals;
 use super::watcher::{Delivery, Progress, Step, Watcher, watched};
 use super::woken::WhenWoken;
-use crate::answer::auth_error;
+use crate::request::response::auth_error;
 
 /// The most watchers on one stream. More are refused, with the advice to open another stream.
 pub(crate) const STREAM_WATCHERS_MAX: usize = 50_000;

@@ -17,8 +17,8 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
 mod fan_out;
+mod permissions;
 mod progress;
-mod rights;
 
 use super::mailbox::MAILBOX_BATCHES_MAX;
 use super::watcher::{Step, Watcher};

@@ -3,8 +3,8 @@
 use prost::Message;
 use store_api::etcdserverpb::{RangeRequest, WatchCreateRequest};
 
-use crate::bounds::metrics;
 use crate::harness::{Mesh, get, put, until};
+use crate::limits::metrics;
 use crate::watching::{next, watch};
 
 const RANGE: &str = r#"grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary""#;

@@ -133,7 +133,7 @@ async fn json_gets_it_line_by_line() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     node.kv().put(put("a", "1")).await.unwrap();
-    let told = crate::json::post(node, "/v3/maintenance/snapshot", &json!({})).await;
+    let told = crate::gateway::post(node, "/v3/maintenance/snapshot", &json!({})).await;
     assert_eq!(told.status, 200);
     let lines = told.body.lines().filter(|line| line.starts_with('{'));
     let mut bytes = Vec::new();

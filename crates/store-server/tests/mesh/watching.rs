@@ -13,8 +13,8 @@ use tokio_stream::StreamExt;
 use tonic::transport::Endpoint;
 use tonic::{Code, Streaming};
 
-use crate::bounds::metrics;
 use crate::harness::{Mesh, Node, put, until};
+use crate::limits::metrics;
 
 fn all(start_revision: i64) -> WatchCreateRequest {
     let zero = bytes::Bytes::from_static(b"\0");

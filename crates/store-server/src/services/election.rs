@@ -9,9 +9,9 @@ use store_mvcc::{Caller, KeyRange, Op, PutOp, Row};
 use store_raft::convert;
 use tonic::{Request, Response, Status};
 
-use crate::access::caller_of;
-use crate::answer::auth_error;
-use crate::turns::{Asked, Turns, first, line};
+use crate::auth::guard::caller_of;
+use crate::request::response::auth_error;
+use crate::services::wait_queue::{Asked, Turns, first, line};
 use crate::watch::Wants;
 
 #[derive(Clone)]

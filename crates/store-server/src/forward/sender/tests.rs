@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::fixture::leading_status;
-use crate::leader_calls::{client, connect};
+use crate::forward::client::{client, connect};
 
 /// In a proposal, to be found in the bytes that arrive.
 const MARK: &[u8] = b"a value that can be found again";

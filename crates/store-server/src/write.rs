@@ -3,6 +3,11 @@
 //! Owns the way to the leader: here, or forwarded, until the deadline. Goes on after a failure only
 //! if surely nothing was proposed, and says in each error whether that is so.
 
+pub(crate) mod admission;
+pub(crate) mod admission_queue;
+pub(crate) mod quota;
+pub(crate) mod reserved;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,20 +19,20 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
-use crate::access::Access;
 use crate::alarms;
-use crate::answer::{Answer, Written, command_error};
-use crate::damaged;
-use crate::history;
-use crate::lane::Lane;
-use crate::leader_calls::LeaderCalls;
-use crate::lease::LeaseTime;
+use crate::auth::guard::Access;
+use crate::compaction;
+use crate::corruption;
+use crate::forward::client::LeaderCalls;
 use crate::limits::Limits;
-use crate::patience::Patience;
-use crate::quota::Quota;
-use crate::refusal::Admission;
-use crate::reserved::{Route, check_compares, route};
-use crate::versions::Versions;
+use crate::membership::cluster_version::Versions;
+use crate::request::deadline::Patience;
+use crate::request::response::{Answer, Written, command_error};
+use crate::services::lease::LeaseTime;
+use crate::write::admission::Admission;
+use crate::write::admission_queue::Lane;
+use crate::write::quota::Quota;
+use crate::write::reserved::{Route, check_compares, route};
 
 /// How long the answer to a forwarded write waits for this node to apply it. Where it lags further behind, its clients
 /// may read an older state than they wrote.
@@ -177,7 +182,7 @@ impl Writes {
         };
         check_fit(&proposal).map_err(refusal_of)?;
         check_compares(&proposal.command).map_err(|refusal| refusal.to_status())?;
-        damaged::check(&self.inner.store)?;
+        corruption::check(&self.inner.store)?;
         let access = &self.inner.access;
         access.admit(caller, &proposal.command, patience).await?;
         let deadline = Instant::now() + self.inner.limits.request_deadline;
@@ -263,7 +268,9 @@ impl Writes {
         let route = route(&command).map_err(|refusal| WriteError::Final(refusal.to_status()))?;
         let outcome = match route {
             Route::Direct => match command {
-                Command::Compact { revision } => history::compact(store, caller, revision).await?,
+                Command::Compact { revision } => {
+                    compaction::compact(store, caller, revision).await?
+                }
                 command => {
                     quota.admit(&command).map_err(WriteError::Final)?;
                     let proposal = Proposal {

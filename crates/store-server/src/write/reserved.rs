@@ -7,7 +7,7 @@ use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, RESERVED_PREFIX};
 use store_mvcc::{Command, Compare, CompareTarget, DeleteOp, Op, PutOp, RangeEnd, TxnOp};
 
 use crate::alarms;
-use crate::refusal::Refusal;
+use crate::write::admission::Refusal;
 
 /// How a command gets to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

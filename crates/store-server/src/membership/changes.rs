@@ -18,12 +18,12 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::admit::check_claims;
-use crate::autopilot::{Judgement, Liveness, answers, caught_up};
-use crate::join::ANSWER_WAIT;
-use crate::leader_calls::{client, connect};
-use crate::versions::Versions;
-use crate::writes::WriteError;
+use crate::forward::client::{client, connect};
+use crate::membership::autopilot::{Judgement, Liveness, answers, caught_up};
+use crate::membership::cluster_version::Versions;
+use crate::membership::join_client::ANSWER_WAIT;
+use crate::membership::join_handler::check_claims;
+use crate::write::WriteError;
 
 /// How long voters get to answer before they are judged. A leader of a moment ago has not heard
 /// them yet.

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::Shared;
-use crate::patience::Patience;
+use crate::request::deadline::Patience;
 
 /// So many requests wait at a time. More are not read from the connection meanwhile.
 const HELD_MAX: usize = 1024;

@@ -15,9 +15,9 @@ use tokio::sync::{Mutex, Semaphore};
 use tonic::Status;
 
 use crate::limits::{ADMISSIONS_MAX, LANE_WAITING_MAX};
-use crate::quota::Quota;
-use crate::refusal::Admission;
-use crate::writes::WriteError;
+use crate::write::WriteError;
+use crate::write::admission::Admission;
+use crate::write::quota::Quota;
 
 /// How long a refused change waits for a new mesh to agree on its version.
 const FIRST_VERSION_WAIT: Duration = Duration::from_secs(2);

@@ -6,8 +6,8 @@ use store_api::v3lockpb as pb;
 use store_api::v3lockpb::lock_server::Lock;
 use tonic::{Request, Response, Status};
 
-use crate::access::caller_of;
-use crate::turns::{Asked, Turns};
+use crate::auth::guard::caller_of;
+use crate::services::wait_queue::{Asked, Turns};
 
 #[derive(Clone)]
 pub(crate) struct LockService {

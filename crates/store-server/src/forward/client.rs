@@ -23,10 +23,10 @@ use tokio::time::{Instant, timeout_at};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-use crate::answer::{Answer, Written};
+use crate::forward::sender::{Relay, RelayError};
 use crate::limits::FORWARD_ANSWER_MAX;
-use crate::relay::{Relay, RelayError};
-use crate::writes::WriteError;
+use crate::request::response::{Answer, Written};
+use crate::write::WriteError;
 
 /// The metadata that names the caller's mesh, 16 hex digits, as on every call between nodes.
 pub(crate) const MESH_KEY: &str = "skein-mesh-id";

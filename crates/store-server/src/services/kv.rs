@@ -14,15 +14,15 @@ use store_mvcc::{Caller, Command, Image, RangeResult, Row};
 use store_raft::{Store, convert};
 use tonic::{Request, Response, Status};
 
-use crate::access::caller_of;
-use crate::answer::{self, Answer, Written, auth_error, command_error, misfit};
-use crate::damaged;
-use crate::header::Headers;
+use crate::auth::guard::caller_of;
+use crate::corruption;
 use crate::limits::Limits;
-use crate::long;
-use crate::patience::Patience;
-use crate::reads::Reads;
-use crate::writes::{TxnSize, Writes};
+use crate::read::Reads;
+use crate::request::deadline::Patience;
+use crate::request::header::Headers;
+use crate::request::offload;
+use crate::request::response::{self, Answer, Written, auth_error, command_error, misfit};
+use crate::write::{TxnSize, Writes};
 
 /// Rows in the first piece of a streamed range: the client sees something soon.
 const FIRST_PIECE_ROWS: usize = 10;
@@ -93,7 +93,7 @@ impl KvService {
         // On the very state that is read.
         let may = image.auth().check_read(caller, &op.range);
         may.map_err(auth_error)?;
-        let result = long::range(&image, &op).map_err(|error| command_error(&error))?;
+        let result = offload::range(&image, &op).map_err(|error| command_error(&error))?;
         Ok((image, result))
     }
 
@@ -157,7 +157,7 @@ impl Kv for KvService {
         let header = Some(self.headers.at(image.revision()));
         Ok(Response::new(pb::RangeResponse {
             header,
-            ..answer::range(result)
+            ..response::range(result)
         }))
     }
 
@@ -176,7 +176,7 @@ impl Kv for KvService {
         let header = self.headers.at(image.revision());
         let store = self.store.clone();
         let pieces = pieces(result, header);
-        let pieces = pieces.map(move |piece| damaged::check(&store).and(piece));
+        let pieces = pieces.map(move |piece| corruption::check(&store).and(piece));
         Ok(Response::new(pieces.boxed()))
     }
 
@@ -246,9 +246,9 @@ impl Kv for KvService {
             let Command::Txn(txn) = command else {
                 return Err(misfit());
             };
-            let result = long::read_txn(&image, &txn).map_err(|error| command_error(&error))?;
+            let result = offload::read_txn(&image, &txn).map_err(|error| command_error(&error))?;
             let header = Some(self.headers.at(image.revision()));
-            let answer = answer::txn(result, image.revision());
+            let answer = response::txn(result, image.revision());
             return Ok(Response::new(pb::TxnResponse { header, ..answer }));
         }
         match self.write(&caller, Command::Txn(txn), patience).await? {

@@ -18,19 +18,19 @@ use store_raft::{MembershipError, Role, Store};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Request, Response, Status};
 
-use crate::access::{Access, caller_of};
 use crate::alarms;
-use crate::answer::auth_error;
+use crate::auth::guard::{Access, caller_of};
 use crate::auth::lockout;
-use crate::damaged;
-use crate::downgrade;
-use crate::header::Headers;
+use crate::corruption;
 use crate::limits::{Limits, SNAPSHOT_STALL, SNAPSHOTS_MAX};
-use crate::long;
-use crate::patience::Patience;
-use crate::reads::Reads;
-use crate::require_leader::has_leader;
-use crate::writes::Writes;
+use crate::membership::downgrade;
+use crate::read::Reads;
+use crate::request::deadline::Patience;
+use crate::request::header::Headers;
+use crate::request::offload;
+use crate::request::require_leader::has_leader;
+use crate::request::response::auth_error;
+use crate::write::Writes;
 
 /// The version of etcd's interface that is spoken here: clients choose features by it.
 pub(crate) const API_VERSION: &str = "3.7.0";
@@ -79,7 +79,7 @@ impl MaintenanceService {
             alarm: AlarmType::Nospace.into(),
         });
         let mut all: Vec<_> = alarms::raised(&self.store.image()).collect();
-        for own in damaged::alarm(&self.store).into_iter().chain(full) {
+        for own in corruption::alarm(&self.store).into_iter().chain(full) {
             if !all.contains(&own) {
                 all.push(own);
             }
@@ -135,7 +135,7 @@ impl Pieces {
             piece = self.pieces.next() => piece,
         };
         // What comes from a damaged state must not become anybody's backup.
-        damaged::check(&self.store)?;
+        corruption::check(&self.store)?;
         let blob = match piece {
             Some(blob) => blob,
             None if self.left == 0 => return Ok(None),
@@ -171,7 +171,7 @@ impl Maintenance for MaintenanceService {
         if leader.is_none() {
             faults.push(errors::no_leader().message().to_owned());
         }
-        faults.extend(damaged::fault(&self.store).map(|fault| format!("skein: {fault}")));
+        faults.extend(corruption::fault(&self.store).map(|fault| format!("skein: {fault}")));
         let quota = self.writes.quota();
         // As etcd writes its alarms here.
         faults.extend(self.alarms().iter().map(|alarm| {
@@ -237,7 +237,7 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<pb::HashResponse>, Status> {
         let image = self.store.image();
         let header = Some(self.headers.at(image.revision()));
-        let hash = long::hash(&image, image.revision());
+        let hash = offload::hash(&image, image.revision());
         Ok(Response::new(pb::HashResponse { header, hash }))
     }
 
@@ -254,7 +254,7 @@ impl Maintenance for MaintenanceService {
         };
         Ok(Response::new(pb::HashKvResponse {
             header: Some(self.headers.at(image.revision())),
-            hash: long::hash(&image, revision),
+            hash: offload::hash(&image, revision),
             compact_revision: image.compact_revision(),
             hash_revision: revision,
         }))

@@ -4,7 +4,7 @@
 //! Owns the decisions, one change at a time, each of which leaves as many working voters as there
 //! were. Never judges who is dead: that is the node's [`Liveness`], which hears the gossip.
 
-mod deaths;
+mod dead_members;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use model::{NodeId, Version};
 use store_raft::{MembershipError, RaftStatus, Role, Store};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use self::deaths::Deaths;
+use self::dead_members::Deaths;
 
 /// How often the leader looks after the members.
 const EVERY: Duration = Duration::from_millis(500);

@@ -14,10 +14,10 @@ use store_raft::{ReadError, Role, Store};
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
-use crate::damaged;
-use crate::leader_calls::LeaderCalls;
+use crate::corruption;
+use crate::forward::client::LeaderCalls;
 use crate::limits::Limits;
-use crate::patience::Patience;
+use crate::request::deadline::Patience;
 
 /// Reads of this node. A clone is another handle.
 #[derive(Clone)]
@@ -66,7 +66,7 @@ impl Reads {
     /// `Unavailable` when no leader answered in time.
     pub(crate) async fn linearizable(&self, patience: Patience) -> Result<Image, Status> {
         let store = &self.inner.store;
-        damaged::check(store)?;
+        corruption::check(store)?;
         let deadline = Instant::now() + self.inner.limits.request_deadline;
         let mut status = store.status_watch();
         loop {
@@ -91,7 +91,7 @@ impl Reads {
             match attempt {
                 Ok(()) => {
                     let image = store.image();
-                    damaged::check(store)?;
+                    corruption::check(store)?;
                     return Ok(image);
                 }
                 // Reads change nothing, so any doubt is worth another try.

@@ -15,7 +15,7 @@ use store_raft::{Member, RaftStatus, Role, Store};
 use tokio::time::{MissedTickBehavior, interval};
 use tonic::Status;
 
-use crate::autopilot::Liveness;
+use crate::membership::autopilot::Liveness;
 
 /// How often the leader looks at the members' versions.
 const EVERY: Duration = Duration::from_millis(500);

@@ -16,13 +16,13 @@ use tokio::time::{Instant, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use crate::header::Headers;
-use crate::leader_calls::LeaderCalls;
+use crate::forward::client::LeaderCalls;
 use crate::limits::Limits;
-use crate::members::{Members, list};
-use crate::patience::Patience;
-use crate::reads::Reads;
-use crate::writes::WriteError;
+use crate::membership::changes::{Members, list};
+use crate::read::Reads;
+use crate::request::deadline::Patience;
+use crate::request::header::Headers;
+use crate::write::WriteError;
 
 #[derive(Clone)]
 pub(crate) struct ClusterService {

@@ -18,12 +18,12 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
-use crate::answer::{Answer, Written};
 use crate::limits::{
     KEEP_ALIVES_EVERY, KEEP_ALIVES_LEAST, KEEP_ALIVES_MAX, KEEP_ALIVES_PART, Limits,
 };
-use crate::patience::Patience;
-use crate::writes::Writes;
+use crate::request::deadline::Patience;
+use crate::request::response::{Answer, Written};
+use crate::write::Writes;
 
 /// A lease that has less time left, as far as this node knows, may not live until the next round: the clock that it
 /// sees may stand still for half a second, and so may the round, which has to get to the leader and to be committed then.
@@ -202,7 +202,7 @@ impl Inner {
                     revision: written.revision,
                 }))
             }
-            _ => Err(crate::answer::misfit()),
+            _ => Err(crate::request::response::misfit()),
         }
     }
 

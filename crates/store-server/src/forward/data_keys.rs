@@ -8,8 +8,8 @@ use store_raft::Store;
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::join::ANSWER_WAIT;
-use crate::leader_calls::{client, connect, request_of};
+use crate::forward::client::{client, connect, request_of};
+use crate::membership::join_client::ANSWER_WAIT;
 
 /// Tells the member at `peer_addr` the data keys of this node; answers with all that it has on its
 /// disk then.

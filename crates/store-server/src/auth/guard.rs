@@ -19,13 +19,13 @@ use store_raft::Store;
 use tonic::codegen::http::{HeaderMap, header};
 use tonic::{Request, Status};
 
-use crate::answer::auth_error;
-use crate::damaged;
+use crate::auth::tokens::{Tokens, now_ms};
+use crate::corruption;
 use crate::limits::Limits;
-use crate::patience::Patience;
-use crate::reads::Reads;
-use crate::require_leader::{RequireLeader, has_leader};
-use crate::tokens::{Tokens, now_ms};
+use crate::read::Reads;
+use crate::request::deadline::Patience;
+use crate::request::require_leader::{RequireLeader, has_leader};
+use crate::request::response::auth_error;
 
 /// The metadata that carries a token.
 const TOKEN: &str = "token";
@@ -314,7 +314,7 @@ impl Answer for Guarded {
             return rpc::refuse(status);
         }
         let path = call.uri().path();
-        if let Err(status) = damaged::check_path(&behind.access.store, path) {
+        if let Err(status) = corruption::check_path(&behind.access.store, path) {
             return rpc::refuse(status);
         }
         let rule = rule(path);

@@ -14,7 +14,7 @@ use tls::Dialer;
 use tokio::time::timeout;
 use tonic::Code;
 
-use crate::leader_calls::{client, connect, leader_of, status_of};
+use crate::forward::client::{client, connect, leader_of, status_of};
 
 /// How long one node may take to answer. A change of members commits in far less.
 pub(crate) const ANSWER_WAIT: Duration = Duration::from_secs(5);

@@ -11,8 +11,8 @@ use store_api::skeinpb as pb;
 use store_raft::{Leader, Member, MembershipError, RaftStatus, ReadError, Role, Store, convert};
 use tonic::Status;
 
-use crate::autopilot::{Judgement, Liveness};
-use crate::versions::Versions;
+use crate::membership::autopilot::{Judgement, Liveness};
+use crate::membership::cluster_version::Versions;
 
 /// Why a node was not taken in, or its record not changed.
 pub(crate) enum Refused {

@@ -12,7 +12,7 @@ use store_mvcc::{
 use store_raft::convert;
 use tonic::Status;
 
-use crate::long;
+use crate::request::offload;
 
 /// A command that was committed and did what it should.
 #[derive(Debug, Clone, PartialEq)]
@@ -74,7 +74,7 @@ impl Answer {
 pub(crate) fn range(result: RangeResult) -> pb::RangeResponse {
     pb::RangeResponse {
         header: None,
-        kvs: long::rows(result.rows),
+        kvs: offload::rows(result.rows),
         more: result.more,
         count: count(result.count),
     }
@@ -91,7 +91,7 @@ fn delete(result: DeleteResult) -> pb::DeleteRangeResponse {
     pb::DeleteRangeResponse {
         header: None,
         deleted: count(result.deleted),
-        prev_kvs: long::rows(result.prev),
+        prev_kvs: offload::rows(result.prev),
     }
 }
 

@@ -16,13 +16,13 @@ use store_mvcc::{
 };
 use tonic::{Request, Status};
 
-use crate::answer::{Answer, auth_error, misfit};
-use crate::header::Headers;
 use crate::limits::Limits;
-use crate::patience::Patience;
-use crate::reads::Reads;
+use crate::read::Reads;
+use crate::request::deadline::Patience;
+use crate::request::header::Headers;
+use crate::request::response::{Answer, auth_error, misfit};
 use crate::watch::{Wants, WatchHub};
-use crate::writes::Writes;
+use crate::write::Writes;
 
 /// The time to live, in seconds, of the lease of a caller who named none; as in etcd.
 const OWN_LEASE_TTL: i64 = 60;

@@ -1,4 +1,4 @@
-//! The leader's end of a stream of proposals from another node ([`crate::relay`]).
+//! The leader's end of a stream of proposals from another node ([`crate::forward::sender`]).
 //!
 //! Owns the gathering of answers: what is applied together is answered in one message. Never
 //! decides anything about a proposal.

@@ -1,0 +1,339 @@
+//! The `Forward` service on the peer port: what other nodes ask of this one while it leads.
+//!
+//! Owns the checks of a caller's mesh and the way errors travel. Never forwards further: a caller
+//! that asked the wrong node is told the right one.
+
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
+use model::MeshId;
+use prost::Message;
+use rpc::MessageLimits;
+use store_api::errors;
+use store_api::skeinpb as pb;
+use store_api::skeinpb::failure;
+use store_api::skeinpb::forward_server::{Forward, ForwardServer};
+use store_api::skeinpb::propose_reply::Result as Reply;
+use store_api::verdict::Proposed;
+use store_mvcc::Caller;
+use store_raft::{Leader, Member, ReadError, Store, convert};
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::forward::client::mesh_of;
+use crate::forward::receiver;
+use crate::limits::{FORWARD_BYTES_MAX, REPLY_BYTES_MAX};
+use crate::membership::autopilot::Liveness;
+use crate::membership::changes::Members;
+use crate::membership::join_handler::{Gate, Refused, member_to_pb};
+use crate::request::response::{Answer, Written};
+use crate::write::{WriteError, Writes};
+
+/// Serves the other nodes of the mesh, and those that want to join it.
+#[derive(Clone)]
+pub struct ForwardService {
+    store: Store,
+    writes: Writes,
+    gate: Gate,
+    members: Members,
+    introduction: Arc<dyn Fn() -> Introduction + Send + Sync>,
+    keys: Arc<dyn KeyShelf>,
+}
+
+/// The data keys of this node. The store carries them from node to node and knows none.
+pub trait KeyShelf: Send + Sync + 'static {
+    /// Keeps the keys that another node tells, on disk, and answers with all that are here then. May
+    /// block.
+    ///
+    /// # Errors
+    /// Why they were not kept; nothing of a key is in it.
+    fn share(&self, sealed: &[u8]) -> Result<Vec<u8>, String>;
+}
+
+/// Who this node is, for a leader that is asked to take it in.
+#[derive(Debug, Clone)]
+pub struct Introduction {
+    /// The member that it is, or would be.
+    pub node: Member,
+    /// Whether it promised itself to others, to found a mesh with them.
+    pub promised: bool,
+}
+
+impl ForwardService {
+    pub(crate) fn new(
+        store: Store,
+        writes: Writes,
+        members: Members,
+        liveness: Arc<dyn Liveness>,
+        introduction: Arc<dyn Fn() -> Introduction + Send + Sync>,
+        keys: Arc<dyn KeyShelf>,
+    ) -> Self {
+        let gate = Gate::new(store.clone(), liveness);
+        Self {
+            store,
+            writes,
+            gate,
+            members,
+            introduction,
+            keys,
+        }
+    }
+
+    pub(crate) fn into_server(self) -> ForwardServer<Self> {
+        ForwardServer::new(self).with_limits(MessageLimits {
+            request: FORWARD_BYTES_MAX,
+            ..MessageLimits::default()
+        })
+    }
+
+    /// A call meant for another mesh comes from a node whose addresses are out of date.
+    fn check_mesh<T>(&self, request: &Request<T>) -> Result<(), Status> {
+        let (theirs, ours) = (mesh_of(request), self.store.mesh_id());
+        if theirs.is_some() && theirs == ours {
+            return Ok(());
+        }
+        Err(Status::failed_precondition(format!(
+            "skein: this node is of mesh {}, the caller of {}: an address is out of date",
+            named(ours),
+            named(theirs)
+        )))
+    }
+}
+
+fn named(mesh: Option<MeshId>) -> String {
+    mesh.map_or_else(|| "none".to_owned(), |mesh| mesh.to_string())
+}
+
+impl Forward for ForwardService {
+    type ProposeManyStream = BoxStream<'static, Result<pb::ProposeManyReply, Status>>;
+
+    async fn propose_many(
+        &self,
+        request: Request<Streaming<pb::ProposeManyRequest>>,
+    ) -> Result<Response<Self::ProposeManyStream>, Status> {
+        self.check_mesh(&request)
+            .map_err(|status| Proposed::No.mark(status))?;
+        let service = self.clone();
+        let answer = move |proposal| service.clone().propose(proposal);
+        let answers = receiver::answers(request.into_inner(), answer);
+        Ok(Response::new(answers.boxed()))
+    }
+
+    async fn read_index(
+        &self,
+        request: Request<pb::ReadIndexRequest>,
+    ) -> Result<Response<pb::ReadIndexReply>, Status> {
+        use pb::read_index_reply::Result as Reply;
+        self.check_mesh(&request)?;
+        let result = match self.store.read_index().await {
+            Ok(index) => Reply::Index(index),
+            Err(ReadError::NotLeader { leader }) => Reply::Failure(elsewhere(leader)),
+            Err(ReadError::Overloaded) => {
+                Reply::Failure(failure(&errors::too_many_requests(), failure::Proposed::No))
+            }
+            Err(ReadError::TimedOut(_)) => {
+                Reply::Failure(failure(&errors::timeout(), failure::Proposed::No))
+            }
+            Err(ReadError::Stopped) => {
+                Reply::Failure(failure(&errors::stopped(), failure::Proposed::No))
+            }
+        };
+        Ok(Response::new(pb::ReadIndexReply {
+            result: Some(result),
+        }))
+    }
+
+    async fn join(
+        &self,
+        request: Request<pb::JoinRequest>,
+    ) -> Result<Response<pb::JoinReply>, Status> {
+        use pb::join_reply::Result as Reply;
+        let result = match self.gate.admit(request.into_inner()).await {
+            Ok(joined) => Reply::Joined(joined),
+            Err(Refused::Removed(message)) => Reply::Removed(pb::Removed { message }),
+            Err(Refused::Elsewhere(leader)) => Reply::Failure(elsewhere(leader)),
+            Err(Refused::Final(status)) => Reply::Failure(failure(&status, failure::Proposed::No)),
+            Err(Refused::Unknown(status)) => {
+                Reply::Failure(failure(&status, failure::Proposed::Unknown))
+            }
+        };
+        Ok(Response::new(pb::JoinReply {
+            result: Some(result),
+        }))
+    }
+
+    async fn change_members(
+        &self,
+        request: Request<pb::ChangeMembersRequest>,
+    ) -> Result<Response<pb::ChangeMembersReply>, Status> {
+        use pb::change_members_reply::Result as Reply;
+        self.check_mesh(&request)?;
+        let change = request.into_inner().change.ok_or_else(|| {
+            Status::unimplemented(
+                "skein: a change of an unknown kind; run the same version everywhere",
+            )
+        })?;
+        let result = match self.members.change(change).await {
+            Ok(changed) => Reply::Changed(changed),
+            Err(error) => Reply::Failure(failure_of(error)),
+        };
+        Ok(Response::new(pb::ChangeMembersReply {
+            result: Some(result),
+        }))
+    }
+
+    /// Answered to whoever asks: nothing in it is secret to a peer.
+    async fn introduce(
+        &self,
+        _: Request<pb::IntroduceRequest>,
+    ) -> Result<Response<pb::IntroduceReply>, Status> {
+        let Introduction { node, promised } = (self.introduction)();
+        let mesh_id = self.store.mesh_id().unwrap_or_default();
+        Ok(Response::new(pb::IntroduceReply {
+            node: Some(member_to_pb(&node, mesh_id)),
+            promised,
+            version: Some(convert::version_to_pb(self.store.version())),
+        }))
+    }
+
+    async fn share_keys(
+        &self,
+        request: Request<pb::DataKeys>,
+    ) -> Result<Response<pb::DataKeys>, Status> {
+        self.check_mesh(&request)?;
+        let (keys, told) = (Arc::clone(&self.keys), request.into_inner().sealed);
+        let shared = tokio::task::spawn_blocking(move || keys.share(&told)).await;
+        let shared = shared.map_err(|ended| Status::internal(format!("skein: {ended}")))?;
+        let sealed = shared.map_err(|why| Status::failed_precondition(format!("skein: {why}")))?;
+        Ok(Response::new(pb::DataKeys {
+            sealed: sealed.into(),
+        }))
+    }
+}
+
+impl ForwardService {
+    /// Admits and proposes one proposal of another node.
+    async fn propose(self, proposal: pb::Proposal) -> pb::ProposeReply {
+        let result = match self.propose_checked(proposal).await {
+            Ok(written) => {
+                let reply = reply(written, self.store.status_watch().borrow().term);
+                return fitting(reply, REPLY_BYTES_MAX);
+            }
+            Err(error) => failure_of(error),
+        };
+        pb::ProposeReply {
+            result: Some(Reply::Failure(result)),
+            ..Default::default()
+        }
+    }
+
+    async fn propose_checked(&self, proposal: pb::Proposal) -> Result<Written, WriteError> {
+        let proposal = convert::proposal_from_pb(proposal).map_err(|error| {
+            let unknown = Status::unimplemented(format!("skein: {error}"));
+            WriteError::Final(Proposed::No.mark(unknown))
+        })?;
+        // What the mesh does by itself, its leader does.
+        let caller = match proposal.caller {
+            Caller::Own => Caller::Nobody,
+            caller => caller,
+        };
+        self.writes.submit_here(caller, proposal.command).await
+    }
+}
+
+fn reply(written: Written, term: u64) -> pb::ProposeReply {
+    let result = match written.answer {
+        Answer::Put(answer) => Reply::Put(answer),
+        Answer::Delete(answer) => Reply::DeleteRange(answer),
+        Answer::Txn(answer) => Reply::Txn(answer),
+        Answer::Compact(answer) => Reply::Compaction(answer),
+        Answer::SetClusterVersion => Reply::SetClusterVersion(pb::ClusterVersionSet {}),
+        Answer::Grant(answer) => Reply::LeaseGrant(answer),
+        Answer::Revoke(answer) => Reply::LeaseRevoke(answer),
+        Answer::KeepAlive(ttls) => Reply::LeaseKeepAlive(pb::LeasesKeptAlive { ttls }),
+        Answer::Auth => Reply::Auth(pb::AuthChanged {}),
+    };
+    pb::ProposeReply {
+        revision: written.revision,
+        config_revision: written.config_revision.0,
+        term,
+        result: Some(result),
+    }
+}
+
+/// The reply, or, if it is larger than this, an error in its place: one that the other node cannot take ends the
+/// stream for all proposals that wait there.
+fn fitting(reply: pb::ProposeReply, max: usize) -> pb::ProposeReply {
+    let bytes = reply.encoded_len();
+    if bytes <= max {
+        return reply;
+    }
+    let status = Status::resource_exhausted(format!(
+        "skein: the command was applied, and its answer has {bytes} bytes, more than the {max} that go from one \
+         node to another; read less at a time"
+    ));
+    pb::ProposeReply {
+        result: Some(Reply::Failure(failure(&status, failure::Proposed::Unknown))),
+        ..reply
+    }
+}
+
+fn failure(status: &Status, proposed: failure::Proposed) -> pb::Failure {
+    pb::Failure {
+        code: u32::try_from(i32::from(status.code())).unwrap_or_default(),
+        message: status.message().to_owned(),
+        proposed: proposed.into(),
+        leader_id: 0,
+        leader_peer_addr: String::new(),
+    }
+}
+
+fn failure_of(error: WriteError) -> pb::Failure {
+    match error {
+        WriteError::Elsewhere(leader) => elsewhere(leader),
+        WriteError::Final(status) => {
+            let proposed = match Proposed::of(&status) {
+                Some(Proposed::No) => failure::Proposed::No,
+                Some(Proposed::Unknown) => failure::Proposed::Unknown,
+                None => failure::Proposed::Refused,
+            };
+            failure(&status, proposed)
+        }
+    }
+}
+
+/// Nothing was done here; the leader, if it is known, may do it.
+fn elsewhere(leader: Option<Leader>) -> pb::Failure {
+    let nothing_done = failure(&errors::leader_changed(), failure::Proposed::No);
+    match leader {
+        Some(leader) => pb::Failure {
+            leader_id: leader.id.0,
+            leader_peer_addr: leader.peer_addr,
+            ..nothing_done
+        },
+        None => nothing_done,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_that_is_too_large_fails_alone() {
+        let answer = pb::ProposeReply {
+            revision: 7,
+            result: Some(Reply::Put(store_api::etcdserverpb::PutResponse::default())),
+            ..Default::default()
+        };
+        let bytes = answer.encoded_len();
+        assert_eq!(fitting(answer.clone(), bytes), answer);
+        let told = fitting(answer, bytes - 1);
+        let Some(Reply::Failure(failure)) = told.result else {
+            panic!("{told:?}");
+        };
+        // It was done: nobody may do it again.
+        assert_eq!(failure.proposed(), failure::Proposed::Unknown);
+        assert!(failure.message.contains("read less"), "{}", failure.message);
+    }
+}
