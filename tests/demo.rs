@@ -4,15 +4,17 @@ use crate::harness::skein;
 
 #[test]
 fn the_story_goes_as_it_should() {
-    let ran = skein(&["demo", "--smoke"]).ok();
+    let result = skein(&["demo", "--smoke"]).ok();
     assert!(
-        ran.stderr.contains("first write after the leader's death"),
+        result
+            .stderr
+            .contains("first write after the leader's death"),
         "{}",
-        ran.stderr
+        result.stderr
     );
     assert!(
-        ran.stderr.contains("the story went as it should"),
+        result.stderr.contains("the story went as it should"),
         "{}",
-        ran.stderr
+        result.stderr
     );
 }

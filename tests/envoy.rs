@@ -41,12 +41,12 @@ struct Envoy {
 
 impl Envoy {
     fn start(addresses: Addresses, upstream: &Upstream, dir: &Path) -> Self {
-        let program = std::env::var_os("SKEIN_ENVOY");
-        let program = program.expect("SKEIN_ENVOY names Envoy; `tests/beside-envoy` sets it");
+        let binary = std::env::var_os("SKEIN_ENVOY");
+        let binary = binary.expect("SKEIN_ENVOY names Envoy; `tests/beside-envoy` sets it");
         let file = dir.join("envoy.yaml");
         std::fs::write(&file, config(addresses, upstream)).expect("written");
         let log = std::fs::File::create(dir.join("envoy.log")).expect("a log");
-        let child = Command::new(program)
+        let child = Command::new(binary)
             .arg("--config-path")
             .arg(&file)
             .args([
@@ -167,7 +167,7 @@ fn skein_config(upstream: &Upstream) -> String {
 }
 
 /// What became of a case: what the upstream got, then what the client got.
-type Told = [Vec<String>; 2];
+type Transcript = [Vec<String>; 2];
 
 /// Plays all cases through one proxy, those of HTTP/1 first.
 fn play_all(
@@ -175,12 +175,12 @@ fn play_all(
     upstream: &Upstream,
     cases: &[Case],
     cases2: &[http2::Case],
-) -> Vec<Told> {
+) -> Vec<Transcript> {
     // The first one is an ordinary request.
     upstream.expect(&cases[0].script);
     client::play(http1, &cases[0]);
     let client = upstream::client_of(&upstream.seen()[0]);
-    let heard = || upstream::told(&upstream.seen(), &client);
+    let received = || upstream::transcript(&upstream.seen(), &client);
     let play = |case: &Case| {
         upstream.expect(&case.script);
         let got = client::play(if case.is_guarded { guarded } else { http1 }, case);
@@ -189,7 +189,7 @@ fn play_all(
             if case.half_closes {
                 Vec::new()
             } else {
-                heard()
+                received()
             },
             got,
         ]
@@ -198,16 +198,16 @@ fn play_all(
         upstream.expect(&case.script);
         let got = http2::play(http2, case);
         [
-            if case.is_unsure() {
+            if case.is_nondeterministic() {
                 Vec::new()
             } else {
-                heard()
+                received()
             },
             got,
         ]
     };
-    let told = cases.iter().map(play);
-    told.chain(cases2.iter().map(play2)).collect()
+    let transcripts = cases.iter().map(play);
+    transcripts.chain(cases2.iter().map(play2)).collect()
 }
 
 /// The cases that `docs/http-behaviour.md` lists, in lines `- **one / another**: …`.
@@ -228,24 +228,24 @@ fn upstream_of(mesh: &Mesh) -> Upstream {
 }
 
 fn addresses_of(mesh: &Mesh) -> Addresses {
-    [8080, 8080, 8081].map(|port| mesh.nodes[0].at(port))
+    [8080, 8080, 8081].map(|port| mesh.nodes[0].address(port))
 }
 
 /// What Skein does with cases, by their names.
-fn treatment(
+fn record(
     mesh: &Mesh,
     upstream: &Upstream,
     cases: &[Case],
     cases2: &[http2::Case],
-) -> BTreeMap<String, Told> {
-    let address = mesh.nodes[0].at(8080);
-    let mut told = play_all(addresses_of(mesh), upstream, cases, cases2);
+) -> BTreeMap<String, Transcript> {
+    let address = mesh.nodes[0].address(8080);
+    let mut transcripts = play_all(addresses_of(mesh), upstream, cases, cases2);
     // Each run has addresses of its own.
-    for line in told.iter_mut().flatten().flatten() {
+    for line in transcripts.iter_mut().flatten().flatten() {
         *line = line.replace(&address.to_string(), "SKEIN");
     }
     let names = names(cases, cases2).into_iter().map(str::to_owned);
-    names.zip(told).collect()
+    names.zip(transcripts).collect()
 }
 
 /// The names of all cases, in the order in which they are played.
@@ -264,17 +264,21 @@ fn skein_treats_odd_bytes_as_it_did_beside_envoy() {
     let upstream = upstream_of(&mesh);
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/envoy/skein.json");
     if std::env::var_os("SKEIN_WRITE_TREATMENT").is_some() {
-        let now = treatment(&mesh, &upstream, &cases, &cases2);
+        let now = record(&mesh, &upstream, &cases, &cases2);
         let text = serde_json::to_string_pretty(&now).expect("JSON");
         std::fs::write(&file, text + "\n").expect("written");
     }
-    let kept = std::fs::read_to_string(&file).expect("the file is there");
-    let kept: BTreeMap<String, Told> = serde_json::from_str(&kept).expect("JSON");
-    assert_eq!(kept.len(), cases.len() + cases2.len(), "one for each case");
+    let recorded = std::fs::read_to_string(&file).expect("the file is there");
+    let recorded: BTreeMap<String, Transcript> = serde_json::from_str(&recorded).expect("JSON");
+    assert_eq!(
+        recorded.len(),
+        cases.len() + cases2.len(),
+        "one for each case"
+    );
     // What waits for some tenths of a second may go otherwise on a busy machine, but not each time.
     for _ in 0..3 {
-        let now = treatment(&mesh, &upstream, &cases, &cases2);
-        let is_other = |name: &str| now.get(name) != kept.get(name);
+        let now = record(&mesh, &upstream, &cases, &cases2);
+        let is_other = |name: &str| now.get(name) != recorded.get(name);
         let other: Vec<_> = now.keys().filter(|name| is_other(name)).collect();
         if other.is_empty() {
             return;
@@ -283,7 +287,7 @@ fn skein_treats_odd_bytes_as_it_did_beside_envoy() {
             eprintln!(
                 "## {name}\n  now: {:?}\n  kept: {:?}",
                 now[*name],
-                kept.get(*name)
+                recorded.get(*name)
             );
         }
         // The first one is an ordinary request, which shows what the client is called.

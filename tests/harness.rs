@@ -15,11 +15,11 @@ mod upstream;
 mod writers;
 
 pub(crate) use certificates::{Authority, Pair};
-pub(crate) use dns::{DnsServer, Mood};
-pub(crate) use http::{Answer, Connection, get, request, send_raw};
+pub(crate) use dns::{DnsBehavior, DnsServer};
+pub(crate) use http::{Connection, Response, get, request, send_raw};
 pub(crate) use lines::Lines;
 pub(crate) use mesh::{Mesh, Node};
-pub(crate) use skein::{Ran, command, skein, skein_with_input};
+pub(crate) use skein::{CommandOutput, command, skein, skein_with_input};
 pub(crate) use subnet::Subnet;
 pub(crate) use traffic::{DRAIN_IDLE, Traffic};
 pub(crate) use upstream::Upstream;
@@ -28,15 +28,15 @@ pub(crate) use writers::Writers;
 use std::time::{Duration, Instant};
 
 /// How long anything may take before it counts as never: a busy machine is slow.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(45);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The pause between two looks grows so long. Most of them start a process or more, and those of all
 /// tests together could keep the machine from what they wait for.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Waits until `condition` gives a value.
 pub(crate) fn until_some<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut pause = Duration::from_millis(10);
     loop {
         if let Some(value) = condition() {
@@ -44,10 +44,10 @@ pub(crate) fn until_some<T>(what: &str, mut condition: impl FnMut() -> Option<T>
         }
         assert!(
             Instant::now() < deadline,
-            "not so after {PATIENCE:?}: {what}"
+            "not so after {WAIT_TIMEOUT:?}: {what}"
         );
         std::thread::sleep(pause);
-        pause = (pause * 3 / 2).min(LOOK_EVERY);
+        pause = (pause * 3 / 2).min(POLL_INTERVAL);
     }
 }
 

@@ -100,10 +100,10 @@ fn dependencies() -> BTreeMap<String, Vec<String>> {
         .iter()
         .map(|package| {
             let wanted = package["dependencies"].as_array().expect("dependencies");
-            let normal = wanted.iter().filter(|one| one["kind"].is_null());
+            let normal = wanted.iter().filter(|item| item["kind"].is_null());
             (
                 text(&package["name"]),
-                normal.map(|one| text(&one["name"])).collect(),
+                normal.map(|item| text(&item["name"])).collect(),
             )
         })
         .collect()
@@ -115,10 +115,10 @@ fn dependencies_point_down_and_families_stay_apart() {
         .iter()
         .map(|&(name, layer, family)| (name, (layer, family)))
         .collect();
-    let mut faults = Vec::new();
+    let mut diagnostics = Vec::new();
     for (name, wanted) in &dependencies() {
         let Some(&(layer, family)) = house.get(name.as_str()) else {
-            faults.push(format!("{name} has no place in the house; add it to HOUSE"));
+            diagnostics.push(format!("{name} has no place in the house; add it to HOUSE"));
             continue;
         };
         for other in wanted {
@@ -127,41 +127,41 @@ fn dependencies_point_down_and_families_stay_apart() {
             };
             let pair = (name.as_str(), other.as_str());
             if below > layer || (below == layer && !SAME_LAYER.contains(&pair)) {
-                faults.push(format!(
+                diagnostics.push(format!(
                     "{name} (layer {layer}) may not use {other} (layer {below})"
                 ));
             }
             let apart = !family.is_empty() && !its_family.is_empty() && family != its_family;
             if apart && !ACROSS_FAMILIES.contains(&pair) {
-                faults.push(format!("{name} and {other} are of different families"));
+                diagnostics.push(format!("{name} and {other} are of different families"));
             }
         }
     }
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    assert!(diagnostics.is_empty(), "{}", diagnostics.join("\n"));
 }
 
 #[test]
 fn each_engine_has_one_crate_and_pure_crates_have_none() {
-    let mut faults = Vec::new();
+    let mut diagnostics = Vec::new();
     for (name, wanted) in &dependencies() {
         for (engine, keeper) in ENGINES {
             // The load of `bench` is no part of the product: it calls from outside, as strangers do.
             let is_outside = name == "bench";
-            if wanted.iter().any(|one| one == engine) && name != keeper && !is_outside {
-                faults.push(format!("{name} names {engine}; only {keeper} may"));
+            if wanted.iter().any(|item| item == engine) && name != keeper && !is_outside {
+                diagnostics.push(format!("{name} names {engine}; only {keeper} may"));
             }
         }
         let pure = HOUSE
             .iter()
-            .any(|&(one, layer, _)| one == name && layer == 1);
+            .any(|&(item, layer, _)| item == name && layer == 1);
         for foreign in wanted
             .iter()
-            .filter(|one| pure && IMPURE.contains(&one.as_str()))
+            .filter(|item| pure && IMPURE.contains(&item.as_str()))
         {
-            faults.push(format!("{name} is pure; {foreign} is not"));
+            diagnostics.push(format!("{name} is pure; {foreign} is not"));
         }
     }
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    assert!(diagnostics.is_empty(), "{}", diagnostics.join("\n"));
 }
 
 /// Every Rust file below the product's folders.
@@ -170,8 +170,8 @@ fn sources() -> Vec<PathBuf> {
         .map(|d| root().join(d))
         .into();
     let mut files = Vec::new();
-    while let Some(folder) = open.pop() {
-        let Ok(entries) = std::fs::read_dir(&folder) else {
+    while let Some(directory) = open.pop() {
+        let Ok(entries) = std::fs::read_dir(&directory) else {
             continue;
         };
         for path in entries.map(|entry| entry.expect("readable").path()) {
@@ -214,7 +214,7 @@ fn every_file_says_what_it_is_and_fits_its_room() {
         "the walk found {} files: is it looking in the right place?",
         files.len()
     );
-    let mut faults = Vec::new();
+    let mut diagnostics = Vec::new();
     for path in files {
         let text = std::fs::read_to_string(&path).expect("readable");
         let shown = path
@@ -223,7 +223,7 @@ fn every_file_says_what_it_is_and_fits_its_room() {
             .display()
             .to_string();
         if !text.starts_with("//! ") {
-            faults.push(format!("{shown}: begins without a `//!` header"));
+            diagnostics.push(format!("{shown}: begins without a `//!` header"));
         }
         let is_test = shown.starts_with("tests/")
             || shown.contains("/tests/")
@@ -235,10 +235,10 @@ fn every_file_says_what_it_is_and_fits_its_room() {
             .unwrap_or(&text);
         let lines = code.lines().count();
         if !is_test && lines > LINES_MAX {
-            faults.push(format!(
+            diagnostics.push(format!(
                 "{shown}: {lines} lines, more than {LINES_MAX}; split it"
             ));
         }
     }
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    assert!(diagnostics.is_empty(), "{}", diagnostics.join("\n"));
 }

@@ -21,10 +21,10 @@ use tonic::Streaming;
 use crate::store::{PREFIX, connect, key};
 
 /// HTTP/2's preface and settings without any.
-const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 /// Settings that let the server send without end, and the same for the whole connection.
-const GREEDY: &[u8] =
+const PREFACE_MAX_WINDOW: &[u8] =
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x06\x04\0\0\0\0\0\0\x04\x7f\xff\xff\xff\
     \0\0\x04\x08\0\0\0\0\0\x7f\xff\0\0";
 
@@ -39,8 +39,8 @@ const RANGE: &[u8] = b"\0\0\x3f\x01\x04\0\0\0\x01\x83\x86\x04\x16/etcdserverpb.K
 const ALL_KEYS: &[u8] = b"\0\0\x0b\0\x01\0\0\0\x01\0\0\0\0\x06\x0a\x01\0\x12\x01\0";
 
 /// A slow reader takes so much of its answer at a time, and then rests.
-const SIP_BYTES: usize = 4096;
-const REST: Duration = Duration::from_millis(100);
+const SLOW_READ_BYTES: usize = 4096;
+const PAUSE: Duration = Duration::from_millis(100);
 
 /// A stream has at most so many watchers.
 const STREAM_WATCHERS: u32 = 10_000;
@@ -75,23 +75,23 @@ type Watch = (mpsc::Sender<WatchRequest>, Streaming<WatchResponse>);
 
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
     let endpoints = &arguments.endpoints;
-    let mut silent = Vec::new();
+    let mut idle = Vec::new();
     for at in 0..arguments.connections {
         let endpoint = &endpoints[at % endpoints.len()];
         let mut stream = TcpStream::connect(endpoint)
             .await
             .with_context(|| format!("connection {at} to {endpoint}"))?;
-        let half_a_call = [GREETING, RANGE].concat();
-        let said = [0, 9, GREETING.len(), half_a_call.len()][at % 4];
-        stream.write_all(&half_a_call[..said]).await?;
-        silent.push(stream);
+        let partial_call = [PREFACE, RANGE].concat();
+        let length = [0, 9, PREFACE.len(), partial_call.len()][at % 4];
+        stream.write_all(&partial_call[..length]).await?;
+        idle.push(stream);
     }
     let mut watches = Vec::new();
     let firsts = (0..arguments.watchers).step_by(STREAM_WATCHERS as usize);
     for (at, first) in firsts.enumerate() {
         let last = arguments.watchers.min(first + STREAM_WATCHERS);
-        let wanted = (first..last).map(|number| create(key(number), Bytes::new(), 0));
-        let mut watch = open(&endpoints[at % endpoints.len()], wanted.collect()).await?;
+        let requests = (first..last).map(|number| create(key(number), Bytes::new(), 0));
+        let mut watch = open(&endpoints[at % endpoints.len()], requests.collect()).await?;
         for number in first..last {
             let created = watch.1.message().await?.context("a stream ended")?;
             let reason = created.cancel_reason;
@@ -107,25 +107,25 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
     for at in 0..arguments.slow {
         let mut stream = TcpStream::connect(&endpoints[at % endpoints.len()]).await?;
         stream
-            .write_all(&[GREEDY, RANGE, ALL_KEYS].concat())
+            .write_all(&[PREFACE_MAX_WINDOW, RANGE, ALL_KEYS].concat())
             .await?;
-        tokio::spawn(sip(stream));
+        tokio::spawn(read_slowly(stream));
     }
     for at in 0..arguments.oversized {
         tokio::spawn(send_oversized(endpoints[at % endpoints.len()].clone()));
     }
     writeln!(std::io::stdout(), "ready")?;
     tokio::time::sleep(Duration::from_secs_f64(arguments.seconds)).await;
-    let held = silent.len();
+    let held = idle.len();
     drop(watches);
     Ok(json!({ "connections": held, "watchers": arguments.watchers }))
 }
 
 /// Reads slowly, until the other side ends.
-async fn sip(mut stream: TcpStream) {
-    let mut some = [0; SIP_BYTES];
-    while let Ok(1..) = stream.read(&mut some).await {
-        tokio::time::sleep(REST).await;
+async fn read_slowly(mut stream: TcpStream) {
+    let mut buffer = [0; SLOW_READ_BYTES];
+    while let Ok(1..) = stream.read(&mut buffer).await {
+        tokio::time::sleep(PAUSE).await;
     }
 }
 
@@ -134,18 +134,18 @@ async fn send_oversized(endpoint: String) {
     loop {
         if let Ok(mut stream) = TcpStream::connect(&endpoint).await {
             // Whatever it is told.
-            let _ = stream.write_all(&[GREETING, OVERSIZED].concat()).await;
+            let _ = stream.write_all(&[PREFACE, OVERSIZED].concat()).await;
             let _ = stream.read_to_end(&mut Vec::new()).await;
         }
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(PAUSE).await;
     }
 }
 
 /// A stream of its own connection that asks for these watchers. etcd answers nothing before it was asked.
-async fn open(endpoint: &str, wanted: Vec<WatchRequest>) -> anyhow::Result<Watch> {
+async fn open(endpoint: &str, creates: Vec<WatchRequest>) -> anyhow::Result<Watch> {
     let channel = connect(endpoint).await?;
-    let (requests, outgoing) = mpsc::channel(wanted.len());
-    for request in wanted {
+    let (requests, outgoing) = mpsc::channel(creates.len());
+    for request in creates {
         requests.try_send(request)?;
     }
     let mut client = WatchClient::new(channel);

@@ -23,11 +23,11 @@ use crate::stats::{Durations, cpu_seconds};
 use crate::store::connect;
 
 /// How long a connection rests between two questions: the resolution of the figures.
-const REST: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The time between two changes whose cost is counted.
-const PACE: Duration = Duration::from_millis(50);
+const CHANGE_INTERVAL: Duration = Duration::from_millis(50);
 /// A change that some node does not follow within this time fails the measurement.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// What the upstreams answer, one letter each: small, and told apart at a glance.
 const LETTERS: [char; 2] = ['a', 'b'];
 
@@ -42,8 +42,8 @@ pub(crate) struct Arguments {
     #[arg(long, default_value_t = 200)]
     runs: usize,
     /// What a change changes
-    #[arg(long, value_enum, default_value_t = What::Route)]
-    what: What,
+    #[arg(long, value_enum, default_value_t = ChangeKind::Route)]
+    what: ChangeKind,
     /// Processes whose time is counted over as many changes again, while nobody asks
     #[arg(long, value_delimiter = ',')]
     pids: Vec<u32>,
@@ -51,7 +51,7 @@ pub(crate) struct Arguments {
 
 /// What a change changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum What {
+enum ChangeKind {
     /// The cluster that a route names
     Route,
     /// The endpoint of a cluster
@@ -61,7 +61,7 @@ enum What {
 }
 
 /// Who answered last at one node, and when this was first so.
-type Seen = watch::Receiver<(char, Instant)>;
+type LastResponse = watch::Receiver<(char, Instant)>;
 
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
     let mut stores = Vec::new();
@@ -73,38 +73,38 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
     for letter in LETTERS {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         upstreams.push(listener.local_addr()?);
-        tokio::spawn(answer_all(listener, letter));
+        tokio::spawn(serve_upstream(listener, letter));
     }
-    let scene = Scene {
+    let scenario = Scenario {
         what: arguments.what,
         upstreams,
     };
-    for resource in scene.fixed(port) {
-        write(&stores[0], resource_row(&resource)).await?;
+    for resource in scenario.base_resources(port) {
+        write(&stores[0], resource_entry(&resource)).await?;
     }
-    write(&stores[0], scene.change(0)).await?;
+    write(&stores[0], scenario.change(0)).await?;
     let mut nodes = Vec::new();
-    let mut asking = JoinSet::new();
+    let mut pollers = JoinSet::new();
     for &proxy in &arguments.proxies {
-        nodes.push(Node::reach(proxy).await?.watch(&mut asking));
+        nodes.push(Node::connect(proxy).await?.watch(&mut pollers));
     }
-    all_see(&mut nodes, LETTERS[0]).await?;
+    wait_for_all(&mut nodes, LETTERS[0]).await?;
 
     let (mut from_write, mut from_commit) = (Durations::default(), Durations::default());
     for run in 1..=arguments.runs {
         // Out of step with every tick that the nodes or the questions may have.
         tokio::time::sleep(Duration::from_millis(rand::rng().random_range(20..70))).await;
-        let began = Instant::now();
-        write(&stores[run % stores.len()], scene.change(run)).await?;
+        let started = Instant::now();
+        write(&stores[run % stores.len()], scenario.change(run)).await?;
         let committed = Instant::now();
-        let last = all_see(&mut nodes, LETTERS[run % LETTERS.len()]).await?;
-        from_write.add(last.duration_since(began));
+        let last = wait_for_all(&mut nodes, LETTERS[run % LETTERS.len()]).await?;
+        from_write.add(last.duration_since(started));
         from_commit.add(last.saturating_duration_since(committed));
     }
-    asking.shutdown().await;
+    pollers.shutdown().await;
     let cost = match arguments.pids.is_empty() {
         true => Value::Null,
-        false => cost(&arguments, &stores, &scene).await?.into(),
+        false => cost(&arguments, &stores, &scenario).await?.into(),
     };
     Ok(json!({
         "runs": arguments.runs,
@@ -118,31 +118,31 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
 async fn cost(
     arguments: &Arguments,
     stores: &[Channel],
-    scene: &Scene,
+    scenario: &Scenario,
 ) -> anyhow::Result<Vec<f64>> {
     let count = u32::try_from(arguments.runs)?;
-    let resting = cpu_seconds(&arguments.pids)?;
-    tokio::time::sleep(PACE * count).await;
+    let idle = cpu_seconds(&arguments.pids)?;
+    tokio::time::sleep(CHANGE_INTERVAL * count).await;
     let before = cpu_seconds(&arguments.pids)?;
-    let mut ticks = tokio::time::interval(PACE);
+    let mut ticks = tokio::time::interval(CHANGE_INTERVAL);
     for run in 1..=arguments.runs {
         ticks.tick().await;
-        write(&stores[run % stores.len()], scene.change(run)).await?;
+        write(&stores[run % stores.len()], scenario.change(run)).await?;
     }
     ticks.tick().await;
     let after = cpu_seconds(&arguments.pids)?;
-    let each = resting.iter().zip(&before).zip(&after);
-    let extra = each.map(|((resting, before), after)| (after - before) - (before - resting));
+    let each = idle.iter().zip(&before).zip(&after);
+    let extra = each.map(|((idle, before), after)| (after - before) - (before - idle));
     Ok(extra
         .map(|seconds| seconds * 1e3 / f64::from(count))
         .collect())
 }
 
 /// When the last of the nodes began to answer with `letter`.
-async fn all_see(nodes: &mut [Seen], letter: char) -> anyhow::Result<Instant> {
+async fn wait_for_all(nodes: &mut [LastResponse], letter: char) -> anyhow::Result<Instant> {
     let mut last = None;
     for node in nodes {
-        let seen = tokio::time::timeout(PATIENCE, node.wait_for(|&(now, _)| now == letter)).await;
+        let seen = tokio::time::timeout(TIMEOUT, node.wait_for(|&(now, _)| now == letter)).await;
         let (_, at) = *seen
             .context("a node does not follow the change")?
             .context("a node's proxy went away")?;
@@ -152,30 +152,30 @@ async fn all_see(nodes: &mut [Seen], letter: char) -> anyhow::Result<Instant> {
 }
 
 /// What is asked for, and what changes.
-struct Scene {
-    what: What,
+struct Scenario {
+    what: ChangeKind,
     upstreams: Vec<SocketAddr>,
 }
 
-impl Scene {
+impl Scenario {
     /// What stays.
-    fn fixed(&self, port: u16) -> Vec<Value> {
+    fn base_resources(&self, port: u16) -> Vec<Value> {
         let mut all = vec![
             json!({ "schema": 1, "kind": "Listener", "name": "bench", "bind": format!(":{port}"), "protocol": "http" }),
         ];
         let cluster = |name: &str, field: &str, value: Value| json!({ "schema": 1, "kind": "Cluster", "name": name, field: value });
         match self.what {
-            What::Route => {
+            ChangeKind::Route => {
                 let pairs = LETTERS.iter().zip(&self.upstreams);
                 all.extend(pairs.map(|(letter, address)| {
                     cluster(&letter.to_string(), "endpoints", json!([address]))
                 }));
             }
-            What::Endpoint => {
+            ChangeKind::Endpoint => {
                 all.push(cluster("up", "endpoints", json!([self.upstreams[0]])));
                 all.push(route_to("up"));
             }
-            What::Registration => {
+            ChangeKind::Registration => {
                 all.push(cluster("up", "service", json!("up")));
                 all.push(route_to("up"));
             }
@@ -190,11 +190,11 @@ impl Scene {
             self.upstreams[number % LETTERS.len()],
         );
         match self.what {
-            What::Route => resource_row(&route_to(&letter.to_string())),
-            What::Endpoint => resource_row(
+            ChangeKind::Route => resource_entry(&route_to(&letter.to_string())),
+            ChangeKind::Endpoint => resource_entry(
                 &json!({ "schema": 1, "kind": "Cluster", "name": "up", "endpoints": [address] }),
             ),
-            What::Registration => (
+            ChangeKind::Registration => (
                 "/skein/endpoints/default/up/one".to_owned(),
                 address.to_string(),
             ),
@@ -209,7 +209,7 @@ fn route_to(cluster: &str) -> Value {
     })
 }
 
-fn resource_row(resource: &Value) -> (String, String) {
+fn resource_entry(resource: &Value) -> (String, String) {
     let text = |field: &str| resource[field].as_str().unwrap_or_default();
     let key = format!("/skein/config/default/{}/{}", text("kind"), text("name"));
     (key, resource.to_string())
@@ -225,13 +225,13 @@ async fn write(store: &Channel, (key, value): (String, String)) -> anyhow::Resul
     Ok(())
 }
 
-async fn answer_all(listener: TcpListener, letter: char) {
+async fn serve_upstream(listener: TcpListener, letter: char) {
     while let Ok((mut stream, _)) = listener.accept().await {
         tokio::spawn(async move {
-            let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{letter}");
-            let mut heads = Heads::default();
-            while heads.next(&mut stream).await.is_ok()
-                && stream.write_all(answer.as_bytes()).await.is_ok()
+            let response = format!("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{letter}");
+            let mut reader = MessageReader::default();
+            while reader.read_head(&mut stream).await.is_ok()
+                && stream.write_all(response.as_bytes()).await.is_ok()
             {}
         });
     }
@@ -240,59 +240,62 @@ async fn answer_all(listener: TcpListener, letter: char) {
 /// A kept connection to one node's proxy.
 struct Node {
     stream: TcpStream,
-    heads: Heads,
+    reader: MessageReader,
 }
 
 impl Node {
     /// Connects as soon as the node listens.
-    async fn reach(proxy: SocketAddr) -> anyhow::Result<Self> {
-        let deadline = Instant::now() + PATIENCE;
+    async fn connect(proxy: SocketAddr) -> anyhow::Result<Self> {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             match TcpStream::connect(proxy).await {
                 Ok(stream) => {
                     stream.set_nodelay(true)?;
-                    let heads = Heads::default();
-                    return Ok(Self { stream, heads });
+                    let reader = MessageReader::default();
+                    return Ok(Self { stream, reader });
                 }
-                Err(fault) if Instant::now() > deadline => {
-                    return Err(fault).context(format!("no listener at {proxy}"));
+                Err(error) if Instant::now() > deadline => {
+                    return Err(error).context(format!("no listener at {proxy}"));
                 }
-                Err(_) => tokio::time::sleep(REST).await,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
 
-    fn watch(mut self, asking: &mut JoinSet<()>) -> Seen {
-        let (tell, seen) = watch::channel((' ', Instant::now()));
-        asking.spawn(async move {
-            while let Ok(letter) = self.ask().await {
+    fn watch(mut self, pollers: &mut JoinSet<()>) -> LastResponse {
+        let (sender, receiver) = watch::channel((' ', Instant::now()));
+        pollers.spawn(async move {
+            while let Ok(letter) = self.request().await {
                 let now = Instant::now();
-                tell.send_if_modified(|last| {
+                sender.send_if_modified(|last| {
                     let changed = last.0 != letter;
                     if changed {
                         *last = (letter, now);
                     }
                     changed
                 });
-                tokio::time::sleep(REST).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
-        seen
+        receiver
     }
 
     /// The letter that answers now; a space while the node has no route yet.
-    async fn ask(&mut self) -> anyhow::Result<char> {
+    async fn request(&mut self) -> anyhow::Result<char> {
         self.stream
             .write_all(b"GET / HTTP/1.1\r\nhost: asked\r\n\r\n")
             .await?;
-        let head = self.heads.next(&mut self.stream).await?;
+        let head = self.reader.read_head(&mut self.stream).await?;
         let headers: BTreeMap<String, &str> = head
             .lines()
             .filter_map(|line| line.split_once(':'))
             .map(|(name, value)| (name.to_ascii_lowercase(), value.trim()))
             .collect();
         let length = headers.get("content-length").context("no length")?;
-        let body = self.heads.take(&mut self.stream, length.parse()?).await?;
+        let body = self
+            .reader
+            .read_body(&mut self.stream, length.parse()?)
+            .await?;
         match (head.starts_with("HTTP/1.1 200"), body.first()) {
             (true, Some(&letter)) => Ok(char::from(letter)),
             _ => Ok(' '),
@@ -302,30 +305,34 @@ impl Node {
 
 /// Reads heads and bodies off a connection; what was read too much is kept.
 #[derive(Default)]
-struct Heads {
+struct MessageReader {
     buffer: Vec<u8>,
 }
 
-impl Heads {
-    async fn next(&mut self, stream: &mut TcpStream) -> anyhow::Result<String> {
+impl MessageReader {
+    async fn read_head(&mut self, stream: &mut TcpStream) -> anyhow::Result<String> {
         loop {
             let end = self.buffer.windows(4).position(|four| four == b"\r\n\r\n");
             if let Some(end) = end {
                 let head = self.buffer.drain(..end + 4).collect();
                 return Ok(String::from_utf8(head)?);
             }
-            self.more(stream).await?;
+            self.fill(stream).await?;
         }
     }
 
-    async fn take(&mut self, stream: &mut TcpStream, length: usize) -> anyhow::Result<Vec<u8>> {
+    async fn read_body(
+        &mut self,
+        stream: &mut TcpStream,
+        length: usize,
+    ) -> anyhow::Result<Vec<u8>> {
         while self.buffer.len() < length {
-            self.more(stream).await?;
+            self.fill(stream).await?;
         }
         Ok(self.buffer.drain(..length).collect())
     }
 
-    async fn more(&mut self, stream: &mut TcpStream) -> anyhow::Result<()> {
+    async fn fill(&mut self, stream: &mut TcpStream) -> anyhow::Result<()> {
         let read = stream.read_buf(&mut self.buffer).await?;
         anyhow::ensure!(read > 0, "the connection was closed");
         Ok(())

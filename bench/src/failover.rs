@@ -16,9 +16,9 @@ use crate::store::connect;
 /// How often a put starts.
 const PERIOD: Duration = Duration::from_millis(10);
 /// After so long without success the measurement fails.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a leader that ends in good order is watched.
-const WATCHED: Duration = Duration::from_secs(5);
+const OBSERVATION_TIME: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
@@ -31,11 +31,11 @@ pub(crate) struct Arguments {
     /// `kill`: the time to the first put that succeeds. `term`: the longest time in which none did,
     /// since the leader goes on for a moment
     #[arg(long, value_enum)]
-    signal: Sent,
+    signal: SignalKind,
 }
 
 #[derive(Clone, Copy, PartialEq, clap::ValueEnum)]
-enum Sent {
+enum SignalKind {
     Kill,
     Term,
 }
@@ -49,15 +49,15 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
     }
     let leader = Pid::from_raw(arguments.leader).context("no process has id 0")?;
     let (signal, watched) = match arguments.signal {
-        Sent::Kill => (Signal::KILL, Duration::ZERO),
-        Sent::Term => (Signal::TERM, WATCHED),
+        SignalKind::Kill => (Signal::KILL, Duration::ZERO),
+        SignalKind::Term => (Signal::TERM, OBSERVATION_TIME),
     };
     let signalled = Instant::now();
     kill_process(leader, signal)?;
     let (mut succeeded, mut longest, mut failed) = (signalled, Duration::ZERO, 0);
     let mut ticks = tokio::time::interval(PERIOD);
     let mut puts = JoinSet::new();
-    let mut turns = channels.iter().cycle();
+    let mut round_robin = channels.iter().cycle();
     loop {
         tokio::select! {
             Some(put) = puts.join_next(), if !puts.is_empty() => match put? {
@@ -73,10 +73,10 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
             },
             _ = ticks.tick() => {
                 anyhow::ensure!(
-                    succeeded.elapsed() < PATIENCE,
-                    "no put succeeded in {PATIENCE:?}"
+                    succeeded.elapsed() < TIMEOUT,
+                    "no put succeeded in {TIMEOUT:?}"
                 );
-                let channel = turns.next().context("no endpoint stays")?.clone();
+                let channel = round_robin.next().context("no endpoint stays")?.clone();
                 puts.spawn(async move { put(&channel).await });
             }
         }

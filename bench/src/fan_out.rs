@@ -64,8 +64,8 @@ async fn measure(arguments: Arguments) -> anyhow::Result<Value> {
     }
 
     let mut writer = KvClient::new(connect(&arguments.endpoints[0]).await?);
-    let (began, mut puts) = (Instant::now(), Durations::default());
-    while began.elapsed().as_secs_f64() < arguments.seconds {
+    let (started, mut puts) = (Instant::now(), Durations::default());
+    while started.elapsed().as_secs_f64() < arguments.seconds {
         let sent = Instant::now();
         writer
             .put(put(format!("{PREFIX}{}", puts.len() % 100)))
@@ -75,7 +75,7 @@ async fn measure(arguments: Arguments) -> anyhow::Result<Value> {
     writer.put(put(LAST_KEY.to_owned())).await?;
     let expected = puts.len() + 1;
     let counts = tokio::time::timeout(DRAIN_TIMEOUT, watchers.join_all()).await;
-    let seconds = began.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
     for count in counts.context("not all events arrived")? {
         let count = count?;
         anyhow::ensure!(count == expected, "{count} events for {expected} puts");
@@ -126,7 +126,7 @@ async fn count_events(
         responses.set(responses.get() + 1);
         count += response.events.len();
         let last = response.events.last().and_then(|event| event.kv.as_ref());
-        if last.is_some_and(|row| row.key == LAST_KEY) {
+        if last.is_some_and(|kv| kv.key == LAST_KEY) {
             return Ok(count);
         }
     }

@@ -31,7 +31,7 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
-    let began = Instant::now();
+    let started = Instant::now();
     let next = Rc::new(Cell::new(0));
     let local = LocalSet::new();
     let mut clients = Vec::new();
@@ -68,5 +68,5 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
             anyhow::Ok(())
         })
         .await?;
-    Ok(json!({ "keys": arguments.keys, "seconds": began.elapsed().as_secs_f64() }))
+    Ok(json!({ "keys": arguments.keys, "seconds": started.elapsed().as_secs_f64() }))
 }

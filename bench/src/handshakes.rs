@@ -42,7 +42,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
         loops.spawn(async move {
             let mut done = 0_u64;
             while Instant::now() < until {
-                ask(&connector, &endpoint).await?;
+                request(&connector, &endpoint).await?;
                 done += 1;
             }
             anyhow::Ok(done)
@@ -55,16 +55,16 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
     Ok(json!({ "requests": requests }))
 }
 
-async fn ask(connector: &TlsConnector, endpoint: &str) -> anyhow::Result<()> {
+async fn request(connector: &TlsConnector, endpoint: &str) -> anyhow::Result<()> {
     let stream = TcpStream::connect(endpoint).await?;
     stream.set_nodelay(true)?;
     let name = ServerName::try_from("localhost")?;
     let mut stream = connector.connect(name, stream).await?;
     stream.write_all(REQUEST).await?;
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // Not everybody says goodbye.
-    let _ = stream.read_to_end(&mut answer).await;
-    let good = answer.starts_with(b"HTTP/1.1 200 ");
+    let _ = stream.read_to_end(&mut response).await;
+    let good = response.starts_with(b"HTTP/1.1 200 ");
     good.then_some(()).context("an answer is not 200")
 }
 

@@ -26,9 +26,9 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
     let deadline = Instant::now() + Duration::from_secs_f64(arguments.seconds);
     loop {
         match find(&arguments.endpoints).await {
-            Ok(place) => return Ok(json!({ "leader": place })),
-            Err(fault) if Instant::now() > deadline => {
-                return Err(fault.context("the store did not become ready in time"));
+            Ok(index) => return Ok(json!({ "leader": index })),
+            Err(error) if Instant::now() > deadline => {
+                return Err(error.context("the store did not become ready in time"));
             }
             Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
         }
@@ -36,7 +36,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
 }
 
 async fn find(endpoints: &[String]) -> anyhow::Result<usize> {
-    let mut place = None;
+    let mut leader = None;
     for (at, endpoint) in endpoints.iter().enumerate() {
         let channel = connect(endpoint).await?;
         put(&channel).await?;
@@ -46,10 +46,10 @@ async fn find(endpoints: &[String]) -> anyhow::Result<usize> {
             .into_inner();
         let header = status.header.context("a status has a header")?;
         if header.member_id == status.leader {
-            place = Some(at);
+            leader = Some(at);
         }
     }
-    place.context("no member says that it leads")
+    leader.context("no member says that it leads")
 }
 
 /// One put, to see whether the store takes it.

@@ -19,7 +19,7 @@ use crate::store::connect;
 const GRANTS: usize = 4;
 
 /// How often etcd's client (`client/v3/lease.go`) looks for leases that are due.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
@@ -46,11 +46,11 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
-    LocalSet::new().run_until(kept(arguments)).await
+    LocalSet::new().run_until(measure(arguments)).await
 }
 
-async fn kept(arguments: Arguments) -> anyhow::Result<Value> {
-    let began = Instant::now();
+async fn measure(arguments: Arguments) -> anyhow::Result<Value> {
+    let started = Instant::now();
     let mut granting = Vec::new();
     for at in 0..arguments.streams {
         let endpoint = &arguments.endpoints[at % arguments.endpoints.len()];
@@ -63,22 +63,22 @@ async fn kept(arguments: Arguments) -> anyhow::Result<Value> {
     for (client, leases) in granting {
         streams.push((client, leases.await.context("granting panicked")??));
     }
-    let granted = began.elapsed().as_secs_f64();
+    let granted = started.elapsed().as_secs_f64();
 
     // One round before it is measured, so that all keep-alives are spread over a third of a lease.
     let period = Duration::from_secs(arguments.ttl.unsigned_abs()) / 3;
     let measured_from = Instant::now() + period.min(Duration::from_secs(5));
     let until = measured_from + Duration::from_secs_f64(arguments.seconds);
-    let mut kept = Vec::new();
+    let mut tasks = Vec::new();
     for (at, (client, leases)) in streams.into_iter().enumerate() {
-        let look = match arguments.one_by_one {
+        let check_interval = match arguments.one_by_one {
             true => period / u32::try_from(leases.len().max(1))?,
-            false => LOOK_EVERY,
+            false => CHECK_INTERVAL,
         };
         // Clients know nothing of each other: theirs are not the same moments.
-        let phase = look.mul_f64(at as f64 / arguments.streams as f64);
-        let keeping = keep(client, leases, period, look, until);
-        kept.push(tokio::task::spawn_local(async move {
+        let phase = check_interval.mul_f64(at as f64 / arguments.streams as f64);
+        let keeping = keep_alive(client, leases, period, check_interval, until);
+        tasks.push(tokio::task::spawn_local(async move {
             tokio::time::sleep(phase).await;
             keeping.await
         }));
@@ -87,16 +87,16 @@ async fn kept(arguments: Arguments) -> anyhow::Result<Value> {
     let before = cpu_seconds(&arguments.pids)?;
     tokio::time::sleep_until(until.into()).await;
     let after = cpu_seconds(&arguments.pids)?;
-    let mut answers = 0;
-    for one in kept {
-        answers += one.await.context("a stream of keep-alives panicked")??;
+    let mut responses = 0;
+    for task in tasks {
+        responses += task.await.context("a stream of keep-alives panicked")??;
     }
     let cores: Vec<f64> = after
         .iter()
         .zip(before)
         .map(|(after, before)| (after - before) / arguments.seconds)
         .collect();
-    Ok(json!({ "granted_seconds": granted, "keep_alives": answers, "cores": cores }))
+    Ok(json!({ "granted_seconds": granted, "keep_alives": responses, "cores": cores }))
 }
 
 async fn grant(
@@ -119,8 +119,8 @@ async fn grant(
             granted.extend(granting.join_next().await.transpose()?.transpose()?);
         }
     }
-    while let Some(one) = granting.join_next().await {
-        granted.push(one??);
+    while let Some(result) = granting.join_next().await {
+        granted.push(result??);
     }
     anyhow::ensure!(
         granted.len() == leases,
@@ -132,11 +132,11 @@ async fn grant(
 
 /// Sends each lease's keep-alive once a period, those that are due at each `look`, and checks each
 /// answer.
-async fn keep(
+async fn keep_alive(
     mut client: LeaseClient<Channel>,
     leases: Rc<Vec<i64>>,
     period: Duration,
-    look: Duration,
+    check_interval: Duration,
     until: Instant,
 ) -> anyhow::Result<u64> {
     let (requests, outgoing) = mpsc::channel(1024);
@@ -145,14 +145,14 @@ async fn keep(
     let first = leases.first().context("a stream without leases")?;
     requests.try_send(LeaseKeepAliveRequest { id: *first })?;
     let mut responses = client.lease_keep_alive(outgoing).await?.into_inner();
-    let began = Instant::now();
-    let mut ticks = tokio::time::interval(look);
+    let started = Instant::now();
+    let mut ticks = tokio::time::interval(check_interval);
     let sending = async {
         let mut sent = 0;
         let mut ids = leases.iter().cycle();
         while Instant::now() < until {
             ticks.tick().await;
-            let periods = began.elapsed().as_secs_f64() / period.as_secs_f64();
+            let periods = started.elapsed().as_secs_f64() / period.as_secs_f64();
             // What is due by now: each lease once a period.
             let due = (periods * leases.len() as f64) as usize;
             for id in ids.by_ref().take(due.saturating_sub(sent)) {

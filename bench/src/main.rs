@@ -28,11 +28,11 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[command(about = "One measurement; `bench/run` is the whole comparison")]
 struct Arguments {
     #[command(subcommand)]
-    what: What,
+    what: Command,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum Command {
     /// Operations of one kind in a closed loop
     Store(store::Arguments),
     /// Fills a store with keys
@@ -61,17 +61,17 @@ enum What {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let figures = match Arguments::parse().what {
-        What::Store(arguments) => store::run(arguments).await?,
-        What::Fill(arguments) => fill::run(arguments).await?,
-        What::Watch(arguments) => watch::run(arguments).await?,
-        What::FanOut(arguments) => fan_out::run(arguments).await?,
-        What::Leader(arguments) => leader::run(arguments).await?,
-        What::Failover(arguments) => failover::run(arguments).await?,
-        What::Config(arguments) => config::run(arguments).await?,
-        What::Leases(arguments) => leases::run(arguments).await?,
-        What::Requests(arguments) => requests::run(&arguments)?,
-        What::Handshakes(arguments) => handshakes::run(arguments).await?,
-        What::Abuse(arguments) => abuse::run(arguments).await?,
+        Command::Store(arguments) => store::run(arguments).await?,
+        Command::Fill(arguments) => fill::run(arguments).await?,
+        Command::Watch(arguments) => watch::run(arguments).await?,
+        Command::FanOut(arguments) => fan_out::run(arguments).await?,
+        Command::Leader(arguments) => leader::run(arguments).await?,
+        Command::Failover(arguments) => failover::run(arguments).await?,
+        Command::Config(arguments) => config::run(arguments).await?,
+        Command::Leases(arguments) => leases::run(arguments).await?,
+        Command::Requests(arguments) => requests::run(&arguments)?,
+        Command::Handshakes(arguments) => handshakes::run(arguments).await?,
+        Command::Abuse(arguments) => abuse::run(arguments).await?,
     };
     writeln!(std::io::stdout(), "{figures}")?;
     Ok(())

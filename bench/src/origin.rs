@@ -10,10 +10,10 @@ use std::os::fd::{AsFd, OwnedFd};
 use rustix::event::epoll;
 
 /// As an nginx would answer.
-const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\nserver: origin\r\ncontent-type: text/plain\r\n\
+const RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\nserver: origin\r\ncontent-type: text/plain\r\n\
     content-length: 48\r\n\r\nskein bench: forty-eight bytes make this answer.";
 /// What ends a request.
-const END: &[u8] = b"\r\n\r\n";
+const HEAD_END: &[u8] = b"\r\n\r\n";
 
 pub(crate) struct Origin {
     listener: TcpListener,
@@ -27,7 +27,7 @@ impl Origin {
     pub(crate) fn listen(address: &str, poll: &OwnedFd, first: u64) -> anyhow::Result<Self> {
         let listener = TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
-        watch(poll, &listener, first)?;
+        register(poll, &listener, first)?;
         Ok(Self {
             listener,
             connections: Vec::new(),
@@ -36,7 +36,7 @@ impl Origin {
     }
 
     /// Does what an event of this number asks for; false if it is none of its own.
-    pub(crate) fn take(&mut self, event: u64, poll: &OwnedFd) -> anyhow::Result<bool> {
+    pub(crate) fn handle(&mut self, event: u64, poll: &OwnedFd) -> anyhow::Result<bool> {
         let Some(number) = event.checked_sub(self.first) else {
             return Ok(false);
         };
@@ -45,14 +45,14 @@ impl Origin {
                 stream.set_nodelay(true)?;
                 stream.set_nonblocking(true)?;
                 let event = self.first + 1 + self.connections.len() as u64;
-                watch(poll, &stream, event)?;
+                register(poll, &stream, event)?;
                 self.connections.push(Some((stream, Vec::new())));
             }
             return Ok(true);
         }
         let connection = &mut self.connections[usize::try_from(number - 1)?];
-        if let Some((stream, asked)) = connection
-            && !answer(stream, asked)?
+        if let Some((stream, buffer)) = connection
+            && !respond(stream, buffer)?
         {
             *connection = None;
         }
@@ -60,23 +60,26 @@ impl Origin {
     }
 }
 
-fn watch(poll: &OwnedFd, source: impl AsFd, event: u64) -> anyhow::Result<()> {
+fn register(poll: &OwnedFd, source: impl AsFd, event: u64) -> anyhow::Result<()> {
     let data = epoll::EventData::new_u64(event);
     Ok(epoll::add(poll, source, data, epoll::EventFlags::IN)?)
 }
 
 /// Answers what arrived; false if the connection ended.
-fn answer(stream: &mut TcpStream, asked: &mut Vec<u8>) -> anyhow::Result<bool> {
-    let mut piece = [0; 4096];
-    let count = match stream.read(&mut piece) {
+fn respond(stream: &mut TcpStream, buffer: &mut Vec<u8>) -> anyhow::Result<bool> {
+    let mut chunk = [0; 4096];
+    let count = match stream.read(&mut chunk) {
         Ok(count) => count,
         Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(true),
         Err(_) => 0,
     };
-    asked.extend_from_slice(&piece[..count]);
-    while let Some(end) = asked.windows(END.len()).position(|bytes| bytes == END) {
-        asked.drain(..end + END.len());
-        stream.write_all(ANSWER)?;
+    buffer.extend_from_slice(&chunk[..count]);
+    while let Some(end) = buffer
+        .windows(HEAD_END.len())
+        .position(|bytes| bytes == HEAD_END)
+    {
+        buffer.drain(..end + HEAD_END.len());
+        stream.write_all(RESPONSE)?;
     }
     Ok(count > 0)
 }

@@ -20,7 +20,7 @@ use crate::origin::Origin;
 use crate::stats::Durations;
 
 /// The last answers take no longer, or the measurement fails.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
@@ -52,55 +52,55 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<Value> {
     let mut origin = arguments.origin.as_ref().map(listen).transpose()?;
     let request = format!("GET / HTTP/1.1\r\nhost: {}\r\n\r\n", arguments.endpoint);
     let mut connections = open_all(arguments, &poll, request.as_bytes())?;
-    let began = Instant::now() + Duration::from_millis(100);
-    let due = |turn: u32| began + Duration::from_secs_f64(f64::from(turn) / arguments.rate);
-    let measured_from = began + Duration::from_secs_f64(arguments.seconds / 10.0);
-    let turns = (arguments.rate * arguments.seconds * 1.1) as u32;
+    let started = Instant::now() + Duration::from_millis(100);
+    let due = |number: u32| started + Duration::from_secs_f64(f64::from(number) / arguments.rate);
+    let measured_from = started + Duration::from_secs_f64(arguments.seconds / 10.0);
+    let total = (arguments.rate * arguments.seconds * 1.1) as u32;
 
     let mut durations = Durations::default();
     let mut ready = Vec::with_capacity(connections.len());
-    let (mut turn, mut answered) = (0, 0);
-    while answered < turns + arguments.connections {
+    let (mut sent, mut completed) = (0, 0);
+    while completed < total + arguments.connections {
         let now = Instant::now();
-        while turn < turns && due(turn) <= now {
-            let connection = &mut connections[(turn % arguments.connections) as usize];
-            if let Some(asked) = connection.asked {
+        while sent < total && due(sent) <= now {
+            let connection = &mut connections[(sent % arguments.connections) as usize];
+            if let Some(sent_at) = connection.sent_at {
                 // Where this program was late with that one, so it is with this.
-                connection.overdue.push_back(due(turn).max(asked));
+                connection.overdue.push_back(due(sent).max(sent_at));
             } else {
                 // Waking late is this program's fault; being late from the start is the proxy's.
-                connection.ask(request.as_bytes(), now)?;
+                connection.send(request.as_bytes(), now)?;
             }
-            turn += 1;
+            sent += 1;
         }
-        let next = if turn < turns {
-            due(turn)
+        let next = if sent < total {
+            due(sent)
         } else {
-            now + PATIENCE
+            now + TIMEOUT
         };
         let pause = Timespec::try_from(next.saturating_duration_since(Instant::now()))?;
         ready.clear();
         epoll::wait(&poll, spare_capacity(&mut ready), Some(&pause))?;
         anyhow::ensure!(
-            turn < turns || !ready.is_empty(),
-            "no answer in {PATIENCE:?}"
+            sent < total || !ready.is_empty(),
+            "no answer in {TIMEOUT:?}"
         );
         for event in &ready {
             if let Some(origin) = &mut origin
-                && origin.take(event.data.u64(), &poll)?
+                && origin.handle(event.data.u64(), &poll)?
             {
                 continue;
             }
             let connection = &mut connections[event.data.u64() as usize];
-            let Some(asked) = connection.answer()? else {
+            let Some(sent_at) = connection.receive()? else {
                 continue;
             };
-            answered += 1;
-            if asked >= measured_from {
-                durations.add(asked.elapsed());
+            completed += 1;
+            if sent_at >= measured_from {
+                durations.add(sent_at.elapsed());
             }
             if let Some(due) = connection.overdue.pop_front() {
-                connection.ask(request.as_bytes(), due)?;
+                connection.send(request.as_bytes(), due)?;
             }
         }
     }
@@ -121,7 +121,7 @@ fn open_all(
         let mut connection = Connection::open(&arguments.endpoint)?;
         let data = epoll::EventData::new_u64(at.into());
         epoll::add(poll, &connection.stream, data, epoll::EventFlags::IN)?;
-        connection.ask(request, Instant::now())?;
+        connection.send(request, Instant::now())?;
         Ok(connection)
     };
     (0..arguments.connections).map(open).collect()
@@ -130,7 +130,7 @@ fn open_all(
 struct Connection {
     stream: TcpStream,
     /// From when on its request counts, while there is no answer.
-    asked: Option<Instant>,
+    sent_at: Option<Instant>,
     /// When the requests were due that wait for that answer.
     overdue: VecDeque<Instant>,
     buffer: Vec<u8>,
@@ -143,24 +143,24 @@ impl Connection {
         stream.set_nonblocking(true)?;
         Ok(Self {
             stream,
-            asked: None,
+            sent_at: None,
             overdue: VecDeque::new(),
             buffer: Vec::with_capacity(1024),
         })
     }
 
-    fn ask(&mut self, request: &[u8], from: Instant) -> anyhow::Result<()> {
-        self.asked = Some(from);
+    fn send(&mut self, request: &[u8], from: Instant) -> anyhow::Result<()> {
+        self.sent_at = Some(from);
         // A connection without anything under way has room for so little.
         self.stream.write_all(request).context("a request")
     }
 
     /// Reads on. When the answer is whole, which must be a 200 with a length, from when it counted.
-    fn answer(&mut self) -> anyhow::Result<Option<Instant>> {
-        let mut piece = [0; 4096];
-        let read = self.stream.read(&mut piece)?;
+    fn receive(&mut self) -> anyhow::Result<Option<Instant>> {
+        let mut chunk = [0; 4096];
+        let read = self.stream.read(&mut chunk)?;
         anyhow::ensure!(read > 0, "the connection ended");
-        self.buffer.extend_from_slice(&piece[..read]);
+        self.buffer.extend_from_slice(&chunk[..read]);
         let mut fields = [httparse::EMPTY_HEADER; 32];
         let mut head = httparse::Response::new(&mut fields);
         let httparse::Status::Complete(head_bytes) = head.parse(&self.buffer)? else {
@@ -177,6 +177,6 @@ impl Connection {
             return Ok(None);
         }
         self.buffer.clear();
-        Ok(self.asked.take())
+        Ok(self.sent_at.take())
     }
 }

@@ -16,7 +16,7 @@ impl Durations {
         self.0.push(duration);
     }
 
-    pub(crate) fn absorb(&mut self, mut other: Self) {
+    pub(crate) fn merge(&mut self, mut other: Self) {
         self.0.append(&mut other.0);
     }
 

@@ -25,7 +25,7 @@ use crate::stats::Durations;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A load of a number of operations gives up after so long.
-const LONGEST: Duration = Duration::from_secs(600);
+const MAX_DURATION: Duration = Duration::from_secs(600);
 
 /// No lease ends while the load runs.
 const LEASE_SECONDS: i64 = 3600;
@@ -90,7 +90,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
         let endpoint = &arguments.endpoints[connection % arguments.endpoints.len()];
         channels.push(connect(endpoint).await?);
     }
-    let extent = Rc::new(Extent::of(&arguments));
+    let budget = Rc::new(Budget::of(&arguments));
     let arguments = Rc::new(arguments);
     let local = LocalSet::new();
     let clients: Vec<_> = (0..arguments.clients)
@@ -104,19 +104,19 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
                 rng: SmallRng::seed_from_u64(client as u64),
                 arguments: arguments.clone(),
             };
-            local.spawn_local(client.run(extent.clone()))
+            local.spawn_local(client.run(budget.clone()))
         })
         .collect();
     let mut all = Durations::default();
     let mut failed = 0;
-    let mut first_fault = None;
+    let mut first_error = None;
     local
         .run_until(async {
             for client in clients {
                 let done = client.await.context("a client of the load panicked")?;
-                all.absorb(done.durations);
+                all.merge(done.durations);
                 failed += done.failed;
-                first_fault = first_fault.take().or(done.first_fault);
+                first_error = first_error.take().or(done.first_error);
             }
             anyhow::Ok(())
         })
@@ -124,24 +124,24 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
     let ops = all.len();
     let mut figures = all.percentiles();
     figures["ops"] = json!(ops);
-    figures["per_second"] = json!(ops as f64 / extent.measured().as_secs_f64());
+    figures["per_second"] = json!(ops as f64 / budget.measured().as_secs_f64());
     figures["failed"] = json!(failed);
-    figures["first_fault"] = json!(first_fault);
+    figures["first_fault"] = json!(first_error);
     Ok(figures)
 }
 
 /// From when on operations count, and when clients stop.
-struct Extent {
+struct Budget {
     measured_from: Instant,
     until: Instant,
     /// What is left to be started.
     ops: Cell<u64>,
 }
 
-impl Extent {
+impl Budget {
     fn of(arguments: &Arguments) -> Self {
         let (warm, time) = match arguments.ops {
-            Some(_) => (Duration::ZERO, LONGEST),
+            Some(_) => (Duration::ZERO, MAX_DURATION),
             None => {
                 let time = Duration::from_secs_f64(arguments.seconds);
                 (time / 10, time)
@@ -156,7 +156,7 @@ impl Extent {
     }
 
     /// Whether an operation starts at `now`; counts it.
-    fn starts(&self, now: Instant) -> bool {
+    fn try_start(&self, now: Instant) -> bool {
         let left = self.ops.get();
         self.ops.set(left.saturating_sub(1));
         left > 0 && now < self.until
@@ -176,15 +176,15 @@ struct Client {
 }
 
 #[derive(Default)]
-struct Done {
+struct ClientResult {
     durations: Durations,
     failed: u64,
-    first_fault: Option<String>,
+    first_error: Option<String>,
 }
 
 impl Client {
-    async fn run(mut self, extent: Rc<Extent>) -> Done {
-        let mut done = Done::default();
+    async fn run(mut self, budget: Rc<Budget>) -> ClientResult {
+        let mut done = ClientResult::default();
         let mut value = vec![0; self.arguments.value_bytes];
         self.rng.fill_bytes(&mut value);
         let value = Bytes::from(value);
@@ -195,20 +195,20 @@ impl Client {
             if !every.is_zero() {
                 tokio::time::sleep_until(due.into()).await;
             }
-            let began = Instant::now();
-            due = began + every;
-            if !extent.starts(began) {
+            let started = Instant::now();
+            due = started + every;
+            if !budget.try_start(started) {
                 return done;
             }
             let outcome = self.once(value.clone()).await;
-            if began < extent.measured_from {
+            if started < budget.measured_from {
                 continue;
             }
             match outcome {
-                Ok(()) => done.durations.add(began.elapsed()),
-                Err(fault) => {
+                Ok(()) => done.durations.add(started.elapsed()),
+                Err(error) => {
                     done.failed += 1;
-                    done.first_fault.get_or_insert_with(|| fault.to_string());
+                    done.first_error.get_or_insert_with(|| error.to_string());
                 }
             }
         }

@@ -24,7 +24,7 @@ use crate::stats::Durations;
 use crate::store::connect;
 
 /// How long events may take to arrive after the last put.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
@@ -53,16 +53,16 @@ struct Received {
     /// Watchers that the store has confirmed.
     created: usize,
     /// Told after each response.
-    more: Rc<Notify>,
+    notify: Rc<Notify>,
 }
 
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
     let local = LocalSet::new();
-    local.run_until(watched(arguments)).await
+    local.run_until(measure(arguments)).await
 }
 
-async fn watched(arguments: Arguments) -> anyhow::Result<Value> {
-    let began = Instant::now();
+async fn measure(arguments: Arguments) -> anyhow::Result<Value> {
+    let started = Instant::now();
     let received = Rc::new(RefCell::new(Received::default()));
     let mut channels = Vec::new();
     let mut streams = Vec::new();
@@ -76,7 +76,7 @@ async fn watched(arguments: Arguments) -> anyhow::Result<Value> {
         let received = received.clone();
         streams.push(tokio::task::spawn_local(async move {
             let _open = requests;
-            receive(responses, began, &received).await
+            receive(responses, started, &received).await
         }));
         channels.push(channel);
     }
@@ -84,26 +84,26 @@ async fn watched(arguments: Arguments) -> anyhow::Result<Value> {
         .await
         .context("not all watchers were confirmed")?;
 
-    let puts = Puts {
+    let puts = Writer {
         channels,
         keys: arguments.keys,
-        began,
+        started,
     };
     let per_put = arguments.watchers / arguments.keys;
-    let mut answered = Durations::default();
+    let mut put_latencies = Durations::default();
     let putting = Instant::now();
     match arguments.events_per_second {
         Some(events) => {
             let pace = events as f64 / per_put as f64;
-            answered = puts.at_pace(pace, arguments.seconds).await?;
-            seen(&received, answered.len() * per_put).await?;
+            put_latencies = puts.at_pace(pace, arguments.seconds).await?;
+            wait_for_events(&received, put_latencies.len() * per_put).await?;
         }
         None => {
             let mut sent = 0;
             while putting.elapsed().as_secs_f64() < arguments.seconds {
-                answered.add(puts.put(sent).await?);
+                put_latencies.add(puts.put(sent).await?);
                 sent += 1;
-                seen(&received, sent * per_put).await?;
+                wait_for_events(&received, sent * per_put).await?;
             }
         }
     }
@@ -117,48 +117,48 @@ async fn watched(arguments: Arguments) -> anyhow::Result<Value> {
     figures["events"] = json!(events);
     figures["events_per_second"] = json!(events as f64 / seconds);
     // No event can come before its put is committed.
-    figures["puts"] = answered.percentiles();
+    figures["puts"] = put_latencies.percentiles();
     Ok(figures)
 }
 
 /// Waits until the watchers have seen so many events.
-async fn seen(received: &RefCell<Received>, expected: usize) -> anyhow::Result<()> {
-    let deadline = Instant::now() + PATIENCE;
-    let more = received.borrow().more.clone();
+async fn wait_for_events(received: &RefCell<Received>, expected: usize) -> anyhow::Result<()> {
+    let deadline = Instant::now() + TIMEOUT;
+    let more = received.borrow().notify.clone();
     while received.borrow().durations.len() < expected {
-        let came = received.borrow().durations.len();
+        let arrived = received.borrow().durations.len();
         let waiting = tokio::time::timeout_at(deadline.into(), more.notified());
         waiting
             .await
-            .with_context(|| format!("{came} of {expected} events came"))?;
+            .with_context(|| format!("{arrived} of {expected} events came"))?;
     }
     Ok(())
 }
 
 /// Who puts.
-struct Puts {
+struct Writer {
     channels: Vec<Channel>,
     keys: usize,
-    began: Instant,
+    started: Instant,
 }
 
-impl Puts {
+impl Writer {
     /// One put, through the members in turn, whose value tells when it was sent; how long it took.
     fn put(
         &self,
         number: usize,
     ) -> impl Future<Output = Result<Duration, tonic::Status>> + 'static {
         let mut kv = KvClient::new(self.channels[number % self.channels.len()].clone());
-        let now = u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX);
+        let now = u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX);
         let request = PutRequest {
             key: key(number % self.keys),
             value: now.to_be_bytes().to_vec().into(),
             ..PutRequest::default()
         };
         async move {
-            let began = Instant::now();
+            let started = Instant::now();
             kv.put(request).await?;
-            Ok(began.elapsed())
+            Ok(started.elapsed())
         }
     }
 
@@ -171,11 +171,11 @@ impl Puts {
             ticks.tick().await;
             sent.push(tokio::task::spawn_local(self.put(put)));
         }
-        let mut answered = Durations::default();
+        let mut latencies = Durations::default();
         for put in sent {
-            answered.add(put.await.context("a put of the load panicked")??);
+            latencies.add(put.await.context("a put of the load panicked")??);
         }
-        Ok(answered)
+        Ok(latencies)
     }
 }
 
@@ -200,11 +200,11 @@ async fn open(
 
 async fn receive(
     mut responses: Streaming<WatchResponse>,
-    began: Instant,
+    started: Instant,
     received: &RefCell<Received>,
 ) -> anyhow::Result<()> {
     while let Some(response) = responses.message().await? {
-        let now = began.elapsed();
+        let now = started.elapsed();
         let mut received = received.borrow_mut();
         received.created += usize::from(response.created);
         for event in response.events {
@@ -213,15 +213,15 @@ async fn receive(
             let sent = Duration::from_nanos(u64::from_be_bytes(sent));
             received.durations.add(now.saturating_sub(sent));
         }
-        received.more.notify_one();
+        received.notify.notify_one();
     }
     anyhow::bail!("a stream ended")
 }
 
 async fn until(condition: impl Fn() -> bool) -> anyhow::Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        anyhow::ensure!(Instant::now() < deadline, "waited {PATIENCE:?}");
+        anyhow::ensure!(Instant::now() < deadline, "waited {TIMEOUT:?}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     Ok(())

@@ -21,7 +21,7 @@ const CRATES: &[&[(&str, Target)]] = &[
     tls::fuzz::TARGETS,
 ];
 
-static CHOSEN: OnceLock<Target> = OnceLock::new();
+static SELECTED: OnceLock<Target> = OnceLock::new();
 
 /// The target that was asked for; without one, all names are told.
 fn choose() -> Target {
@@ -36,7 +36,7 @@ fn choose() -> Target {
 
 libfuzzer_sys::fuzz_target!(
     init: {
-        CHOSEN.get_or_init(choose);
+        SELECTED.get_or_init(choose);
     },
-    |bytes: &[u8]| CHOSEN.get_or_init(choose)(bytes)
+    |bytes: &[u8]| SELECTED.get_or_init(choose)(bytes)
 );

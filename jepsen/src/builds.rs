@@ -10,10 +10,10 @@ use anyhow::Context;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::report::say;
+use crate::report::print_line;
 
 /// So many digits of a hash are shown to people.
-const SHOWN: usize = 12;
+const HASH_DIGITS: usize = 12;
 
 /// The program that is tested unless another one is named.
 pub(crate) const RELEASE: &str = "target/release/skein";
@@ -55,7 +55,7 @@ pub(crate) struct Builds {
 pub(crate) struct Build {
     pub(crate) path: PathBuf,
     /// What it answers to `--version`.
-    says: String,
+    version_line: String,
     sha256: String,
 }
 
@@ -77,7 +77,7 @@ impl Builds {
         }
         if let Some(source) = newer_source(&program.path) {
             let (program, source) = (program.path.display(), source.display());
-            say(&format!(
+            print_line(&format!(
                 "warning: {program} is older than {source}; build it again to test that"
             ));
         }
@@ -89,7 +89,7 @@ impl Builds {
     }
 
     /// What a node runs.
-    pub(crate) fn of(&self, is_newer: bool) -> &Path {
+    pub(crate) fn path_for(&self, is_newer: bool) -> &Path {
         let next = self.next.as_ref().filter(|_| is_newer);
         &next.unwrap_or(&self.program).path
     }
@@ -108,33 +108,45 @@ impl Build {
     /// It, and its major and minor version.
     fn new(path: &Path) -> anyhow::Result<(Self, (u64, u64))> {
         let shown = path.display();
-        let said = Command::new(path).arg("--version").output();
-        let said = said.with_context(|| {
+        let output = Command::new(path).arg("--version").output();
+        let output = output.with_context(|| {
             format!(
                 "cannot run {shown}; build it (cargo build --release -p skein) or give --program"
             )
         })?;
-        let said = String::from_utf8_lossy(&said.stdout);
-        let says = said.lines().next().unwrap_or_default().trim().to_owned();
-        let version = parse(&says);
-        let version = version
-            .with_context(|| format!("{shown} is not a build of skein: it says {says:?}"))?;
+        let output = String::from_utf8_lossy(&output.stdout);
+        let version_line = output.lines().next().unwrap_or_default().trim().to_owned();
+        let version = parse(&version_line);
+        let version = version.with_context(|| {
+            format!("{shown} is not a build of skein: it says {version_line:?}")
+        })?;
         let bytes = std::fs::read(path).with_context(|| format!("cannot read {shown}"))?;
         let sha256 = Sha256::digest(bytes);
         let sha256 = sha256.iter().map(|byte| format!("{byte:02x}")).collect();
         let path = path.to_owned();
-        Ok((Self { path, says, sha256 }, version))
+        Ok((
+            Self {
+                path,
+                version_line,
+                sha256,
+            },
+            version,
+        ))
     }
 
     /// For programs.
-    pub(crate) fn told(&self) -> Value {
-        json!({ "version": self.says, "sha256": self.sha256 })
+    pub(crate) fn to_json(&self) -> Value {
+        json!({ "version": self.version_line, "sha256": self.sha256 })
     }
 }
 
 impl Display for Build {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} (sha256 {:.SHOWN$}…)", self.says, self.sha256)
+        write!(
+            f,
+            "{} (sha256 {:.HASH_DIGITS$}…)",
+            self.version_line, self.sha256
+        )
     }
 }
 
@@ -149,8 +161,8 @@ fn newer_source(program: &Path) -> Option<PathBuf> {
     sources.find(|source| changed(source).is_ok_and(|changed| changed > built))
 }
 
-fn parse(said: &str) -> Option<(u64, u64)> {
-    let mut numbers = said.strip_prefix("skein ")?.split('.');
+fn parse(version_line: &str) -> Option<(u64, u64)> {
+    let mut numbers = version_line.strip_prefix("skein ")?.split('.');
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
 
@@ -166,18 +178,18 @@ mod tests {
         for other in ["", "skein", "skein x.1", "etcd Version: 3.4.23"] {
             assert_eq!(parse(other), None, "{other}");
         }
-        let fault = Builds::new(Path::new("/bin/true"), None).unwrap_err();
+        let error = Builds::new(Path::new("/bin/true"), None).unwrap_err();
         assert!(
-            fault.to_string().contains("not a build of skein"),
-            "{fault}"
+            error.to_string().contains("not a build of skein"),
+            "{error}"
         );
     }
 
     #[test]
     fn people_and_programs_are_told_which_builds_they_were() {
-        let build = |says: &str| Build {
+        let build = |version_line: &str| Build {
             path: PathBuf::new(),
-            says: says.to_owned(),
+            version_line: version_line.to_owned(),
             sha256: "0123456789abcdef".to_owned(),
         };
         let builds = Builds {
@@ -189,14 +201,14 @@ mod tests {
             builds.to_string(),
             "skein 0.1.0 (sha256 0123456789ab…), and skein 0.2.0 (sha256 0123456789ab…)"
         );
-        let told = builds.program.told();
-        assert_eq!(told["sha256"], "0123456789abcdef");
+        let text = builds.program.to_json();
+        assert_eq!(text["sha256"], "0123456789abcdef");
     }
 
     #[test]
     fn a_program_that_is_older_than_one_of_its_sources_is_told() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let at = |name: &str| folder.path().join(name);
+        let dir = tempfile::tempdir().expect("a folder");
+        let at = |name: &str| dir.path().join(name);
         let made = |name: &str, seconds: u64| {
             let file = std::fs::File::create(at(name)).expect("a file");
             let time = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);

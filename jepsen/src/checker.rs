@@ -14,15 +14,15 @@ pub(crate) mod watch;
 use std::collections::BTreeSet;
 use std::fmt::{Debug, Display, Formatter};
 
-use crate::history::{Call, End};
+use crate::history::{Call, Completion};
 
 /// A promise that was broken, with what shows it.
 ///
 /// A checker that gave up answers with one too, for that is no pass: see [`Self::is_undecided`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Violation {
+pub(crate) struct Anomaly {
     /// The broken promise, in one line.
-    pub(crate) what: String,
+    pub(crate) summary: String,
     /// The calls and states that show it, one a line.
     pub(crate) evidence: Vec<String>,
 }
@@ -30,27 +30,27 @@ pub(crate) struct Violation {
 /// How a verdict begins that is none.
 const UNDECIDED: &str = "undecided: ";
 
-impl Violation {
-    fn new(what: impl Into<String>, evidence: impl IntoIterator<Item = String>) -> Self {
+impl Anomaly {
+    fn new(summary: impl Into<String>, evidence: impl IntoIterator<Item = String>) -> Self {
         Self {
-            what: what.into(),
+            summary: summary.into(),
             evidence: evidence.into_iter().collect(),
         }
     }
 
-    pub(crate) fn undecided(why: &str) -> Self {
-        Self::new(format!("{UNDECIDED}{why}"), [])
+    pub(crate) fn undecided(cause: &str) -> Self {
+        Self::new(format!("{UNDECIDED}{cause}"), [])
     }
 
     /// Whether the checker gave up: the history may be good or bad.
     pub(crate) fn is_undecided(&self) -> bool {
-        self.what.starts_with(UNDECIDED)
+        self.summary.starts_with(UNDECIDED)
     }
 }
 
-impl Display for Violation {
+impl Display for Anomaly {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}", self.what)?;
+        write!(f, "{}", self.summary)?;
         self.evidence
             .iter()
             .try_for_each(|line| write!(f, "\n    {line}"))
@@ -58,10 +58,10 @@ impl Display for Violation {
 }
 
 /// Whoever was named must have been seen after all was over: what was lost without a last look would not show.
-pub(crate) fn seen_at_last<K: Ord + Debug>(
+pub(crate) fn check_final_reads<K: Ord + Debug>(
     named: impl IntoIterator<Item = K>,
     seen: impl IntoIterator<Item = K>,
-) -> Result<(), Violation> {
+) -> Result<(), Anomaly> {
     let mut unseen: BTreeSet<K> = named.into_iter().collect();
     for key in seen {
         unseen.remove(&key);
@@ -70,28 +70,28 @@ pub(crate) fn seen_at_last<K: Ord + Debug>(
         None => Ok(()),
         Some(key) => {
             let others = unseen.len() - 1;
-            let why = format!("nobody could look at {key:?} and {others} others in the end");
-            Err(Violation::undecided(&why))
+            let cause = format!("nobody could look at {key:?} and {others} others in the end");
+            Err(Anomaly::undecided(&cause))
         }
     }
 }
 
 /// One call as a line of evidence.
-fn told<I: Debug, O: Debug>(call: &Call<I, O>) -> String {
+fn describe<I: Debug, O: Debug>(call: &Call<I, O>) -> String {
     let Call {
         process,
         invoked,
         input,
-        end,
+        completion: end,
     } = call;
     match end {
-        End::Done { at, output } => {
+        Completion::Ok { at, output } => {
             format!("process {process}, {invoked:.6?} to {at:.6?}: {input:?} gave {output:?}")
         }
-        End::Refused { at } => {
+        Completion::Fail { at } => {
             format!("process {process}, {invoked:.6?} to {at:.6?}: {input:?} was refused")
         }
-        End::Unknown => {
+        Completion::Unknown => {
             format!("process {process}, from {invoked:.6?}: {input:?} has an unknown outcome")
         }
     }
@@ -109,16 +109,16 @@ mod tests {
 
     #[test]
     fn a_violation_shows_its_evidence_and_giving_up_is_told_apart() {
-        let broken = Violation::new("lost", ["one".to_owned(), "two".to_owned()]);
+        let broken = Anomaly::new("lost", ["one".to_owned(), "two".to_owned()]);
         assert_eq!(broken.to_string(), "lost\n    one\n    two");
         assert!(!broken.is_undecided());
-        assert!(Violation::undecided("too much").is_undecided());
+        assert!(Anomaly::undecided("too much").is_undecided());
     }
 
     #[test]
     fn what_nobody_looked_at_in_the_end_leaves_a_history_undecided() {
-        assert_eq!(seen_at_last([1, 2, 2], [2, 1, 3]), Ok(()));
-        let unseen = seen_at_last([1, 2, 3], [2]).expect_err("no pass");
-        assert!(unseen.is_undecided() && unseen.what.contains("at 1 and 1 others"));
+        assert_eq!(check_final_reads([1, 2, 2], [2, 1, 3]), Ok(()));
+        let unseen = check_final_reads([1, 2, 3], [2]).expect_err("no pass");
+        assert!(unseen.is_undecided() && unseen.summary.contains("at 1 and 1 others"));
     }
 }

@@ -15,11 +15,11 @@ use store_api::etcdserverpb::{
 };
 use store_client::{Client, ClientError};
 
-use crate::checker::revisions::Stamped;
-use crate::checker::watch::Acknowledged;
+use crate::checker::revisions::ObservedRevision;
+use crate::checker::watch::AcknowledgedWrite;
 use crate::clock::Clock;
 use crate::edn::evidence;
-use crate::history::End;
+use crate::history::Completion;
 
 /// All that the workloads write is below it, except config.
 pub(crate) const ROOT: &str = "jepsen/";
@@ -31,14 +31,14 @@ pub(crate) type Change = (Vec<u8>, Option<Vec<u8>>);
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     /// Every call on keys, with the revision that its answer named.
-    pub(crate) stamped: Vec<Stamped>,
+    pub(crate) revisions: Vec<ObservedRevision>,
     /// Every change below [`ROOT`].
-    pub(crate) writes: Vec<Acknowledged>,
+    pub(crate) writes: Vec<AcknowledgedWrite>,
 }
 
 /// A client whose calls go into the ledger. A clone shares its connections.
 #[derive(Clone)]
-pub(crate) struct Store {
+pub(crate) struct RecordingClient {
     client: Client,
     clock: Clock,
     ledger: Arc<Mutex<Ledger>>,
@@ -46,28 +46,28 @@ pub(crate) struct Store {
 
 impl Ledger {
     /// Writes it into the folder of a run, for the checkers that look at all clients together.
-    pub(crate) fn write(&self, folder: &Path) -> anyhow::Result<()> {
-        evidence::write(&folder.join("revisions.edn"), &self.stamped)
-            .and_then(|()| evidence::write(&folder.join("writes.edn"), &self.writes))
+    pub(crate) fn write(&self, dir: &Path) -> anyhow::Result<()> {
+        evidence::write(&dir.join("revisions.edn"), &self.revisions)
+            .and_then(|()| evidence::write(&dir.join("writes.edn"), &self.writes))
             .context("cannot write what the answers told of revisions")
     }
 }
 
-impl<O> End<O> {
+impl<O> Completion<O> {
     /// The same end, with another answer.
-    pub(crate) fn map<T>(self, change: impl FnOnce(O) -> T) -> End<T> {
+    pub(crate) fn map<T>(self, change: impl FnOnce(O) -> T) -> Completion<T> {
         match self {
-            Self::Done { at, output } => End::Done {
+            Self::Ok { at, output } => Completion::Ok {
                 at,
                 output: change(output),
             },
-            Self::Refused { at } => End::Refused { at },
-            Self::Unknown => End::Unknown,
+            Self::Fail { at } => Completion::Fail { at },
+            Self::Unknown => Completion::Unknown,
         }
     }
 }
 
-impl Store {
+impl RecordingClient {
     pub(crate) fn new(client: Client, clock: Clock, ledger: Arc<Mutex<Ledger>>) -> Self {
         Self {
             client,
@@ -82,78 +82,80 @@ impl Store {
     }
 
     /// What became of a call, as of now.
-    pub(crate) fn end<T>(&self, result: Result<T, ClientError>) -> End<T> {
+    pub(crate) fn completion<T>(&self, result: Result<T, ClientError>) -> Completion<T> {
         let at = self.clock.now();
         match result {
-            Ok(output) => End::Done { at, output },
-            Err(ClientError::OutcomeUnknown { .. }) => End::Unknown,
-            Err(_) => End::Refused { at },
+            Ok(output) => Completion::Ok { at, output },
+            Err(ClientError::OutcomeUnknown { .. }) => Completion::Unknown,
+            Err(_) => Completion::Fail { at },
         }
     }
 
     /// Reads a key or a range, linearizably.
-    pub(crate) async fn range(&self, request: RangeRequest) -> End<RangeResponse> {
+    pub(crate) async fn range(&self, request: RangeRequest) -> Completion<RangeResponse> {
         let invoked = self.clock.now();
-        let end = self.end(self.client.range(request).await);
-        self.note(invoked, &end, |answer| (&answer.header, Vec::new()));
+        let end = self.completion(self.client.range(request).await);
+        self.record(invoked, &end, |response| (&response.header, Vec::new()));
         end
     }
 
     /// Writes a key; the answer has what was there before.
-    pub(crate) async fn put(&self, request: PutRequest) -> End<PutResponse> {
+    pub(crate) async fn put(&self, request: PutRequest) -> Completion<PutResponse> {
         let invoked = self.clock.now();
         let change = written(&request);
         let request = PutRequest {
             prev_kv: true,
             ..request
         };
-        let end = self.end(self.client.put(request).await);
-        self.note(invoked, &end, |answer| (&answer.header, vec![change]));
+        let end = self.completion(self.client.put(request).await);
+        self.record(invoked, &end, |response| (&response.header, vec![change]));
         end
     }
 
     /// Deletes a key; the answer has what was there before.
-    pub(crate) async fn delete(&self, key: Bytes) -> End<DeleteRangeResponse> {
+    pub(crate) async fn delete(&self, key: Bytes) -> Completion<DeleteRangeResponse> {
         let invoked = self.clock.now();
         let request = DeleteRangeRequest {
             key,
             prev_kv: true,
             ..DeleteRangeRequest::default()
         };
-        let end = self.end(self.client.delete_range(request).await);
-        self.note(invoked, &end, |answer| (&answer.header, deleted(answer)));
-        end
-    }
-
-    /// Runs a transaction. Deletes in it need `prev_kv`.
-    pub(crate) async fn txn(&self, request: TxnRequest) -> End<TxnResponse> {
-        let invoked = self.clock.now();
-        let end = self.end(self.client.txn(request.clone()).await);
-        self.note(invoked, &end, |answer| {
-            let branch = match answer.succeeded {
-                true => &request.success,
-                false => &request.failure,
-            };
-            let operations = branch.iter().zip(&answer.responses);
-            let changes = operations.flat_map(|(asked, told)| changes(asked, told));
-            (&answer.header, changes.collect())
+        let end = self.completion(self.client.delete_range(request).await);
+        self.record(invoked, &end, |response| {
+            (&response.header, deleted(response))
         });
         end
     }
 
-    fn note<'a, T>(
+    /// Runs a transaction. Deletes in it need `prev_kv`.
+    pub(crate) async fn txn(&self, request: TxnRequest) -> Completion<TxnResponse> {
+        let invoked = self.clock.now();
+        let end = self.completion(self.client.txn(request.clone()).await);
+        self.record(invoked, &end, |response| {
+            let branch = match response.succeeded {
+                true => &request.success,
+                false => &request.failure,
+            };
+            let operations = branch.iter().zip(&response.responses);
+            let changes = operations.flat_map(|(op, result)| changes(op, result));
+            (&response.header, changes.collect())
+        });
+        end
+    }
+
+    fn record<'a, T>(
         &self,
         invoked: Duration,
-        end: &'a End<T>,
+        end: &'a Completion<T>,
         read: impl FnOnce(&'a T) -> (&'a Option<ResponseHeader>, Vec<Change>),
     ) {
-        let End::Done { at, output } = end else {
+        let Completion::Ok { at, output } = end else {
             return;
         };
         let (header, changes) = read(output);
         let revision = header.as_ref().map_or(0, |header| header.revision);
         let mut ledger = lock(&self.ledger);
-        ledger.stamped.push(Stamped {
+        ledger.revisions.push(ObservedRevision {
             invoked,
             ended: *at,
             revision,
@@ -163,7 +165,7 @@ impl Store {
             .iter()
             .any(|(key, _)| key.starts_with(ROOT.as_bytes()))
         {
-            ledger.writes.push(Acknowledged { revision, changes });
+            ledger.writes.push(AcknowledgedWrite { revision, changes });
         }
     }
 }
@@ -177,16 +179,16 @@ fn written(request: &PutRequest) -> Change {
     (request.key.to_vec(), Some(request.value.to_vec()))
 }
 
-fn deleted(answer: &DeleteRangeResponse) -> Vec<Change> {
-    let rows = answer.prev_kvs.iter();
+fn deleted(response: &DeleteRangeResponse) -> Vec<Change> {
+    let rows = response.prev_kvs.iter();
     rows.map(|row| (row.key.to_vec(), None)).collect()
 }
 
 /// What one operation of a transaction changed.
-fn changes(asked: &RequestOp, told: &ResponseOp) -> Vec<Change> {
-    match (&asked.request, &told.response) {
+fn changes(op: &RequestOp, result: &ResponseOp) -> Vec<Change> {
+    match (&op.request, &result.response) {
         (Some(request_op::Request::RequestPut(put)), _) => vec![written(put)],
-        (_, Some(response_op::Response::ResponseDeleteRange(answer))) => deleted(answer),
+        (_, Some(response_op::Response::ResponseDeleteRange(response))) => deleted(response),
         _ => Vec::new(),
     }
 }

@@ -22,7 +22,7 @@ impl Clock {
     }
 
     /// Waits until it is `at`.
-    pub(crate) async fn reach(self, at: Duration) {
+    pub(crate) async fn sleep_until(self, at: Duration) {
         sleep_until(self.0 + at).await;
     }
 }

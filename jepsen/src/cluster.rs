@@ -21,20 +21,20 @@ use store_api::etcdserverpb::MemberListRequest;
 use store_client::{Client, ClientOptions};
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::corruption::{Damage, unnoticed};
+pub(crate) use self::corruption::{Corruption, undetected};
 use crate::builds::Builds;
-use crate::cluster::tmpfs::Room;
-use crate::disk::{Disk, Library, Loss, Trouble, Watched};
+use crate::cluster::tmpfs::Tmpfs;
+use crate::disk::{Disk, DiskFault, Library, Loss, TracedDisk};
 use crate::http;
 use crate::network::{Link, Network};
-use crate::report::say;
+use crate::report::print_line;
 
 /// The size of each file of the log: four times as many bytes make a snapshot, and a purge behind it.
 pub(crate) const LOG_FILE_BYTES: u64 = 4 * 1024;
 /// How long a node may take to end in order.
-const STOPPED_WITHIN: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two looks at whether all is well.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Where distributions put the library that changes the time of day.
 const FAKETIME: [&str; 4] = [
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",
@@ -44,7 +44,7 @@ const FAKETIME: [&str; 4] = [
 ];
 
 /// All nodes, and the network between them.
-pub(crate) struct Mesh {
+pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     /// One that is no member, and could be.
     pub(crate) spare: Option<Node>,
@@ -53,11 +53,11 @@ pub(crate) struct Mesh {
     pub(crate) network: Network,
     pub(crate) builds: Builds,
     /// To the next version, that is, and not back.
-    pub(crate) goes_forward: bool,
+    pub(crate) is_upgrading: bool,
     /// The library, if clocks are to jump.
     faketime: Option<&'static str>,
     /// Processes that ended though nobody ended them.
-    pub(crate) lost: Vec<String>,
+    pub(crate) crashes: Vec<String>,
     /// How far a fault asked to compact history.
     pub(crate) compacted: Arc<AtomicI64>,
 }
@@ -71,7 +71,7 @@ pub(crate) struct Node {
     /// How often it was started: what it remembers in memory only counts from there.
     pub(crate) starts: Arc<AtomicU32>,
     /// What was done to its disk.
-    pub(crate) damages: Vec<Damage>,
+    pub(crate) corruptions: Vec<Corruption>,
     pub(crate) data: PathBuf,
     pub(crate) log: PathBuf,
     /// How many seconds its clock is off, as libfaketime reads it.
@@ -79,13 +79,13 @@ pub(crate) struct Node {
     arguments: Vec<String>,
     child: Option<Child>,
     /// Its disk, if that is to lose power or to fail.
-    pub(crate) disk: Option<Watched>,
+    pub(crate) disk: Option<TracedDisk>,
     /// The file system that its data are on, if that is to be full.
-    room: Option<Room>,
+    tmpfs: Option<Tmpfs>,
 }
 
 /// Whether a process that got SIGTERM ended by it. Just after its start the signal itself may end it.
-fn obeyed(status: ExitStatus) -> bool {
+fn stopped_cleanly(status: ExitStatus) -> bool {
     status.success() || status.signal() == Some(Signal::TERM.as_raw())
 }
 
@@ -94,18 +94,18 @@ pub(crate) fn faketime() -> Option<&'static str> {
     FAKETIME.into_iter().find(|path| Path::new(path).exists())
 }
 
-impl Mesh {
+impl Cluster {
     /// So many nodes that will found a mesh together, with disks and logs below `folder`. If the network has a place
     /// more, there is a spare one.
     pub(crate) fn new(
         builds: Builds,
         network: Network,
         count: usize,
-        folder: &Path,
+        dir: &Path,
         faketime: Option<&'static str>,
         disks: Option<&Library>,
     ) -> anyhow::Result<Self> {
-        let key = folder.join("gossip.key");
+        let key = dir.join("gossip.key");
         let mut keygen = Command::new(&builds.program.path);
         let made = keygen.args(["keygen", "-o"]).arg(&key).output()?;
         anyhow::ensure!(made.status.success(), "skein keygen failed: {made:?}");
@@ -126,10 +126,10 @@ impl Mesh {
         let common = &common[..common.len() - usize::from(count == 1)];
         let mut nodes = Vec::new();
         for at in 0..network.nodes() {
-            let mut node = Node::new(at, network.address(at), folder, common);
-            let watch = |library| Watched::new(library, node.log.with_extension("disk"));
+            let mut node = Node::new(at, network.address(at), dir, common);
+            let watch = |library| TracedDisk::new(library, node.log.with_extension("disk"));
             node.disk = disks.map(watch).transpose()?;
-            std::fs::create_dir(node.place())?;
+            std::fs::create_dir(node.mount_point())?;
             nodes.push(node);
         }
         let spare = nodes.drain(count..).next();
@@ -139,17 +139,17 @@ impl Mesh {
             has_grown: Arc::default(),
             network,
             builds,
-            goes_forward: true,
+            is_upgrading: true,
             faketime,
-            lost: Vec::new(),
+            crashes: Vec::new(),
             compacted: Arc::default(),
         })
     }
 
     /// Gives each node a file system of its own, which can be full. None has run yet.
-    pub(crate) fn give_rooms(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn mount_tmpfs(&mut self) -> anyhow::Result<()> {
         for node in self.nodes.iter_mut().chain(&mut self.spare) {
-            node.room = Some(Room::new(node.place())?);
+            node.tmpfs = Some(Tmpfs::new(node.mount_point())?);
         }
         Ok(())
     }
@@ -174,14 +174,14 @@ impl Mesh {
     }
 
     /// Ends all nodes for good, and leaves their data in the folder of the run.
-    pub(crate) fn end(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn shut_down(&mut self) -> anyhow::Result<()> {
         // What it said counts, too.
         self.nodes.extend(self.spare.take());
         for at in 0..self.nodes.len() {
             self.kill(at)?;
         }
-        let mut rooms = self.nodes.iter_mut().filter_map(|node| node.room.take());
-        rooms.try_for_each(Room::keep)
+        let mut mounts = self.nodes.iter_mut().filter_map(|node| node.tmpfs.take());
+        mounts.try_for_each(Tmpfs::persist)
     }
 
     /// Starts a node that does not run. There is room on its disk then.
@@ -197,7 +197,7 @@ impl Mesh {
                 .append(true)
                 .open(path)
         };
-        node.make_room()?;
+        node.free_space()?;
         let mut command = self.network.command(at, "env");
         let mut libraries = Vec::new();
         if let Some(library) = self.faketime {
@@ -210,12 +210,12 @@ impl Mesh {
         }
         command.stdin(Stdio::null());
         if let Some(disk) = &mut node.disk {
-            let (environment, told) = disk.start(&node.data)?;
+            let (environment, pipe) = disk.start(&node.data)?;
             libraries.push(disk.library());
-            command.args(environment).stdin(told);
+            command.args(environment).stdin(pipe);
         }
         command.arg(format!("LD_PRELOAD={}", libraries.join(":")));
-        let program = self.builds.of(node.is_newer);
+        let program = self.builds.path_for(node.is_newer);
         command.arg(program).arg("node").args(&node.arguments);
         command.stdout(open("access")?).stderr(open("log")?);
         node.starts.fetch_add(1, Ordering::Relaxed);
@@ -224,7 +224,7 @@ impl Mesh {
     }
 
     /// Whether the process of a node runs.
-    pub(crate) fn runs(&mut self, at: usize) -> bool {
+    pub(crate) fn is_running(&mut self, at: usize) -> bool {
         let child = self.nodes[at].child.as_mut();
         child.is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
@@ -237,7 +237,7 @@ impl Mesh {
         };
         if let Some(status) = child.try_wait()? {
             let (name, log) = (&node.name, node.log.display());
-            self.lost
+            self.crashes
                 .push(format!("{name} ended by itself, {status}; see {log}"));
             return Ok(());
         }
@@ -248,24 +248,24 @@ impl Mesh {
 
     /// SIGTERM, and `kill -9` if the node has not ended in time.
     pub(crate) async fn stop(&mut self, at: usize) -> anyhow::Result<()> {
-        if !self.runs(at) {
+        if !self.is_running(at) {
             return self.kill(at);
         }
         self.nodes[at].signal(Signal::TERM)?;
-        let deadline = Instant::now() + STOPPED_WITHIN;
+        let deadline = Instant::now() + STOP_TIMEOUT;
         while Instant::now() < deadline {
             let node = &mut self.nodes[at];
             let ended = node.child.as_mut().map(Child::try_wait).transpose()?;
             if let Some(status) = ended.flatten() {
                 node.child = None;
-                if !obeyed(status) {
+                if !stopped_cleanly(status) {
                     let (name, log) = (&node.name, node.log.display());
                     let what = format!("{name} did not stop in order, {status}; see {log}");
-                    self.lost.push(what);
+                    self.crashes.push(what);
                 }
                 return Ok(());
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         // It may end just now, as it was asked to.
         if let Some(mut child) = self.nodes[at].child.take() {
@@ -276,12 +276,12 @@ impl Mesh {
     }
 
     /// Starts whoever does not run though it should, and ends what a fault left behind that was not healed.
-    pub(crate) fn revive(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn heal_all(&mut self) -> anyhow::Result<()> {
         self.network.change(|_, _, link| *link = Link::default());
         for at in 0..self.nodes.len() {
             self.nodes[at].signal(Signal::CONT)?;
-            self.nodes[at].make_room()?;
-            self.nodes[at].trouble(Trouble::Slow(Duration::ZERO))?;
+            self.nodes[at].free_space()?;
+            self.nodes[at].inject_disk_fault(DiskFault::Slow(Duration::ZERO))?;
             let child = self.nodes[at].child.as_mut();
             if child.is_some_and(|child| !matches!(child.try_wait(), Ok(None))) {
                 self.kill(at)?;
@@ -292,10 +292,10 @@ impl Mesh {
     }
 
     /// Replaces the disk of a node that does not run by an empty one.
-    pub(crate) fn empty(&mut self, at: usize) -> anyhow::Result<()> {
+    pub(crate) fn wipe(&mut self, at: usize) -> anyhow::Result<()> {
         let node = &mut self.nodes[at];
         if let Some(disk) = &mut node.disk {
-            *disk.rest() = Disk::default();
+            *disk.model() = Disk::default();
         }
         // A mesh that went back lets nobody in who is new and of the older version, until its log from
         // before is gone (docs/roadmap.md).
@@ -307,7 +307,7 @@ impl Mesh {
     pub(crate) fn lose_power(&mut self, at: usize, loss: Loss) -> anyhow::Result<()> {
         self.kill(at)?;
         if let Some(disk) = &mut self.nodes[at].disk {
-            disk.rest().lose_power(loss);
+            disk.model().lose_power(loss);
         }
         Ok(())
     }
@@ -317,9 +317,9 @@ impl Mesh {
         for node in &self.nodes {
             let status = node.status().await.unwrap_or_default();
             let leader = status["leader"].as_str().unwrap_or_default();
-            let place = self.nodes.iter().position(|node| node.name == leader);
-            if status["has_quorum"] == true && place.is_some() {
-                return place;
+            let index = self.nodes.iter().position(|node| node.name == leader);
+            if status["has_quorum"] == true && index.is_some() {
+                return index;
             }
         }
         None
@@ -332,31 +332,31 @@ impl Mesh {
     }
 
     /// Waits until every node sees all of them in one mesh with a quorum, in which all vote.
-    pub(crate) async fn whole(&self, patience: Duration) -> anyhow::Result<()> {
-        let deadline = Instant::now() + patience;
+    pub(crate) async fn wait_until_healthy(&self, timeout: Duration) -> anyhow::Result<()> {
+        let deadline = Instant::now() + timeout;
         loop {
-            let Err(fault) = self.look().await else {
+            let Err(error) = self.check_healthy().await else {
                 return Ok(());
             };
             if Instant::now() > deadline {
-                return Err(fault.context(format!("the mesh is not whole after {patience:?}")));
+                return Err(error.context(format!("the mesh is not whole after {timeout:?}")));
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn look(&self) -> anyhow::Result<()> {
+    async fn check_healthy(&self) -> anyhow::Result<()> {
         for (at, node) in self.nodes.iter().enumerate() {
             let name = &node.name;
             let status = node.status().await.with_context(|| name.clone())?;
             anyhow::ensure!(status["has_quorum"] == true, "{name} sees no quorum");
             let seen = status["nodes"].as_array().map_or(&[][..], Vec::as_slice);
-            let synced = seen.iter().filter(|one| one["state"] == "SYNCED").count();
+            let synced = seen.iter().filter(|item| item["state"] == "SYNCED").count();
             let count = self.nodes.len();
             anyhow::ensure!(synced == count, "{name} sees {synced} of {count} SYNCED");
             let linearizable = MemberListRequest { linearizable: true };
             let members = self.client(&[at])?.member_list(linearizable).await?.members;
-            let voters = members.iter().filter(|one| !one.is_learner).count();
+            let voters = members.iter().filter(|item| !item.is_learner).count();
             let all = members.len();
             anyhow::ensure!(
                 voters == count && all == count,
@@ -368,18 +368,18 @@ impl Mesh {
 }
 
 /// After a fault or an interrupt, too, the disks stay in the folder of the run.
-impl Drop for Mesh {
+impl Drop for Cluster {
     fn drop(&mut self) {
-        if let Err(fault) = self.end() {
-            say(&format!("the disks of the nodes are lost: {fault:#}"));
+        if let Err(error) = self.shut_down() {
+            print_line(&format!("the disks of the nodes are lost: {error:#}"));
         }
     }
 }
 
 impl Node {
-    fn new(at: usize, ip: Ipv4Addr, folder: &Path, common: &[&str]) -> Self {
+    fn new(at: usize, ip: Ipv4Addr, dir: &Path, common: &[&str]) -> Self {
         let name = format!("n{}", at + 1);
-        let data = folder.join(&name).join("data");
+        let data = dir.join(&name).join("data");
         let mut arguments = vec![
             format!("--name={name}"),
             format!("--data-dir={}", data.display()),
@@ -392,19 +392,19 @@ impl Node {
             ("admin", 9901),
         ];
         arguments.extend(ports.map(|(flag, port)| format!("--{flag}-addr={ip}:{port}")));
-        arguments.extend(common.iter().map(|&one| one.to_owned()));
+        arguments.extend(common.iter().map(|&item| item.to_owned()));
         Self {
             ip,
             is_newer: false,
             starts: Arc::default(),
-            damages: Vec::new(),
+            corruptions: Vec::new(),
             data,
-            log: folder.join(format!("{name}.log")),
-            clock: folder.join(format!("{name}.clock")),
+            log: dir.join(format!("{name}.log")),
+            clock: dir.join(format!("{name}.clock")),
             arguments,
             child: None,
             disk: None,
-            room: None,
+            tmpfs: None,
             name,
         }
     }
@@ -416,9 +416,9 @@ impl Node {
 
     /// What it says of the mesh.
     pub(crate) async fn status(&self) -> anyhow::Result<Value> {
-        let answer = http::get(SocketAddr::from((self.ip, 9901)), "/status").await?;
-        anyhow::ensure!(answer.status == 200, "its status is {}", answer.status);
-        Ok(serde_json::from_slice(&answer.body)?)
+        let response = http::get(SocketAddr::from((self.ip, 9901)), "/status").await?;
+        anyhow::ensure!(response.status == 200, "its status is {}", response.status);
+        Ok(serde_json::from_slice(&response.body)?)
     }
 
     /// Whether its store is open and knows the others.
@@ -448,24 +448,24 @@ impl Node {
     }
 
     /// Where its data directory is, and nothing else.
-    fn place(&self) -> &Path {
+    fn mount_point(&self) -> &Path {
         self.data.parent().expect("it is in a folder")
     }
 
     /// From now on there is no room on its disk.
     pub(crate) fn fill_disk(&self) -> anyhow::Result<()> {
-        self.room.as_ref().map_or(Ok(()), Room::fill)
+        self.tmpfs.as_ref().map_or(Ok(()), Tmpfs::fill)
     }
 
     /// There is room again.
-    pub(crate) fn make_room(&self) -> anyhow::Result<()> {
-        self.room.as_ref().map_or(Ok(()), Room::make)
+    pub(crate) fn free_space(&self) -> anyhow::Result<()> {
+        self.tmpfs.as_ref().map_or(Ok(()), Tmpfs::free)
     }
 
     /// From now on its disk does this wrong, until the next start.
-    pub(crate) fn trouble(&self, trouble: Trouble) -> anyhow::Result<()> {
+    pub(crate) fn inject_disk_fault(&self, trouble: DiskFault) -> anyhow::Result<()> {
         match &self.disk {
-            Some(disk) => Ok(disk.trouble(trouble)?),
+            Some(disk) => Ok(disk.inject(trouble)?),
             None => Ok(()),
         }
     }
@@ -473,9 +473,9 @@ impl Node {
     /// Sets its time of day so many seconds off.
     pub(crate) fn set_clock(&self, seconds: i64) -> anyhow::Result<()> {
         // A process that reads half of it ends.
-        let whole = self.clock.with_extension("new");
-        std::fs::write(&whole, format!("{seconds:+}\n"))?;
-        Ok(std::fs::rename(&whole, &self.clock)?)
+        let temporary = self.clock.with_extension("new");
+        std::fs::write(&temporary, format!("{seconds:+}\n"))?;
+        Ok(std::fs::rename(&temporary, &self.clock)?)
     }
 }
 
@@ -489,6 +489,6 @@ mod tests {
             let mut command = Command::new("sh");
             command.args(["-c", script]).status().expect("sh runs")
         });
-        assert_eq!(ended.map(obeyed), [true, true, false, false]);
+        assert_eq!(ended.map(stopped_cleanly), [true, true, false, false]);
     }
 }

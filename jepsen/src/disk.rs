@@ -21,7 +21,7 @@ use rand::{RngExt, SeedableRng};
 
 use content::Content;
 pub(crate) use events::Event;
-pub(crate) use traced::{Library, Trouble, Watched};
+pub(crate) use traced::{DiskFault, Library, TracedDisk};
 
 /// What a disk writes whole or not at all.
 const SECTOR: u64 = 512;
@@ -45,14 +45,14 @@ pub(crate) struct Disk {
     /// How many events it was told.
     pub(crate) seen: u64,
     /// What there is for sure.
-    names: Names,
+    durable: Namespace,
     /// What may be lost, oldest first.
-    renamings: Vec<(u64, Renaming)>,
+    pending: Vec<(u64, NamespaceOp)>,
     /// What a running process finds: all renamings done.
-    current: Names,
-    files: BTreeMap<FileId, Cached>,
+    current: Namespace,
+    files: BTreeMap<FileId, CachedFile>,
     inodes: HashMap<u64, FileId>,
-    made: FileId,
+    last_id: FileId,
     /// All events, if they are to be played again.
     pub(crate) history: Option<Vec<Event>>,
 }
@@ -62,10 +62,10 @@ type FileId = u64;
 
 /// Files and folders, by their paths.
 #[derive(Debug, Clone, Default)]
-struct Names(BTreeMap<PathBuf, Option<FileId>>);
+struct Namespace(BTreeMap<PathBuf, Option<FileId>>);
 
 #[derive(Debug, Clone)]
-enum Renaming {
+enum NamespaceOp {
     Add(PathBuf, Option<FileId>),
     Remove(PathBuf),
     Move(PathBuf, PathBuf),
@@ -73,7 +73,7 @@ enum Renaming {
 
 /// A file, and the writes that were not synced, oldest first.
 #[derive(Debug, Clone, Default)]
-struct Cached {
+struct CachedFile {
     content: Content,
     writes: Vec<Write>,
     bytes: usize,
@@ -102,7 +102,7 @@ impl Disk {
         }
         self.seen += 1;
         match event {
-            Event::Begun(told) => self.seen = told,
+            Event::ProcessStarted(count) => self.seen = count,
             Event::Placed { path, inode } => {
                 self.seen -= 1;
                 if let Some(Some(file)) = self.current.0.get(&path) {
@@ -119,10 +119,10 @@ impl Disk {
                 }
             }
             // The data directory itself is a matter of whoever starts the node.
-            Event::MadeFolder(path) if path.as_os_str().is_empty() => {}
-            Event::MadeFolder(path) => self.rename(Renaming::Add(path, None)),
-            Event::Removed(path) => self.rename(Renaming::Remove(path)),
-            Event::Renamed { from, to } => self.rename(Renaming::Move(from, to)),
+            Event::CreatedDir(path) if path.as_os_str().is_empty() => {}
+            Event::CreatedDir(path) => self.change_namespace(NamespaceOp::Add(path, None)),
+            Event::Removed(path) => self.change_namespace(NamespaceOp::Remove(path)),
+            Event::Renamed { from, to } => self.change_namespace(NamespaceOp::Move(from, to)),
             Event::Written {
                 inode,
                 offset,
@@ -137,7 +137,7 @@ impl Disk {
             Event::Synced { inode, upto, size } => {
                 if let Some(file) = self.file(inode) {
                     let synced = file.writes.partition_point(|write| write.event <= upto);
-                    file.settle(synced);
+                    file.write_back(synced);
                     if file.writes.is_empty() {
                         // Space may have been reserved by a call that nobody saw.
                         file.content.resize(size);
@@ -145,14 +145,14 @@ impl Disk {
                     }
                 }
             }
-            Event::SyncedFolder { path, upto } => self.settle(&path, upto),
+            Event::SyncedDir { path, upto } => self.sync_dir(&path, upto),
             Event::Lost { inode, upto } => {
                 if let Some(file) = self.file(inode) {
                     file.writes.retain(|write| write.event > upto);
                     file.bytes = file.writes.iter().map(|write| write.bytes.len()).sum();
                 }
             }
-            Event::FailedFolder => {}
+            Event::DirSyncFailed => {}
         }
     }
 
@@ -176,49 +176,49 @@ impl Disk {
         Ok(())
     }
 
-    fn file(&mut self, inode: u64) -> Option<&mut Cached> {
+    fn file(&mut self, inode: u64) -> Option<&mut CachedFile> {
         self.files.get_mut(self.inodes.get(&inode)?)
     }
 
     fn create(&mut self, path: PathBuf, inode: u64) -> FileId {
-        self.made += 1;
-        self.inodes.insert(inode, self.made);
-        self.files.insert(self.made, Cached::default());
-        self.rename(Renaming::Add(path, Some(self.made)));
-        self.made
+        self.last_id += 1;
+        self.inodes.insert(inode, self.last_id);
+        self.files.insert(self.last_id, CachedFile::default());
+        self.change_namespace(NamespaceOp::Add(path, Some(self.last_id)));
+        self.last_id
     }
 
-    fn rename(&mut self, renaming: Renaming) {
-        self.current.change(&renaming);
-        self.renamings.push((self.seen, renaming));
+    fn change_namespace(&mut self, op: NamespaceOp) {
+        self.current.change(&op);
+        self.pending.push((self.seen, op));
     }
 
     /// The last change in this folder is on the disk, and with it all before it.
-    fn settle(&mut self, folder: &Path, upto: u64) {
+    fn sync_dir(&mut self, dir: &Path, upto: u64) {
         // "." is the data directory.
-        let folder = folder.strip_prefix(".").unwrap_or(folder);
-        let within = |path: &Path| path.parent() == Some(folder);
-        let settled = self.renamings.iter().rposition(|(event, renaming)| {
+        let dir = dir.strip_prefix(".").unwrap_or(dir);
+        let within = |path: &Path| path.parent() == Some(dir);
+        let settled = self.pending.iter().rposition(|(event, op)| {
             *event <= upto
-                && match renaming {
-                    Renaming::Add(path, _) | Renaming::Remove(path) => within(path),
-                    Renaming::Move(from, to) => within(from) || within(to),
+                && match op {
+                    NamespaceOp::Add(path, _) | NamespaceOp::Remove(path) => within(path),
+                    NamespaceOp::Move(from, to) => within(from) || within(to),
                 }
         });
         let settled = settled.map_or(0, |last| last + 1);
-        for (_, renaming) in self.renamings.drain(..settled) {
-            self.names.change(&renaming);
+        for (_, op) in self.pending.drain(..settled) {
+            self.durable.change(&op);
         }
-        self.forget();
+        self.drop_unlinked();
     }
 
     /// Lets go of files that have no name any more, whatever happens.
-    fn forget(&mut self) {
-        let added = self.renamings.iter().filter_map(|(_, it)| match it {
-            Renaming::Add(_, file) => *file,
+    fn drop_unlinked(&mut self) {
+        let added = self.pending.iter().filter_map(|(_, it)| match it {
+            NamespaceOp::Add(_, file) => *file,
             _ => None,
         });
-        let named = self.names.0.values().chain(self.current.0.values());
+        let named = self.durable.0.values().chain(self.current.0.values());
         let held: BTreeSet<FileId> = named.copied().flatten().chain(added).collect();
         self.files.retain(|file, _| held.contains(file));
     }
@@ -231,19 +231,19 @@ impl Disk {
         });
         let kept = match loss {
             Loss::All => 0,
-            Loss::Some(_) => rng.random_range(0..=self.renamings.len()),
-            Loss::None => self.renamings.len(),
+            Loss::Some(_) => rng.random_range(0..=self.pending.len()),
+            Loss::None => self.pending.len(),
         };
-        for (_, renaming) in self.renamings.drain(..).take(kept) {
-            self.names.change(&renaming);
+        for (_, op) in self.pending.drain(..).take(kept) {
+            self.durable.change(&op);
         }
-        self.current = self.names.clone();
-        self.forget();
+        self.current = self.durable.clone();
+        self.drop_unlinked();
         for file in self.files.values_mut() {
             match loss {
                 Loss::All => {}
                 Loss::Some(_) => file.tear(&mut rng),
-                Loss::None => file.settle(file.writes.len()),
+                Loss::None => file.write_back(file.writes.len()),
             }
             file.writes.clear();
             file.bytes = 0;
@@ -252,24 +252,24 @@ impl Disk {
     }
 
     /// Makes `folder` what a process would find on this disk now.
-    pub(crate) fn put(&mut self, folder: &Path) -> io::Result<()> {
-        match fs::remove_dir_all(folder) {
+    pub(crate) fn materialize(&mut self, dir: &Path) -> io::Result<()> {
+        match fs::remove_dir_all(dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
         let mut builder = DirBuilder::new();
-        builder.mode(0o700).create(folder)?;
+        builder.mode(0o700).create(dir)?;
         self.inodes.clear();
         for (path, file) in self.current.0.clone() {
-            let place = folder.join(&path);
+            let target = dir.join(&path);
             let Some(id) = file else {
-                builder.create(place)?;
+                builder.create(target)?;
                 continue;
             };
             let mut options = OpenOptions::new();
             let options = options.write(true).create_new(true).mode(0o600);
-            let file = options.open(place)?;
-            self.files[&id].newest().put(&file)?;
+            let file = options.open(target)?;
+            self.files[&id].newest().write_to(&file)?;
             let inode = file.metadata()?.ino();
             self.apply(Event::Placed { path, inode });
         }
@@ -277,16 +277,16 @@ impl Disk {
     }
 }
 
-impl Names {
-    fn change(&mut self, renaming: &Renaming) {
-        match renaming {
-            Renaming::Add(path, file) => {
+impl Namespace {
+    fn change(&mut self, op: &NamespaceOp) {
+        match op {
+            NamespaceOp::Add(path, file) => {
                 self.0.insert(path.clone(), *file);
             }
-            Renaming::Remove(path) => {
+            NamespaceOp::Remove(path) => {
                 self.0.remove(path);
             }
-            Renaming::Move(from, to) => {
+            NamespaceOp::Move(from, to) => {
                 let moved = self.0.iter().filter(|(path, _)| path.starts_with(from));
                 let moved: Vec<PathBuf> = moved.map(|(path, _)| path.clone()).collect();
                 for path in moved {
@@ -304,7 +304,7 @@ impl Names {
     }
 }
 
-impl Cached {
+impl CachedFile {
     fn write(&mut self, event: u64, offset: u64, size: u64, bytes: Bytes) {
         self.bytes += bytes.len();
         self.size = size;
@@ -315,12 +315,12 @@ impl Cached {
             size,
         });
         if self.bytes > CACHE_BYTES {
-            self.settle(self.writes.len() / 2);
+            self.write_back(self.writes.len() / 2);
         }
     }
 
     /// The first so many writes are on the disk.
-    fn settle(&mut self, count: usize) {
+    fn write_back(&mut self, count: usize) {
         for write in self.writes.drain(..count) {
             self.bytes -= write.bytes.len();
             self.content.write(write.offset, &write.bytes);
@@ -330,7 +330,7 @@ impl Cached {
 
     fn newest(&self) -> Content {
         let mut all = self.clone();
-        all.settle(all.writes.len());
+        all.write_back(all.writes.len());
         all.content
     }
 
@@ -348,7 +348,7 @@ impl Cached {
         let era = rng.random_range(0..cuts.len());
         let end = cuts.get(era + 1).map_or(self.writes.len(), |next| next - 1);
         self.writes.truncate(end);
-        self.settle(cuts[era]);
+        self.write_back(cuts[era]);
         let count = self.writes.len();
         let size = match rng.random_range(0..=count) {
             0 => self.content.size,

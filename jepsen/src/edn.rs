@@ -11,9 +11,9 @@ use std::io::{BufWriter, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::checker::append::Micro;
-use crate::checker::linearizable::{Answer, Ask};
-use crate::history::{Call, End};
+use crate::checker::append::MicroOp;
+use crate::checker::linearizable::{RegisterOp, RegisterResult};
+use crate::history::{Call, Completion};
 
 /// An input that Jepsen knows, with outputs of type `O`.
 pub(crate) trait Edn<O> {
@@ -24,25 +24,25 @@ pub(crate) trait Edn<O> {
     fn value(&self, output: Option<&O>) -> String;
 
     /// Whether the answer says that nothing was done, which Jepsen writes as `:fail`.
-    fn declined(_output: &O) -> bool {
+    fn is_failure(_output: &O) -> bool {
         false
     }
 }
 
 /// A call begins or ends: when, as what, and with which answer.
-type Moment<'a, I, O> = (Duration, &'a Call<I, O>, &'static str, Option<&'a O>);
+type Entry<'a, I, O> = (Duration, &'a Call<I, O>, &'static str, Option<&'a O>);
 
 /// Writes a history.
 pub(crate) fn write<I: Edn<O>, O>(path: &Path, calls: &[Call<I, O>]) -> std::io::Result<()> {
     let mut calls: Vec<_> = calls.iter().collect();
     calls.sort_by_key(|call| call.invoked);
-    let mut moments: Vec<Moment<'_, I, O>> = calls.into_iter().flat_map(moments).collect();
+    let mut entries: Vec<Entry<'_, I, O>> = calls.into_iter().flat_map(entries).collect();
     // Stable: at one instant, a process ends a call before it begins the next.
-    moments.sort_by_key(|(at, ..)| *at);
-    let last = moments.iter().rfind(|(at, ..)| *at < Duration::MAX);
+    entries.sort_by_key(|(at, ..)| *at);
+    let last = entries.iter().rfind(|(at, ..)| *at < Duration::MAX);
     let end = last.map_or(Duration::ZERO, |(at, ..)| *at);
     let mut file = BufWriter::new(File::create(path)?);
-    for (index, (at, call, kind, output)) in moments.into_iter().enumerate() {
+    for (index, (at, call, kind, output)) in entries.into_iter().enumerate() {
         let Call { process, input, .. } = call;
         let (name, value) = (input.name(), input.value(output));
         let time = at.min(end).as_nanos();
@@ -54,13 +54,13 @@ pub(crate) fn write<I: Edn<O>, O>(path: &Path, calls: &[Call<I, O>]) -> std::io:
     file.flush()
 }
 
-fn moments<I: Edn<O>, O>(call: &Call<I, O>) -> [Moment<'_, I, O>; 2] {
-    let (at, kind, output) = match &call.end {
-        End::Done { at, output } if I::declined(output) => (*at, "fail", Some(output)),
-        End::Done { at, output } => (*at, "ok", Some(output)),
-        End::Refused { at } => (*at, "fail", None),
+fn entries<I: Edn<O>, O>(call: &Call<I, O>) -> [Entry<'_, I, O>; 2] {
+    let (at, kind, output) = match &call.completion {
+        Completion::Ok { at, output } if I::is_failure(output) => (*at, "fail", Some(output)),
+        Completion::Ok { at, output } => (*at, "ok", Some(output)),
+        Completion::Fail { at } => (*at, "fail", None),
         // Nobody heard of its end: it may take effect until all is over.
-        End::Unknown => (Duration::MAX, "info", None),
+        Completion::Unknown => (Duration::MAX, "info", None),
     };
     [
         (call.invoked, call, "invoke", None),
@@ -79,7 +79,7 @@ fn or_nil<T: ToString>(value: Option<T>) -> String {
 }
 
 /// Knossos' `cas-register`, which knows no versions.
-impl Edn<Answer> for Ask {
+impl Edn<RegisterResult> for RegisterOp {
     fn name(&self) -> &'static str {
         match self {
             Self::Read => "read",
@@ -89,33 +89,35 @@ impl Edn<Answer> for Ask {
         }
     }
 
-    fn value(&self, output: Option<&Answer>) -> String {
+    fn value(&self, output: Option<&RegisterResult>) -> String {
         match (self, output) {
-            (Self::Read, Some(Answer::Found(found))) => or_nil(found.map(|(value, _)| value)),
+            (Self::Read, Some(RegisterResult::Found(found))) => {
+                or_nil(found.map(|(value, _)| value))
+            }
             (Self::Read | Self::Delete, _) => or_nil(None::<u64>),
             (Self::Write(value), _) => value.to_string(),
             (Self::CompareAndSet { expected, new }, _) => format!("[{} {new}]", or_nil(*expected)),
         }
     }
 
-    fn declined(output: &Answer) -> bool {
-        *output == Answer::Differed
+    fn is_failure(output: &RegisterResult) -> bool {
+        *output == RegisterResult::Mismatch
     }
 }
 
 /// Elle's `list-append`.
-impl Edn<Self> for Vec<Micro> {
+impl Edn<Self> for Vec<MicroOp> {
     fn name(&self) -> &'static str {
         "txn"
     }
 
     fn value(&self, output: Option<&Self>) -> String {
         let mut steps = String::new();
-        for micro in output.unwrap_or(self) {
+        for op in output.unwrap_or(self) {
             let gap = if steps.is_empty() { "" } else { " " };
-            let step = match micro {
-                Micro::Append { key, value } => format!("[:append {key} {value}]"),
-                Micro::Read { key, values } => {
+            let step = match op {
+                MicroOp::Append { key, value } => format!("[:append {key} {value}]"),
+                MicroOp::Read { key, values } => {
                     format!("[:r {key} {}]", or_nil(values.as_deref().map(list)))
                 }
             };
@@ -129,41 +131,51 @@ impl Edn<Self> for Vec<Micro> {
 mod tests {
     use super::*;
 
-    fn call<I, O>(process: u32, from: u64, input: I, end: End<O>) -> Call<I, O> {
+    fn call<I, O>(process: u32, from: u64, input: I, end: Completion<O>) -> Call<I, O> {
         let invoked = Duration::from_nanos(from);
         Call {
             process,
             invoked,
             input,
-            end,
+            completion: end,
         }
     }
 
-    fn done<O>(at: u64, output: O) -> End<O> {
-        End::Done {
+    fn done<O>(at: u64, output: O) -> Completion<O> {
+        Completion::Ok {
             at: Duration::from_nanos(at),
             output,
         }
     }
 
     fn written(write: impl FnOnce(&Path) -> std::io::Result<()>) -> String {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("history.edn");
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = dir.path().join("history.edn");
         write(&path).expect("written");
         std::fs::read_to_string(path).expect("readable")
     }
 
     #[test]
     fn a_register_is_written_for_knossos() {
-        let swap = Ask::CompareAndSet {
+        let swap = RegisterOp::CompareAndSet {
             expected: Some(1),
             new: 2,
         };
         let calls = [
-            call(0, 1, Ask::Write(1), done(3, Answer::Written(None))),
-            call(1, 2, swap, End::Unknown),
-            call(0, 3, swap, done(4, Answer::Differed)),
-            call(0, 5, Ask::Read, done(6, Answer::Found(Some((1, 1))))),
+            call(
+                0,
+                1,
+                RegisterOp::Write(1),
+                done(3, RegisterResult::Written(None)),
+            ),
+            call(1, 2, swap, Completion::Unknown),
+            call(0, 3, swap, done(4, RegisterResult::Mismatch)),
+            call(
+                0,
+                5,
+                RegisterOp::Read,
+                done(6, RegisterResult::Found(Some((1, 1)))),
+            ),
         ];
         let expected = "\
 {:type :invoke, :process 0, :f :write, :value 1, :time 1, :index 0}
@@ -180,11 +192,11 @@ mod tests {
 
     #[test]
     fn transactions_are_written_for_elle() {
-        let append = Micro::Append { key: 5, value: 1 };
-        let read = |values| Micro::Read { key: 5, values };
+        let append = MicroOp::Append { key: 5, value: 1 };
+        let read = |values| MicroOp::Read { key: 5, values };
         let ask = vec![append.clone(), read(None)];
-        let answer = vec![append, read(Some(vec![7, 1]))];
-        let text = written(|path| write(path, &[call(3, 1, ask, done(2, answer))]));
+        let response = vec![append, read(Some(vec![7, 1]))];
+        let text = written(|path| write(path, &[call(3, 1, ask, done(2, response))]));
         assert!(
             text.contains(":type :invoke, :process 3, :f :txn, :value [[:append 5 1] [:r 5 nil]]")
         );

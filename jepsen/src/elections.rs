@@ -5,12 +5,12 @@
 use anyhow::Context;
 use store_api::etcdserverpb::MemberListRequest;
 
-use crate::checker::Violation;
-use crate::cluster::Mesh;
+use crate::checker::Anomaly;
+use crate::cluster::Cluster;
 use crate::verdict::Verdict;
 
 /// The highest term that any node is in.
-pub(crate) async fn term(mesh: &Mesh) -> anyhow::Result<u64> {
+pub(crate) async fn term(mesh: &Cluster) -> anyhow::Result<u64> {
     let mut highest = 0;
     for at in 0..mesh.nodes.len() {
         let local = MemberListRequest {
@@ -24,19 +24,19 @@ pub(crate) async fn term(mesh: &Mesh) -> anyhow::Result<u64> {
 
 /// Judges the terms at the start and at the end of a run.
 pub(crate) fn verdict(start: u64, end: anyhow::Result<u64>) -> Verdict {
-    let violation = match end {
+    let anomaly = match end {
         Ok(end) if end == start => None,
-        Ok(end) => Some(Violation {
-            what: format!("an election without a fault: the term went from {start} to {end}"),
+        Ok(end) => Some(Anomaly {
+            summary: format!("an election without a fault: the term went from {start} to {end}"),
             evidence: Vec::new(),
         }),
-        Err(error) => Some(Violation::undecided(&format!(
+        Err(error) => Some(Anomaly::undecided(&format!(
             "cannot read the term at the end: {error:#}"
         ))),
     };
     Verdict {
         name: "elections",
-        violation,
+        anomaly,
         ..Verdict::default()
     }
 }
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn a_new_term_is_a_violation_and_an_unknown_one_is_no_pass() {
-        let undecided = |end| verdict(2, end).violation.map(|it| it.is_undecided());
+        let undecided = |end| verdict(2, end).anomaly.map(|it| it.is_undecided());
         assert_eq!(undecided(Ok(2)), None);
         assert_eq!(undecided(Ok(3)), Some(false));
         assert_eq!(undecided(Err(anyhow::anyhow!("no response"))), Some(true));

@@ -14,28 +14,28 @@ pub(crate) struct Call<I, O> {
     /// What was asked.
     pub(crate) input: I,
     /// What became of it.
-    pub(crate) end: End<O>,
+    pub(crate) completion: Completion<O>,
 }
 
 impl<I, O> Call<I, O> {
     /// Whether it began after that, and was answered.
-    pub(crate) fn is_answer_after(&self, time: Duration) -> bool {
-        self.invoked > time && matches!(self.end, End::Done { .. })
+    pub(crate) fn is_ok_after(&self, time: Duration) -> bool {
+        self.invoked > time && matches!(self.completion, Completion::Ok { .. })
     }
 }
 
 /// What became of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum End<O> {
+pub(crate) enum Completion<O> {
     /// It took effect once, before `at`.
-    Done {
+    Ok {
         /// When the answer was there.
         at: Duration,
         /// The answer.
         output: O,
     },
     /// It surely had no effect and never will.
-    Refused {
+    Fail {
         /// When that was known.
         at: Duration,
     },

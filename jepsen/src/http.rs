@@ -11,29 +11,29 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// How long a request may take.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// More headers than any answer has that is asked for here.
 const HEADERS_MAX: usize = 32;
 
 /// An answer.
-pub(crate) struct Answer {
+pub(crate) struct Response {
     pub(crate) status: u16,
     /// Names are lower case.
     headers: Vec<(String, String)>,
     pub(crate) body: Vec<u8>,
 }
 
-impl Answer {
+impl Response {
     /// The value of a header.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        let found = self.headers.iter().find(|(one, _)| one == name);
+        let found = self.headers.iter().find(|(item, _)| item == name);
         found.map(|(_, value)| value.as_str())
     }
 }
 
 /// Asks for a path, and reads until the other side is done.
-pub(crate) async fn get(address: SocketAddr, path: &str) -> anyhow::Result<Answer> {
-    let asked = async {
+pub(crate) async fn get(address: SocketAddr, path: &str) -> anyhow::Result<Response> {
+    let exchange = async {
         let mut stream = TcpStream::connect(address).await?;
         let request = format!("GET {path} HTTP/1.1\r\nhost: jepsen\r\nconnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
@@ -41,10 +41,10 @@ pub(crate) async fn get(address: SocketAddr, path: &str) -> anyhow::Result<Answe
         stream.read_to_end(&mut bytes).await?;
         parse(&bytes)
     };
-    timeout(PATIENCE, asked).await.context("no answer")?
+    timeout(TIMEOUT, exchange).await.context("no answer")?
 }
 
-fn parse(bytes: &[u8]) -> anyhow::Result<Answer> {
+fn parse(bytes: &[u8]) -> anyhow::Result<Response> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Response::new(&mut headers);
     let httparse::Status::Complete(length) = head.parse(bytes)? else {
@@ -52,10 +52,10 @@ fn parse(bytes: &[u8]) -> anyhow::Result<Answer> {
     };
     let text = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
     let headers = head.headers.iter();
-    Ok(Answer {
+    Ok(Response {
         status: head.code.context("it has a status")?,
         headers: headers
-            .map(|one| (one.name.to_lowercase(), text(one.value)))
+            .map(|item| (item.name.to_lowercase(), text(item.value)))
             .collect(),
         body: bytes[length..].to_vec(),
     })

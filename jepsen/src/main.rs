@@ -33,14 +33,14 @@ use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
-use nemesis::schedule::Kind;
+use nemesis::schedule::FaultKind;
 use planted::Bug;
 use workload::Workload;
 
 /// Set where the program runs apart from the host.
-const APART: &str = "JEPSEN_APART";
+const ISOLATED: &str = "JEPSEN_APART";
 /// How long an interrupted run may take to end, unless there is a second interrupt.
-const PUT_AWAY_WITHIN: Duration = Duration::from_secs(30);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Told instead of a list.
 const ALL: &str = "all";
 
@@ -62,8 +62,8 @@ pub(crate) struct Arguments {
 
     /// What goes wrong: `all`, `none`, or some of kill, pause, partition, network, members, damage, compact,
     /// clock, disk-full, power, fsync, comeback, upgrade
-    #[arg(long, default_value = ALL, value_name = "FAULT,…", value_parser = list::<Kind>)]
-    faults: List<Kind>,
+    #[arg(long, default_value = ALL, value_name = "FAULT,…", value_parser = list::<FaultKind>)]
+    faults: List<FaultKind>,
 
     /// A steady round-trip time between the nodes, such as 150ms or 350ms
     ///
@@ -106,12 +106,12 @@ pub(crate) struct Arguments {
     out: Option<PathBuf>,
 
     #[command(subcommand)]
-    instead: Option<Instead>,
+    instead: Option<SweepCommand>,
 }
 
 /// How every point of one node's life is tried.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Sweep {
+pub(crate) struct SweepOptions {
     /// So many points, drawn by the seed, instead of all
     #[arg(long, value_name = "N")]
     points: Option<usize>,
@@ -131,7 +131,7 @@ pub(crate) struct Sweep {
 
 /// Another way to break things.
 #[derive(Debug, Subcommand)]
-enum Instead {
+enum SweepCommand {
     /// Records what one node does to its disk, and opens its store on what a power loss may leave at
     /// each point of that
     CrashPoints(sweep::crash_points::Options),
@@ -140,18 +140,18 @@ enum Instead {
 }
 
 impl Arguments {
-    fn sweep(&self) -> Option<&Sweep> {
-        self.instead.as_ref().map(|instead| match instead {
-            Instead::CrashPoints(options) => &options.sweep,
-            Instead::FailingDisk(options) => &options.sweep,
+    fn sweep(&self) -> Option<&SweepOptions> {
+        self.instead.as_ref().map(|command| match command {
+            SweepCommand::CrashPoints(options) => &options.sweep,
+            SweepCommand::FailingDisk(options) => &options.sweep,
         })
     }
 
     /// Where results go, made if it was missing.
-    fn folder(&self) -> anyhow::Result<PathBuf> {
+    fn output_dir(&self) -> anyhow::Result<PathBuf> {
         let out = self.sweep().map_or(&self.out, |sweep| &sweep.out);
-        let folder = match out {
-            Some(folder) => folder.clone(),
+        let dir = match out {
+            Some(dir) => dir.clone(),
             None => {
                 let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
                 // Two that begin in the same second do not meet.
@@ -159,10 +159,9 @@ impl Arguments {
                 PathBuf::from("jepsen-results").join(name)
             }
         };
-        std::fs::create_dir_all(&folder)
-            .with_context(|| format!("cannot make {}", folder.display()))?;
+        std::fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
         // Nodes are told whole paths.
-        Ok(folder.canonicalize()?)
+        Ok(dir.canonicalize()?)
     }
 }
 
@@ -180,7 +179,7 @@ fn list<T: ValueEnum>(text: &str) -> Result<List<T>, String> {
         "none" => Ok(Vec::new()),
         _ => text
             .split(',')
-            .map(|name| T::from_str(name, false).map_err(|_| not_one_of::<T>(name)))
+            .map(|name| T::from_str(name, false).map_err(|_| unknown_value::<T>(name)))
             .collect(),
     };
     Ok(List {
@@ -189,10 +188,10 @@ fn list<T: ValueEnum>(text: &str) -> Result<List<T>, String> {
     })
 }
 
-fn not_one_of<T: ValueEnum>(name: &str) -> String {
+fn unknown_value<T: ValueEnum>(name: &str) -> String {
     let known = T::value_variants().iter();
     let known = known.filter_map(ValueEnum::to_possible_value);
-    let known: Vec<String> = known.map(|one| one.get_name().to_owned()).collect();
+    let known: Vec<String> = known.map(|item| item.get_name().to_owned()).collect();
     format!("`{name}` is none of {ALL}, none, {}", known.join(", "))
 }
 
@@ -205,32 +204,32 @@ fn duration(text: &str) -> Result<Duration, String> {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let ended = match std::env::var_os(APART) {
-        None => begin(&arguments),
-        Some(_) => start(arguments),
+    let ended = match std::env::var_os(ISOLATED) {
+        None => run_on_host(&arguments),
+        Some(_) => run_isolated(arguments),
     };
-    ended.unwrap_or_else(|fault| {
-        report::say(&format!("error: {fault:#}"));
+    ended.unwrap_or_else(|error| {
+        report::print_line(&format!("error: {error:#}"));
         ExitCode::from(2)
     })
 }
 
 /// What is done on the host.
-fn begin(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+fn run_on_host(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let program = arguments
         .sweep()
         .map_or(&arguments.program, |sweep| &sweep.program);
     builds::refresh(program, arguments.planted.is_some())?;
     match arguments.planted {
         Some(_) => planted_bugs::run(arguments),
-        None => enter(),
+        None => run_in_namespaces(),
     }
 }
 
 /// Runs this very program again where it has a network and processes of its own. All of them end
 /// with it, and it ends with this one.
 #[tokio::main(flavor = "current_thread")]
-async fn enter() -> anyhow::Result<ExitCode> {
+async fn run_in_namespaces() -> anyhow::Result<ExitCode> {
     let mut interrupts = signal(SignalKind::interrupt())?;
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "unshare", "--net", "--pid", "--fork"]);
@@ -238,18 +237,18 @@ async fn enter() -> anyhow::Result<ExitCode> {
     if !rustix::process::geteuid().is_root() {
         command.arg("--map-root-user");
     }
-    let own = std::env::current_exe()?;
-    command.arg(own).args(std::env::args_os().skip(1));
-    let apart = command.env(APART, "1").spawn();
-    let mut apart = apart.context("cannot run setpriv; install util-linux")?;
+    let executable = std::env::current_exe()?;
+    command.arg(executable).args(std::env::args_os().skip(1));
+    let child = command.env(ISOLATED, "1").spawn();
+    let mut child = child.context("cannot run setpriv; install util-linux")?;
     // An interrupt is for both, and the other one has disks to put away then.
-    let hurried = async {
+    let aborted = async {
         interrupts.recv().await;
-        timeout(PUT_AWAY_WITHIN, interrupts.recv()).await
+        timeout(CLEANUP_TIMEOUT, interrupts.recv()).await
     };
     let status = tokio::select! {
-        status = apart.wait() => status?,
-        _ = hurried => anyhow::bail!("interrupted; the disks of the nodes may be lost"),
+        status = child.wait() => status?,
+        _ = aborted => anyhow::bail!("interrupted; the disks of the nodes may be lost"),
     };
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     Ok(ExitCode::from(code.unwrap_or(2)))
@@ -257,20 +256,24 @@ async fn enter() -> anyhow::Result<ExitCode> {
 
 /// One thread: the cores belong to the nodes. It also is the one that the nodes may not outlive.
 #[tokio::main(flavor = "current_thread")]
-async fn start(arguments: Arguments) -> anyhow::Result<ExitCode> {
-    let folder = arguments.folder()?;
+async fn run_isolated(arguments: Arguments) -> anyhow::Result<ExitCode> {
+    let dir = arguments.output_dir()?;
     let run = async {
         match &arguments.instead {
-            Some(Instead::CrashPoints(options)) => sweep::crash_points::run(options, &folder).await,
-            Some(Instead::FailingDisk(options)) => sweep::failing_disk::run(options, &folder).await,
-            None => run::run(&arguments, &folder).await,
+            Some(SweepCommand::CrashPoints(options)) => {
+                sweep::crash_points::run(options, &dir).await
+            }
+            Some(SweepCommand::FailingDisk(options)) => {
+                sweep::failing_disk::run(options, &dir).await
+            }
+            None => run::run(&arguments, &dir).await,
         }
     };
     tokio::select! {
-        sound = run => Ok(ExitCode::from(u8::from(!sound?))),
+        passed = run => Ok(ExitCode::from(u8::from(!passed?))),
         interrupted = tokio::signal::ctrl_c() => {
             interrupted?;
-            anyhow::bail!("interrupted; {} has the logs so far", folder.display())
+            anyhow::bail!("interrupted; {} has the logs so far", dir.display())
         }
     }
 }
@@ -284,12 +287,12 @@ mod tests {
         let parse = |text: &str| Arguments::try_parse_from(text.split(' '));
         let some = parse("jepsen --time 2m --faults kill,disk-full --workloads set").unwrap();
         assert_eq!(some.time, Duration::from_secs(120));
-        assert_eq!(some.faults.items, [Kind::Kill, Kind::DiskFull]);
+        assert_eq!(some.faults.items, [FaultKind::Kill, FaultKind::DiskFull]);
         assert_eq!(some.workloads.items, [Workload::Set]);
         let distant = parse("jepsen --latency 0.35s").unwrap();
         assert_eq!(distant.latency, Some(Duration::from_millis(350)));
         let all = parse("jepsen").unwrap();
-        assert_eq!(all.faults.items.len(), Kind::value_variants().len());
+        assert_eq!(all.faults.items.len(), FaultKind::value_variants().len());
         assert!(
             parse("jepsen --faults none")
                 .unwrap()

@@ -1,7 +1,7 @@
 //! What each fault does, and how it is healed.
 //!
 //! Owns the mesh while the workloads run: it alone starts, ends and cuts off nodes. Never decides what
-//! comes when; that is the plan. A new kind of fault is an arm in [`strike`] and one in [`heal`].
+//! comes when; that is the plan. A new kind of fault is an arm in [`inject`] and one in [`heal`].
 
 mod disk;
 mod membership;
@@ -21,140 +21,149 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::clock::Clock;
-use crate::cluster::{Mesh, Node};
-use crate::disk::{Loss, Trouble};
-use crate::nemesis::schedule::{Fault, Kind, Step, Target};
+use crate::cluster::{Cluster, Node};
+use crate::disk::{DiskFault, Loss};
+use crate::nemesis::schedule::{Fault, FaultKind, Step, Target};
 
 /// Between two compactions, while they are the fault.
-const COMPACT_EVERY: Duration = Duration::from_millis(200);
+const COMPACT_INTERVAL: Duration = Duration::from_millis(200);
 /// So many revisions are left of history, at most.
-const HISTORY_LEFT: i64 = 50;
+const RETAINED_REVISIONS: i64 = 50;
 /// How long the nodes may take to choose a leader, …
-const SUCCEEDED_WITHIN: Duration = Duration::from_secs(6);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(6);
 /// … and how long that one leads before it is killed.
-const REIGN: Duration = Duration::from_secs(1);
+const NEW_LEADER_TIME: Duration = Duration::from_secs(1);
 /// Between two looks at who leads.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the members may take to be whole before they are changed again.
-const WHOLE_WITHIN: Duration = Duration::from_secs(15);
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A fault whose turn came.
 #[derive(Debug, Clone)]
-pub(crate) struct Happened {
-    pub(crate) kind: Kind,
+pub(crate) struct FaultRecord {
+    pub(crate) kind: FaultKind,
     /// What it was, and whom it struck; or why it never was.
-    pub(crate) what: String,
-    pub(crate) was: bool,
+    pub(crate) description: String,
+    pub(crate) injected: bool,
     pub(crate) from: Duration,
     pub(crate) until: Duration,
 }
 
 /// What ends a fault.
-enum Remedy {
+enum Recovery {
     /// It never was: nothing could be done just then.
-    Missed,
+    Skipped,
     /// It was over at once.
     None,
     Start(Vec<usize>),
     /// The process runs, but is of no use any more, and its machine loses power.
     Power(Vec<usize>, Loss),
     /// The nodes go on by themselves then.
-    Room(Vec<usize>),
-    Quick(Vec<usize>),
-    Thaw(Vec<usize>),
+    FreeSpace(Vec<usize>),
+    RestoreSync(Vec<usize>),
+    Resume(Vec<usize>),
     Comeback {
         old: usize,
         others: Vec<usize>,
     },
-    Join,
-    Calm,
-    Clocks(Vec<usize>),
+    HealPartition,
+    HealNetwork,
+    ResetClocks(Vec<usize>),
     Stop(JoinHandle<()>),
 }
 
 /// Plays the schedule, and heals all at `end`. Where a fault takes time to begin, all that is planned after
 /// that comes as much later: each lasts as long as it should, and so does the quiet between them. After an
 /// error the mesh is left as it was just then.
-pub(crate) async fn play(
+pub(crate) async fn run(
     steps: &[Step],
-    mesh: &mut Mesh,
+    mesh: &mut Cluster,
     clock: Clock,
     end: Duration,
-    happened: &mut Vec<Happened>,
+    records: &mut Vec<FaultRecord>,
 ) -> anyhow::Result<()> {
-    let moments = steps.iter().enumerate();
-    let mut moments: Vec<(Duration, bool, usize)> = moments
+    let events = steps.iter().enumerate();
+    let mut events: Vec<(Duration, bool, usize)> = events
         .flat_map(|(at, step)| [(step.from, true, at), (step.until, false, at)])
         .collect();
-    moments.sort_unstable();
-    let mut under_way = BTreeMap::new();
-    let mut late = Duration::ZERO;
-    for (when, begins, at) in moments {
-        let when = when + late;
-        if begins && when >= end {
+    events.sort_unstable();
+    let mut active = BTreeMap::new();
+    let mut delay = Duration::ZERO;
+    for (when, is_start, at) in events {
+        let when = when + delay;
+        if is_start && when >= end {
             continue;
         }
-        clock.reach(when.min(end)).await;
-        if begins {
+        clock.sleep_until(when.min(end)).await;
+        if is_start {
             let Step { kind, fault, .. } = steps[at];
-            let (what, remedy) = strike(fault, mesh, under_way.is_empty()).await?;
+            let (what, remedy) = inject(fault, mesh, active.is_empty()).await?;
             let from = clock.now();
-            late = from.saturating_sub(steps[at].from);
-            let missed = matches!(remedy, Remedy::Missed);
-            let begun = Happened {
+            delay = from.saturating_sub(steps[at].from);
+            let skipped = matches!(remedy, Recovery::Skipped);
+            let record = FaultRecord {
                 kind,
-                what,
+                description: what,
                 // After the end no client is there to feel it.
-                was: !missed && from < end,
+                injected: !skipped && from < end,
                 from,
                 until: from,
             };
-            match missed {
-                true => happened.push(begun),
-                false => _ = under_way.insert(at, (begun, remedy)),
+            match skipped {
+                true => records.push(record),
+                false => _ = active.insert(at, (record, remedy)),
             }
-        } else if let Some((begun, remedy)) = under_way.remove(&at) {
+        } else if let Some((record, remedy)) = active.remove(&at) {
             heal(remedy, mesh)?;
             let until = clock.now();
-            happened.push(Happened { until, ..begun });
+            records.push(FaultRecord { until, ..record });
         }
     }
     Ok(())
 }
 
 /// Begins a fault; says what it is and what ends it. `alone`: there is no other one just now.
-async fn strike(fault: Fault, mesh: &mut Mesh, alone: bool) -> anyhow::Result<(String, Remedy)> {
-    let struck = struck(fault, mesh).await;
+async fn inject(
+    fault: Fault,
+    mesh: &mut Cluster,
+    is_only_fault: bool,
+) -> anyhow::Result<(String, Recovery)> {
+    let targets = select_targets(fault, mesh).await;
     let runs: Vec<bool> = mesh.nodes.iter().map(Node::is_up).collect();
-    if !is_felt(fault, &struck, &runs) {
+    if !has_effect(fault, &targets, &runs) {
         let what = match fault {
             Fault::Comeback => "nobody led".into(),
             Fault::Partition(_) => "nobody ran on one side of the cut".into(),
-            _ => format!("{} did not run", names(&struck, mesh)),
+            _ => format!("{} did not run", names(&targets, mesh)),
         };
-        return Ok((what, Remedy::Missed));
+        return Ok((what, Recovery::Skipped));
     }
-    let named = |what: &str| format!("{what} {}", names(&struck, mesh));
+    let named = |what: &str| format!("{what} {}", names(&targets, mesh));
     Ok(match fault {
         Fault::Kill(_) => {
             let what = named("kill");
-            for &at in &struck {
+            for &at in &targets {
                 mesh.kill(at)?;
             }
-            (what, Remedy::Start(struck))
+            (what, Recovery::Start(targets))
         }
         Fault::Pause(_) => {
-            for &at in &struck {
+            for &at in &targets {
                 mesh.nodes[at].signal(Signal::STOP)?;
             }
-            (named("pause"), Remedy::Thaw(struck))
+            (named("pause"), Recovery::Resume(targets))
         }
-        Fault::Partition(cut) => (network::sever(cut, &struck, mesh), Remedy::Join),
-        Fault::Network(weather) => (network::disturb(weather, mesh), Remedy::Calm),
-        Fault::Resize if !alone => {
+        Fault::Partition(cut) => (
+            network::partition(cut, &targets, mesh),
+            Recovery::HealPartition,
+        ),
+        Fault::Network(packet_faults) => {
+            (network::degrade(packet_faults, mesh), Recovery::HealNetwork)
+        }
+        Fault::Resize if !is_only_fault => {
             // Whom another fault struck must be there when that ends.
             let what = "as many members as before: there is another fault";
-            (what.into(), Remedy::Missed)
+            (what.into(), Recovery::Skipped)
         }
         Fault::Replace(_)
         | Fault::Promote(_)
@@ -163,12 +172,16 @@ async fn strike(fault: Fault, mesh: &mut Mesh, alone: bool) -> anyhow::Result<(S
         | Fault::Damage { .. }
         | Fault::MoveLeader { .. } => {
             // Only one disk may be lost at a time: a majority of them is the mesh.
-            let patience = if alone { WHOLE_WITHIN } else { Duration::ZERO };
-            match mesh.whole(patience).await {
-                Ok(()) => membership::change(fault, &struck, mesh).await?,
-                Err(fault) => {
-                    let what = format!("members left as they are: {fault:#}");
-                    (what, Remedy::Missed)
+            let timeout = if is_only_fault {
+                HEALTHY_TIMEOUT
+            } else {
+                Duration::ZERO
+            };
+            match mesh.wait_until_healthy(timeout).await {
+                Ok(()) => membership::change(fault, &targets, mesh).await?,
+                Err(error) => {
+                    let what = format!("members left as they are: {error:#}");
+                    (what, Recovery::Skipped)
                 }
             }
         }
@@ -177,78 +190,78 @@ async fn strike(fault: Fault, mesh: &mut Mesh, alone: bool) -> anyhow::Result<(S
             let everybody: Vec<usize> = (0..mesh.nodes.len()).collect();
             let compacted = Arc::clone(&mesh.compacted);
             let compacting = tokio::spawn(compact(mesh.client(&everybody)?, compacted));
-            ("compact".into(), Remedy::Stop(compacting))
+            ("compact".into(), Recovery::Stop(compacting))
         }
-        Fault::Comeback => come_back(struck[0], mesh).await?,
+        Fault::Comeback => start_comeback(targets[0], mesh).await?,
         Fault::Clock { seconds, .. } => {
-            for &at in &struck {
+            for &at in &targets {
                 mesh.nodes[at].set_clock(seconds)?;
             }
             (
                 named(&format!("clock {seconds:+} s")),
-                Remedy::Clocks(struck),
+                Recovery::ResetClocks(targets),
             )
         }
         Fault::DiskFull(_) | Fault::Power { .. } | Fault::Disk { .. } => {
-            disk::strike(fault, struck, mesh).await?
+            disk::inject(fault, targets, mesh).await?
         }
     })
 }
 
-fn heal(remedy: Remedy, mesh: &mut Mesh) -> anyhow::Result<()> {
+fn heal(remedy: Recovery, mesh: &mut Cluster) -> anyhow::Result<()> {
     match remedy {
-        Remedy::Missed | Remedy::None => {}
-        Remedy::Start(nodes) => {
+        Recovery::Skipped | Recovery::None => {}
+        Recovery::Start(nodes) => {
             for at in nodes {
                 mesh.start(at)?;
             }
         }
-        Remedy::Room(nodes) => {
+        Recovery::FreeSpace(nodes) => {
             for at in nodes {
-                mesh.nodes[at].make_room()?;
+                mesh.nodes[at].free_space()?;
             }
         }
-        Remedy::Power(nodes, loss) => {
+        Recovery::Power(nodes, loss) => {
             for at in nodes {
                 mesh.lose_power(at, loss)?;
                 mesh.start(at)?;
             }
         }
-        Remedy::Quick(nodes) => {
+        Recovery::RestoreSync(nodes) => {
             for at in nodes {
-                mesh.nodes[at].trouble(Trouble::Slow(Duration::ZERO))?;
+                mesh.nodes[at].inject_disk_fault(DiskFault::Slow(Duration::ZERO))?;
             }
         }
-        Remedy::Thaw(nodes) => {
+        Recovery::Resume(nodes) => {
             for at in nodes {
                 mesh.nodes[at].signal(Signal::CONT)?;
             }
         }
-        Remedy::Comeback { old, others } => {
+        Recovery::Comeback { old, others } => {
             mesh.nodes[old].signal(Signal::CONT)?;
             for at in others {
                 mesh.start(at)?;
             }
         }
-        Remedy::Join => network::join(mesh),
-        Remedy::Calm => network::calm(mesh),
-        Remedy::Clocks(nodes) => {
+        Recovery::HealPartition => network::heal_partition(mesh),
+        Recovery::HealNetwork => network::restore(mesh),
+        Recovery::ResetClocks(nodes) => {
             for at in nodes {
                 mesh.nodes[at].set_clock(0)?;
             }
         }
-        Remedy::Stop(task) => task.abort(),
+        Recovery::Stop(task) => task.abort(),
     }
     Ok(())
 }
 
 /// Stops the leader until another one was there, and kills all others.
-async fn come_back(old: usize, mesh: &mut Mesh) -> anyhow::Result<(String, Remedy)> {
+async fn start_comeback(old: usize, mesh: &mut Cluster) -> anyhow::Result<(String, Recovery)> {
     let name = names(&[old], mesh);
     mesh.nodes[old].signal(Signal::STOP)?;
-    if !succeeded(old, mesh).await {
+    if !wait_for_new_leader(old, mesh).await {
         mesh.nodes[old].signal(Signal::CONT)?;
-        return Ok((format!("nobody led after {name}"), Remedy::Missed));
+        return Ok((format!("nobody led after {name}"), Recovery::Skipped));
     }
     let others: Vec<usize> = (0..mesh.nodes.len()).filter(|&at| at != old).collect();
     for &at in &others {
@@ -256,25 +269,25 @@ async fn come_back(old: usize, mesh: &mut Mesh) -> anyhow::Result<(String, Remed
     }
     Ok((
         format!("comeback of {name}"),
-        Remedy::Comeback { old, others },
+        Recovery::Comeback { old, others },
     ))
 }
 
 /// Waits until another node leads and clients had time to write; false if that takes too long.
-async fn succeeded(old: usize, mesh: &Mesh) -> bool {
-    let deadline = Instant::now() + SUCCEEDED_WITHIN;
+async fn wait_for_new_leader(old: usize, mesh: &Cluster) -> bool {
+    let deadline = Instant::now() + ELECTION_TIMEOUT;
     while Instant::now() < deadline {
         if mesh.leader().await.is_some_and(|leader| leader != old) {
-            sleep(REIGN).await;
+            sleep(NEW_LEADER_TIME).await;
             return true;
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     false
 }
 
 /// Whether anybody feels a fault, where only these nodes run: another one may have ended those whom it strikes.
-fn is_felt(fault: Fault, struck: &[usize], runs: &[bool]) -> bool {
+fn has_effect(fault: Fault, targets: &[usize], runs: &[bool]) -> bool {
     match fault {
         Fault::Kill(_)
         | Fault::Pause(_)
@@ -282,8 +295,8 @@ fn is_felt(fault: Fault, struck: &[usize], runs: &[bool]) -> bool {
         | Fault::Clock { .. }
         | Fault::Power { .. }
         | Fault::Disk { .. }
-        | Fault::DiskFull(_) => struck.iter().any(|&at| runs[at]),
-        Fault::Partition(cut) => network::parts(cut, struck, runs),
+        | Fault::DiskFull(_) => targets.iter().any(|&at| runs[at]),
+        Fault::Partition(cut) => network::separates_running(cut, targets, runs),
         // These look for themselves, or are for all.
         Fault::Network(_)
         | Fault::Replace(_)
@@ -298,13 +311,13 @@ fn is_felt(fault: Fault, struck: &[usize], runs: &[bool]) -> bool {
 }
 
 /// Whom a fault strikes, just now.
-async fn struck(fault: Fault, mesh: &Mesh) -> Vec<usize> {
+async fn select_targets(fault: Fault, mesh: &Cluster) -> Vec<usize> {
     match fault {
         Fault::Comeback => {
-            let deadline = Instant::now() + SUCCEEDED_WITHIN;
+            let deadline = Instant::now() + ELECTION_TIMEOUT;
             let mut leader = mesh.leader().await;
             while leader.is_none() && Instant::now() < deadline {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
                 leader = mesh.leader().await;
             }
             leader.into_iter().collect()
@@ -332,7 +345,7 @@ async fn struck(fault: Fault, mesh: &Mesh) -> Vec<usize> {
 }
 
 /// Who that is, just now.
-async fn resolve(target: Target, mesh: &Mesh) -> Vec<usize> {
+async fn resolve(target: Target, mesh: &Cluster) -> Vec<usize> {
     let count = mesh.nodes.len();
     match target {
         Target::One(node) => vec![node],
@@ -343,7 +356,7 @@ async fn resolve(target: Target, mesh: &Mesh) -> Vec<usize> {
     }
 }
 
-fn names(nodes: &[usize], mesh: &Mesh) -> String {
+fn names(nodes: &[usize], mesh: &Cluster) -> String {
     let names: Vec<&str> = nodes.iter().map(|&at| &*mesh.nodes[at].name).collect();
     names.join(", ")
 }
@@ -352,7 +365,7 @@ fn names(nodes: &[usize], mesh: &Mesh) -> String {
 async fn compact(client: Client, compacted: Arc<AtomicI64>) {
     loop {
         if let Ok(status) = client.status().await {
-            let revision = status.header.unwrap_or_default().revision - HISTORY_LEFT;
+            let revision = status.header.unwrap_or_default().revision - RETAINED_REVISIONS;
             let request = CompactionRequest {
                 revision,
                 physical: false,
@@ -361,33 +374,30 @@ async fn compact(client: Client, compacted: Arc<AtomicI64>) {
             // Refused where it is done already, and nobody may be there: the next one counts.
             let _ = client.compact(request).await;
         }
-        sleep(COMPACT_EVERY).await;
+        sleep(COMPACT_INTERVAL).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nemesis::schedule::Cut;
+    use crate::nemesis::schedule::Partition;
 
     #[test]
     fn nobody_feels_what_strikes_nodes_that_do_not_run() {
-        let one = Target::One(1);
+        let target = Target::One(1);
         let seconds = 9;
         let faults = [
-            Fault::Kill(one),
-            Fault::DiskFull(one),
-            Fault::Clock {
-                target: one,
-                seconds,
-            },
-            Fault::Partition(Cut::Mute(one)),
+            Fault::Kill(target),
+            Fault::DiskFull(target),
+            Fault::Clock { target, seconds },
+            Fault::Partition(Partition::DropOutbound(target)),
         ];
         for fault in faults {
-            assert!(is_felt(fault, &[1], &[true, true, true]), "{fault:?}");
-            assert!(!is_felt(fault, &[1], &[true, false, true]), "{fault:?}");
+            assert!(has_effect(fault, &[1], &[true, true, true]), "{fault:?}");
+            assert!(!has_effect(fault, &[1], &[true, false, true]), "{fault:?}");
         }
         // Nobody led.
-        assert!(!is_felt(Fault::Comeback, &[], &[true; 3]));
+        assert!(!has_effect(Fault::Comeback, &[], &[true; 3]));
     }
 }

@@ -27,12 +27,12 @@ const fn address(last: u8) -> Ipv4Addr {
 
 /// All nodes' sides, and the harness's own.
 pub(crate) struct Network {
-    sides: Vec<Side>,
+    namespaces: Vec<NodeNamespace>,
     switch: Arc<Switch>,
 }
 
 /// A namespace that exists as long as its holder, which ends with the pipe to it.
-struct Side {
+struct NodeNamespace {
     holder: Child,
 }
 
@@ -48,24 +48,24 @@ impl Network {
         seed: u64,
         round_trip: Duration,
     ) -> anyhow::Result<Self> {
-        let mut sides = Vec::new();
+        let mut namespaces = Vec::new();
         let mut ports = Vec::new();
         for at in 0..nodes {
-            let side = Side::open()?;
+            let namespace = NodeNamespace::open()?;
             let last = u8::try_from(at + 1).context("there are few nodes")?;
-            ports.push((address(last), side.device(last)?));
-            sides.push(side);
+            ports.push((address(last), namespace.device(last)?));
+            namespaces.push(namespace);
         }
         let device = device(HOST)?;
         bring_up(&|| Command::new("ip"), HOST)?;
         ports.push((address(HOST), device));
         let switch = Switch::start(ports, seed, round_trip)?;
-        Ok(Self { sides, switch })
+        Ok(Self { namespaces, switch })
     }
 
     /// How many nodes have a place in it.
     pub(crate) fn nodes(&self) -> usize {
-        self.sides.len()
+        self.namespaces.len()
     }
 
     /// The address of a node.
@@ -75,7 +75,7 @@ impl Network {
 
     /// A command that runs this program on the node's side. It has the program's process id.
     pub(crate) fn command(&self, node: usize, program: &str) -> Command {
-        self.sides[node].command(program)
+        self.namespaces[node].command(program)
     }
 
     /// Changes the links. It is told from which node each leads to which; the harness has the number
@@ -85,7 +85,7 @@ impl Network {
     }
 }
 
-impl Side {
+impl NodeNamespace {
     fn open() -> anyhow::Result<Self> {
         let mut holder = Command::new("unshare")
             .args(["--net", "cat"])

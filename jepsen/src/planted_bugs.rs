@@ -13,10 +13,10 @@ use planted::{Bug, VARIABLE};
 use serde_json::Value;
 
 use crate::Arguments;
-use crate::report::say;
+use crate::report::print_line;
 
 /// How long one try goes on. The next one has another seed.
-const TRY_SECONDS: u64 = 40;
+const ATTEMPT_SECONDS: u64 = 40;
 
 /// Reads the names of bugs.
 pub(crate) fn bugs() -> impl TypedValueParser<Value = Bug> {
@@ -26,7 +26,7 @@ pub(crate) fn bugs() -> impl TypedValueParser<Value = Bug> {
 }
 
 /// The faults under which a bug shows, and the workloads that should see it.
-const fn setting(bug: Bug) -> (&'static str, &'static str) {
+const fn scenario(bug: Bug) -> (&'static str, &'static str) {
     match bug {
         Bug::AckBeforeSync => ("power", "register,set"),
         Bug::ForgottenVote => ("comeback", "register,set"),
@@ -52,46 +52,50 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         has_bugs,
         "{program} has no planted bugs; build it with --features planted-bugs"
     );
-    let folder = arguments.folder()?;
-    let asked = arguments.planted.as_deref().unwrap_or_default();
-    let asked = if asked.is_empty() { &Bug::ALL } else { asked };
-    say(&format!(
+    let dir = arguments.output_dir()?;
+    let selected = arguments.planted.as_deref().unwrap_or_default();
+    let selected = if selected.is_empty() {
+        &Bug::ALL
+    } else {
+        selected
+    };
+    print_line(&format!(
         "{:<16} {:<16} {:>6}  FOUND BY",
         "BUG", "FAULTS", "AFTER"
     ));
     let mut escaped = false;
-    for &bug in asked {
-        let (found_by, after) = hunt(arguments, &folder, bug)?;
+    for &bug in selected {
+        let (found_by, after) = detect(arguments, &dir, bug)?;
         escaped |= found_by.is_empty();
         let found_by = match found_by.is_empty() {
             true => "ESCAPED".to_owned(),
             false => found_by.join(", "),
         };
-        let (name, faults, after) = (bug.name(), setting(bug).0, after.as_secs());
-        say(&format!("{name:<16} {faults:<16} {after:>4} s  {found_by}"));
+        let (name, faults, after) = (bug.name(), scenario(bug).0, after.as_secs());
+        print_line(&format!("{name:<16} {faults:<16} {after:>4} s  {found_by}"));
     }
-    say(&format!(
+    print_line(&format!(
         "\nhistories, logs and timelines: {}",
-        folder.display()
+        dir.display()
     ));
     Ok(ExitCode::from(u8::from(escaped)))
 }
 
 /// Who found a bug, and how long that took; nobody, if its time was over before.
-fn hunt(arguments: &Arguments, folder: &Path, bug: Bug) -> anyhow::Result<(Vec<String>, Duration)> {
-    let begun = Instant::now();
+fn detect(arguments: &Arguments, dir: &Path, bug: Bug) -> anyhow::Result<(Vec<String>, Duration)> {
+    let started = Instant::now();
     for seed in arguments.seed.. {
-        let folder = folder.join(format!("{}-{seed}", bug.name()));
-        let broken = broken(&attempt(arguments, &folder, bug, seed, true)?);
-        let after = begun.elapsed();
+        let dir = dir.join(format!("{}-{seed}", bug.name()));
+        let broken = invalid_checkers(&attempt(arguments, &dir, bug, seed, true)?);
+        let after = started.elapsed();
         if !broken.is_empty() {
-            let without = folder.with_extension("without");
+            let without = dir.with_extension("without");
             let result = attempt(arguments, &without, bug, seed, false)?;
-            let not_kept = named(&result, |one| !one["violation"].is_null());
+            let failed = checker_names(&result, |item| !item["violation"].is_null());
             anyhow::ensure!(
-                not_kept.is_empty(),
+                failed.is_empty(),
                 "{} is not kept without a bug, too; see {}",
-                not_kept.join(", "),
+                failed.join(", "),
                 without.display()
             );
             return Ok((broken, after));
@@ -100,26 +104,26 @@ fn hunt(arguments: &Arguments, folder: &Path, bug: Bug) -> anyhow::Result<(Vec<S
             break;
         }
     }
-    Ok((Vec::new(), begun.elapsed()))
+    Ok((Vec::new(), started.elapsed()))
 }
 
 /// One run, with the bug or without it; returns what it says for programs.
 fn attempt(
     arguments: &Arguments,
-    folder: &Path,
+    dir: &Path,
     bug: Bug,
     seed: u64,
     planted: bool,
 ) -> anyhow::Result<Value> {
-    let (faults, workloads) = setting(bug);
+    let (faults, workloads) = scenario(bug);
     let mut command = Command::new(std::env::current_exe()?);
     command.arg(format!("--faults={faults}"));
     command.arg(format!("--workloads={workloads}"));
     command.arg(format!("--seed={seed}"));
-    command.arg(format!("--time={TRY_SECONDS}s"));
+    command.arg(format!("--time={ATTEMPT_SECONDS}s"));
     command.arg(format!("--nodes={}", arguments.nodes));
     command.arg("--program").arg(&arguments.program);
-    command.arg("--out").arg(folder);
+    command.arg("--out").arg(dir);
     // It is built, and with the bugs.
     command.env_remove("CARGO");
     match planted {
@@ -127,26 +131,26 @@ fn attempt(
         false => command.env_remove(VARIABLE),
     };
     let output = command.output()?;
-    let said = String::from_utf8_lossy(&output.stdout);
+    let stdout = String::from_utf8_lossy(&output.stdout);
     anyhow::ensure!(
         matches!(output.status.code(), Some(0 | 1)),
-        "there was no run with {}: {said}",
+        "there was no run with {}: {stdout}",
         bug.name()
     );
-    let result = std::fs::read(folder.join("result.json"))?;
+    let result = std::fs::read(dir.join("result.json"))?;
     Ok(serde_json::from_slice(&result)?)
 }
 
 /// Who found something. A checker that gave up has found nothing.
-fn broken(result: &Value) -> Vec<String> {
-    named(result, |one| one["broken"] == true)
+fn invalid_checkers(result: &Value) -> Vec<String> {
+    checker_names(result, |item| item["broken"] == true)
 }
 
 /// The names of those verdicts.
-fn named(result: &Value, which: impl Fn(&Value) -> bool) -> Vec<String> {
+fn checker_names(result: &Value, filter: impl Fn(&Value) -> bool) -> Vec<String> {
     let verdicts = result["verdicts"].as_array().map_or(&[][..], Vec::as_slice);
-    let names = verdicts.iter().filter(|one| which(one));
-    let names = names.filter_map(|one| one["workload"].as_str());
+    let names = verdicts.iter().filter(|item| filter(item));
+    let names = names.filter_map(|item| item["workload"].as_str());
     names.map(str::to_owned).collect()
 }
 
@@ -156,24 +160,24 @@ mod tests {
 
     use super::*;
     use crate::builds::Builds;
-    use crate::checker::Violation;
+    use crate::checker::Anomaly;
     use crate::report;
     use crate::verdict::Verdict;
 
     #[test]
     fn a_checker_that_gave_up_has_not_found_a_bug() {
-        let verdict = |name, violation| Verdict {
+        let verdict = |name, anomaly| Verdict {
             name,
-            violation,
+            anomaly,
             ..Verdict::default()
         };
-        let lost = Violation {
-            what: "lost".to_owned(),
+        let lost = Anomaly {
+            summary: "lost".to_owned(),
             evidence: Vec::new(),
         };
         let verdicts = [
             verdict("set", Some(lost)),
-            verdict("register", Some(Violation::undecided("too much"))),
+            verdict("register", Some(Anomaly::undecided("too much"))),
             verdict("watch", None),
         ];
         let result = report::result(
@@ -182,6 +186,6 @@ mod tests {
             &verdicts,
             &[],
         );
-        assert_eq!(broken(&result), ["set"]);
+        assert_eq!(invalid_checkers(&result), ["set"]);
     }
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::Arguments;
 use crate::builds::{Build, Builds};
-use crate::nemesis::Happened;
+use crate::nemesis::FaultRecord;
 use crate::timeline::{self, Band, Outcome, Timeline};
 use crate::verdict::Verdict;
 
@@ -17,14 +17,14 @@ use crate::verdict::Verdict;
 const BARS_MAX: usize = 50_000;
 
 /// Says a line, if anybody still listens.
-pub(crate) fn say(line: &str) {
+pub(crate) fn print_line(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
 /// Says how far a sweep is, after each twentieth of it.
-pub(crate) fn say_progress(done: usize, all: usize, broken: usize) {
+pub(crate) fn print_progress(done: usize, all: usize, broken: usize) {
     if done < all && done.is_multiple_of(all.div_ceil(20)) {
-        say(&format!("{done} of {all} tried, {broken} broke a promise"));
+        print_line(&format!("{done} of {all} tried, {broken} broke a promise"));
     }
 }
 
@@ -32,53 +32,53 @@ pub(crate) fn say_progress(done: usize, all: usize, broken: usize) {
 pub(crate) fn write(
     arguments: &Arguments,
     builds: &Builds,
-    folder: &Path,
+    dir: &Path,
     mut verdicts: Vec<Verdict>,
-    happened: &[Happened],
+    records: &[FaultRecord],
 ) -> anyhow::Result<()> {
-    say(&format!(
+    print_line(&format!(
         "{:<12} {:>10} {:>8} {:>8} {:>8}  VERDICT",
         "WORKLOAD", "OPERATIONS", "OK", "REFUSED", "UNKNOWN"
     ));
     for verdict in &verdicts {
-        say(&row(verdict));
+        print_line(&row(verdict));
     }
-    say(&format!(
+    print_line(&format!(
         "\n{} faults in {:?}, {} nodes, seed {}; histories, logs and timeline.html: {}",
-        happened.iter().filter(|one| one.was).count(),
+        records.iter().filter(|item| item.injected).count(),
         arguments.time,
         arguments.nodes,
         arguments.seed,
-        folder.display()
+        dir.display()
     ));
     if let Some(latency) = arguments.latency {
-        say(&format!("round trip between nodes: {latency:?}"));
+        print_line(&format!("round trip between nodes: {latency:?}"));
     }
-    say(&format!("tested: {builds}"));
-    for one in happened {
-        let (from, until) = (one.from.as_secs_f64(), one.until.as_secs_f64());
-        let what = match one.was {
-            true => one.what.clone(),
-            false => format!("(no {}) {}", one.kind.name(), one.what),
+    print_line(&format!("tested: {builds}"));
+    for item in records {
+        let (from, until) = (item.from.as_secs_f64(), item.until.as_secs_f64());
+        let what = match item.injected {
+            true => item.description.clone(),
+            false => format!("(no {}) {}", item.kind.name(), item.description),
         };
-        say(&format!("{from:>8.1} s to {until:>6.1} s  {what}"));
+        print_line(&format!("{from:>8.1} s to {until:>6.1} s  {what}"));
     }
     for verdict in &verdicts {
-        if let Some(violation) = &verdict.violation {
-            say(&format!("\n{}: {violation}", verdict.name));
+        if let Some(anomaly) = &verdict.anomaly {
+            print_line(&format!("\n{}: {anomaly}", verdict.name));
         }
     }
-    let result = result(arguments, builds, &verdicts, happened);
-    std::fs::write(folder.join("result.json"), format!("{result:#}\n"))?;
-    let timeline = timeline(arguments, &mut verdicts, happened);
-    timeline::write(&folder.join("timeline.html"), &timeline)?;
+    let result = result(arguments, builds, &verdicts, records);
+    std::fs::write(dir.join("result.json"), format!("{result:#}\n"))?;
+    let timeline = timeline(arguments, &mut verdicts, records);
+    timeline::write(&dir.join("timeline.html"), &timeline)?;
     Ok(())
 }
 
 fn row(verdict: &Verdict) -> String {
-    let word = match &verdict.violation {
+    let word = match &verdict.anomaly {
         None => "kept",
-        Some(violation) if violation.is_undecided() => "UNDECIDED",
+        Some(anomaly) if anomaly.is_undecided() => "UNDECIDED",
         Some(_) => "BROKEN",
     };
     let name = verdict.name;
@@ -97,24 +97,29 @@ fn row(verdict: &Verdict) -> String {
     )
 }
 
-fn timeline(arguments: &Arguments, verdicts: &mut [Verdict], happened: &[Happened]) -> Timeline {
+fn timeline(arguments: &Arguments, verdicts: &mut [Verdict], records: &[FaultRecord]) -> Timeline {
     let bars = verdicts.iter_mut();
-    let mut bars: Vec<_> = bars.flat_map(|one| std::mem::take(&mut one.bars)).collect();
-    let one_of = bars.len().div_ceil(BARS_MAX).max(1);
+    let mut bars: Vec<_> = bars
+        .flat_map(|item| std::mem::take(&mut item.bars))
+        .collect();
+    let stride = bars.len().div_ceil(BARS_MAX).max(1);
     let mut title = format!("{} nodes, seed {}", arguments.nodes, arguments.seed);
-    if one_of > 1 {
+    if stride > 1 {
         let mut at = 0;
         bars.retain(|bar| {
             at += 1;
-            bar.outcome != Outcome::Done || at % one_of == 0
+            bar.outcome != Outcome::Done || at % stride == 0
         });
-        title += &format!("; one of {one_of} operations that went well");
+        title += &format!("; one of {stride} operations that went well");
     }
-    let bands = happened.iter().filter(|one| one.was).map(|one| Band {
-        name: one.what.clone(),
-        from: one.from,
-        until: one.until,
-    });
+    let bands = records
+        .iter()
+        .filter(|item| item.injected)
+        .map(|item| Band {
+            name: item.description.clone(),
+            from: item.from,
+            until: item.until,
+        });
     Timeline {
         title,
         bars,
@@ -127,7 +132,7 @@ pub(crate) fn result(
     arguments: &Arguments,
     builds: &Builds,
     verdicts: &[Verdict],
-    happened: &[Happened],
+    records: &[FaultRecord],
 ) -> Value {
     let verdicts = verdicts.iter().map(|verdict| {
         let counts = verdict.counts.unwrap_or_default();
@@ -136,27 +141,27 @@ pub(crate) fn result(
             "ok": counts.done,
             "refused": counts.refused,
             "unknown": counts.unknown,
-            "violation": verdict.violation.as_ref().map(ToString::to_string),
-            "broken": verdict.violation.as_ref().is_some_and(|it| !it.is_undecided()),
+            "violation": verdict.anomaly.as_ref().map(ToString::to_string),
+            "broken": verdict.anomaly.as_ref().is_some_and(|it| !it.is_undecided()),
         })
     });
-    let told = |was: bool| {
-        let some = happened.iter().filter(|one| one.was == was);
-        let told = some.map(|one| {
-            let (from, until) = (one.from.as_secs_f64(), one.until.as_secs_f64());
-            json!({ "kind": one.kind.name(), "what": one.what, "from": from, "until": until })
+    let faults = |injected: bool| {
+        let some = records.iter().filter(|item| item.injected == injected);
+        let entries = some.map(|item| {
+            let (from, until) = (item.from.as_secs_f64(), item.until.as_secs_f64());
+            json!({ "kind": item.kind.name(), "what": item.description, "from": from, "until": until })
         });
-        told.collect::<Vec<_>>()
+        entries.collect::<Vec<_>>()
     };
     json!({
-        "program": builds.program.told(),
-        "next": builds.next.as_ref().map(Build::told),
+        "program": builds.program.to_json(),
+        "next": builds.next.as_ref().map(Build::to_json),
         "seed": arguments.seed,
         "seconds": arguments.time.as_secs(),
         "nodes": arguments.nodes,
         "latency_seconds": arguments.latency.unwrap_or_default().as_secs_f64(),
         "verdicts": verdicts.collect::<Vec<_>>(),
-        "faults": told(true),
-        "faults_that_never_were": told(false),
+        "faults": faults(true),
+        "faults_that_never_were": faults(false),
     })
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::history::{Call, End};
+use crate::history::{Call, Completion};
 
 /// A run, ready to be drawn.
 #[derive(Debug, Clone, Default)]
@@ -56,12 +56,12 @@ const DETAILS_MAX: usize = 160;
 impl Bar {
     /// The bar of a call.
     pub(crate) fn new<I: Debug, O: Debug>(workload: &str, call: &Call<I, O>) -> Self {
-        let (until, outcome, answer) = match &call.end {
-            End::Done { at, output } => (Some(*at), Outcome::Done, format!("{output:?}")),
-            End::Refused { at } => (Some(*at), Outcome::Refused, "refused".to_owned()),
-            End::Unknown => (None, Outcome::Unknown, "unknown".to_owned()),
+        let (until, outcome, result) = match &call.completion {
+            Completion::Ok { at, output } => (Some(*at), Outcome::Done, format!("{output:?}")),
+            Completion::Fail { at } => (Some(*at), Outcome::Refused, "refused".to_owned()),
+            Completion::Unknown => (None, Outcome::Unknown, "unknown".to_owned()),
         };
-        let details = format!("{:?} → {answer}", call.input);
+        let details = format!("{:?} → {result}", call.input);
         Self {
             workload: workload.to_owned(),
             process: call.process,
@@ -160,12 +160,12 @@ mod tests {
             process,
             invoked: at(from),
             input: "</script>",
-            end: match until {
-                Some(until) => End::Done {
+            completion: match until {
+                Some(until) => Completion::Ok {
                     at: at(until),
                     output: 1,
                 },
-                None => End::Unknown,
+                None => Completion::Unknown,
             },
         };
         Bar::new("register", &call)

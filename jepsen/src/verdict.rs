@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use anyhow::Context;
 
-use crate::checker::Violation;
+use crate::checker::Anomaly;
 use crate::client::Ledger;
 use crate::edn::evidence::{self, Evidence};
 use crate::edn::{self, Edn};
-use crate::history::{Call, End};
+use crate::history::{Call, Completion};
 use crate::timeline::Bar;
 
 /// How calls ended.
@@ -25,12 +25,12 @@ pub(crate) struct Counts {
 }
 
 type Write = dyn Fn(&Path) -> anyhow::Result<()> + Send;
-type Judge = dyn FnOnce(&Ledger) -> Verdict + Send;
+type Checker = dyn FnOnce(&Ledger) -> Verdict + Send;
 
 /// A workload that has ended.
-pub(crate) struct Finished {
+pub(crate) struct WorkloadResult {
     write: Box<Write>,
-    judge: Box<Judge>,
+    checker: Box<Checker>,
 }
 
 /// Whether a promise was kept.
@@ -39,17 +39,17 @@ pub(crate) struct Verdict {
     pub(crate) name: &'static str,
     /// The calls that it rests on, if it rests on calls of its own.
     pub(crate) counts: Option<Counts>,
-    pub(crate) violation: Option<Violation>,
+    pub(crate) anomaly: Option<Anomaly>,
     pub(crate) bars: Vec<Bar>,
 }
 
-impl Finished {
+impl WorkloadResult {
     /// A history, what was seen besides, and what judges them.
     pub(crate) fn new<I, O, S>(
         name: &'static str,
         calls: Vec<Call<I, O>>,
         seen: S,
-        check: impl FnOnce(&[Call<I, O>], &S, &Ledger) -> Result<(), Violation> + Send + 'static,
+        check: impl FnOnce(&[Call<I, O>], &S, &Ledger) -> Result<(), Anomaly> + Send + 'static,
     ) -> Self
     where
         I: Edn<O> + Debug + Send + 'static,
@@ -59,39 +59,39 @@ impl Finished {
     {
         let all = Arc::new((calls, seen));
         let written = Arc::clone(&all);
-        let write = move |folder: &Path| {
+        let write = move |dir: &Path| {
             let (calls, seen) = &*written;
-            let file = |name: String| folder.join(name).with_extension("edn");
+            let file = |name: String| dir.join(name).with_extension("edn");
             let done = edn::write(&file(name.to_owned()), calls);
             done.and_then(|()| evidence::write(&file(format!("{name}-seen")), seen))
                 .with_context(|| format!("cannot write what {name} saw"))
         };
-        let judge = move |ledger: &Ledger| {
+        let checker = move |ledger: &Ledger| {
             let (calls, seen) = &*all;
             let counts = Counts::of(calls);
             // Who was told nothing has seen nothing broken.
-            let silent = || (counts.done == 0).then(|| Violation::undecided("no call succeeded"));
+            let silent = || (counts.done == 0).then(|| Anomaly::undecided("no call succeeded"));
             Verdict {
                 name,
                 counts: Some(counts),
-                violation: check(calls, seen, ledger).err().or_else(silent),
+                anomaly: check(calls, seen, ledger).err().or_else(silent),
                 bars: calls.iter().map(|call| Bar::new(name, call)).collect(),
             }
         };
         Self {
             write: Box::new(write),
-            judge: Box::new(judge),
+            checker: Box::new(checker),
         }
     }
 
     /// Writes the history into the folder.
-    pub(crate) fn write(&self, folder: &Path) -> anyhow::Result<()> {
-        (self.write)(folder)
+    pub(crate) fn write(&self, dir: &Path) -> anyhow::Result<()> {
+        (self.write)(dir)
     }
 
     /// Judges it.
-    pub(crate) fn judge(self, ledger: &Ledger) -> Verdict {
-        (self.judge)(ledger)
+    pub(crate) fn check(self, ledger: &Ledger) -> Verdict {
+        (self.checker)(ledger)
     }
 }
 
@@ -99,10 +99,10 @@ impl Counts {
     fn of<I, O>(calls: &[Call<I, O>]) -> Self {
         let mut counts = Self::default();
         for call in calls {
-            match call.end {
-                End::Done { .. } => counts.done += 1,
-                End::Refused { .. } => counts.refused += 1,
-                End::Unknown => counts.unknown += 1,
+            match call.completion {
+                Completion::Ok { .. } => counts.done += 1,
+                Completion::Fail { .. } => counts.refused += 1,
+                Completion::Unknown => counts.unknown += 1,
             }
         }
         counts
@@ -118,26 +118,26 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::checker::linearizable::{Answer, Ask};
+    use crate::checker::linearizable::{RegisterOp, RegisterResult};
 
     #[test]
     fn a_workload_in_which_no_call_succeeded_is_no_pass() {
-        let read = |end| Call::<_, Answer> {
+        let read = |end| Call::<_, RegisterResult> {
             process: 0,
             invoked: Duration::ZERO,
-            input: Ask::Read,
-            end,
+            input: RegisterOp::Read,
+            completion: end,
         };
-        let undecided = |calls: Vec<Call<Ask, Answer>>| {
-            let finished = Finished::new("register", calls, (), |_, (), _| Ok(()));
-            let violation = finished.judge(&Ledger::default()).violation;
-            violation.is_some_and(|it| it.is_undecided())
+        let undecided = |calls: Vec<Call<RegisterOp, RegisterResult>>| {
+            let finished = WorkloadResult::new("register", calls, (), |_, (), _| Ok(()));
+            let anomaly = finished.check(&Ledger::default()).anomaly;
+            anomaly.is_some_and(|it| it.is_undecided())
         };
-        let refused = read(End::Refused { at: Duration::ZERO });
-        assert!(undecided(vec![refused.clone(), read(End::Unknown)]));
-        let done = read(End::Done {
+        let refused = read(Completion::Fail { at: Duration::ZERO });
+        assert!(undecided(vec![refused.clone(), read(Completion::Unknown)]));
+        let done = read(Completion::Ok {
             at: Duration::ZERO,
-            output: Answer::Found(None),
+            output: RegisterResult::Found(None),
         });
         assert!(!undecided(vec![refused, done]));
     }

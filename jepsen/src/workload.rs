@@ -25,21 +25,21 @@ use store_client::{Client, ClientOptions};
 use tokio::sync::watch as told;
 use tokio::time::sleep;
 
-use crate::client::{Ledger, Store};
+use crate::client::{Ledger, RecordingClient};
 use crate::clock::Clock;
-use crate::history::{Call, End};
-use crate::verdict::Finished;
+use crate::history::{Call, Completion};
+use crate::verdict::WorkloadResult;
 
 /// How long a call may take. Longer than an election, and short enough that many calls meet a fault.
-const DEADLINE: Duration = Duration::from_secs(3);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a workload may look once more at what it wrote. A mesh that is whole needs seconds, a busy
 /// machine a minute.
-const LOOK_WITHIN: Duration = Duration::from_secs(300);
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(300);
 /// The same where the mesh is not whole: whoever answers does so at once.
-const GLANCE_WITHIN: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 60 });
+const UNHEALTHY_FINAL_READ_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 60 });
 
 /// Between two tries of that.
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// What clients do, as the command line names it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum)]
@@ -64,7 +64,7 @@ pub(crate) enum Workload {
 
 /// A node, as clients know it.
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
+pub(crate) struct NodeInfo {
     pub(crate) ip: Ipv4Addr,
     /// How often it was started.
     pub(crate) starts: Arc<AtomicU32>,
@@ -74,12 +74,12 @@ pub(crate) struct Place {
 
 /// What every client knows.
 #[derive(Clone)]
-pub(crate) struct World {
+pub(crate) struct TestContext {
     pub(crate) clock: Clock,
     pub(crate) seed: u64,
-    pub(crate) nodes: Arc<[Place]>,
+    pub(crate) nodes: Arc<[NodeInfo]>,
     /// One more, which is a member from time to time …
-    pub(crate) spare: Option<Place>,
+    pub(crate) spare: Option<NodeInfo>,
     /// … and whether it is one now.
     pub(crate) has_grown: Arc<AtomicBool>,
     /// Nobody begins anything new after it.
@@ -93,9 +93,9 @@ pub(crate) struct World {
 
 /// One client: whom it asks, its dice, and what it saw.
 pub(crate) struct Process<I, O> {
-    pub(crate) store: Store,
+    pub(crate) store: RecordingClient,
     /// For when that one does not answer.
-    everybody: Store,
+    any_node: RecordingClient,
     pub(crate) rng: SmallRng,
     /// For pauses alone: how many there are is a matter of time, and what it asks must not be.
     pace: SmallRng,
@@ -105,13 +105,13 @@ pub(crate) struct Process<I, O> {
     count: u32,
     /// Its number in histories: a new one after every call whose fate is unknown.
     number: u32,
-    drawn: u64,
+    values_generated: u64,
     calls: Vec<Call<I, O>>,
 }
 
 impl Workload {
     /// Runs it to its end.
-    pub(crate) async fn run(self, world: World) -> anyhow::Result<Finished> {
+    pub(crate) async fn run(self, world: TestContext) -> anyhow::Result<WorkloadResult> {
         match self {
             Self::Register => register::run(world).await,
             Self::Append => append::run(world).await,
@@ -125,9 +125,9 @@ impl Workload {
     }
 }
 
-impl World {
+impl TestContext {
     /// Whether there is time for something new.
-    pub(crate) fn is_open(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.clock.now() < self.until
     }
 
@@ -137,26 +137,35 @@ impl World {
         let mut healed = self.healed.clone();
         // Whoever would say it is gone only when the run is, too.
         let healed = healed.wait_for(Option::is_some).await;
-        let is_whole = healed.is_ok_and(|whole| *whole == Some(true));
-        self.clock.now() + if is_whole { LOOK_WITHIN } else { GLANCE_WITHIN }
+        let is_healthy = healed.is_ok_and(|healthy| *healthy == Some(true));
+        self.clock.now()
+            + if is_healthy {
+                FINAL_READ_TIMEOUT
+            } else {
+                UNHEALTHY_FINAL_READ_TIMEOUT
+            }
     }
 
     /// Waits a moment after a call that failed, for one may be lost on a busy machine. False if it is too
     /// late for another: the mesh has no quorum.
-    pub(crate) async fn again(&self, until: Duration) -> bool {
-        sleep(AGAIN_AFTER).await;
+    pub(crate) async fn should_retry(&self, until: Duration) -> bool {
+        sleep(RETRY_DELAY).await;
         self.clock.now() < until
     }
 
     /// A client of these nodes.
-    pub(crate) fn store(&self, nodes: &[Place]) -> anyhow::Result<Store> {
+    pub(crate) fn store(&self, nodes: &[NodeInfo]) -> anyhow::Result<RecordingClient> {
         let endpoints = nodes.iter().map(|node| format!("{}:2379", node.ip));
         let options = ClientOptions {
-            deadline: DEADLINE,
+            deadline: CALL_TIMEOUT,
             ..ClientOptions::default()
         };
         let client = Client::new(endpoints, options)?;
-        Ok(Store::new(client, self.clock, Arc::clone(&self.ledger)))
+        Ok(RecordingClient::new(
+            client,
+            self.clock,
+            Arc::clone(&self.ledger),
+        ))
     }
 
     /// So many clients of a workload. Each is bound to one node, but the last one knows all.
@@ -174,13 +183,13 @@ impl World {
             let number = u32::try_from(client)?;
             Ok(Process {
                 store: self.store(nodes)?,
-                everybody: self.store(&self.nodes)?,
-                rng: self.dice(workload, client),
-                pace: self.dice(workload, 500 + client),
+                any_node: self.store(&self.nodes)?,
+                rng: self.rng(workload, client),
+                pace: self.rng(workload, 500 + client),
                 client: number,
                 count: u32::try_from(count)?,
                 number,
-                drawn: 0,
+                values_generated: 0,
                 calls: Vec::new(),
             })
         };
@@ -188,7 +197,7 @@ impl World {
     }
 
     /// The dice of one client: its own, and the same in every run with this seed.
-    pub(crate) fn dice(&self, workload: Workload, client: usize) -> SmallRng {
+    pub(crate) fn rng(&self, workload: Workload, client: usize) -> SmallRng {
         let own = workload as u64 * 1_000 + client as u64;
         SmallRng::seed_from_u64(self.seed.wrapping_mul(1_000_003).wrapping_add(own))
     }
@@ -196,29 +205,29 @@ impl World {
 
 impl<I, O> Process<I, O> {
     /// A number that no client of the workload has drawn before.
-    pub(crate) fn fresh(&mut self) -> u64 {
-        self.drawn += 1;
-        self.drawn * u64::from(self.count) + u64::from(self.client)
+    pub(crate) fn unique_value(&mut self) -> u64 {
+        self.values_generated += 1;
+        self.values_generated * u64::from(self.count) + u64::from(self.client)
     }
 
     /// Notes a call that ended.
-    pub(crate) fn note(&mut self, invoked: Duration, input: I, end: End<O>) {
+    pub(crate) fn record(&mut self, invoked: Duration, input: I, end: Completion<O>) {
         let process = self.number;
-        if matches!(end, End::Unknown) {
+        if matches!(end, Completion::Unknown) {
             self.number += self.count;
         }
         self.calls.push(Call {
             process,
             invoked,
             input,
-            end,
+            completion: end,
         });
     }
 
     /// Whether a last look that failed may be tried again. From then on any node is asked.
-    pub(crate) async fn again(&mut self, world: &World, until: Duration) -> bool {
-        self.store = self.everybody.clone();
-        world.again(until).await
+    pub(crate) async fn should_retry(&mut self, world: &TestContext, until: Duration) -> bool {
+        self.store = self.any_node.clone();
+        world.should_retry(until).await
     }
 
     /// Waits for a random time of so many milliseconds on average.
@@ -238,7 +247,7 @@ pub(crate) async fn pause(rng: &mut SmallRng, millis: u64) {
 }
 
 /// Runs tasks at the same time, and gathers what they return.
-pub(crate) async fn together<T: Send + 'static>(
+pub(crate) async fn join_all<T: Send + 'static>(
     tasks: impl IntoIterator<Item = impl Future<Output = T> + Send + 'static>,
 ) -> anyhow::Result<Vec<T>> {
     let tasks: Vec<_> = tasks.into_iter().map(tokio::spawn).collect();
@@ -250,10 +259,10 @@ pub(crate) async fn together<T: Send + 'static>(
 }
 
 #[cfg(test)]
-impl World {
+impl TestContext {
     /// One whose time is over, with a node that never answers.
-    fn of_nobody() -> Self {
-        let nobody = Place {
+    fn unreachable() -> Self {
+        let node = NodeInfo {
             ip: Ipv4Addr::BROADCAST,
             starts: Arc::default(),
             log: Path::new("/dev/null").into(),
@@ -261,7 +270,7 @@ impl World {
         Self {
             clock: Clock::start(),
             seed: 1,
-            nodes: Arc::new([nobody]),
+            nodes: Arc::new([node]),
             spare: None,
             has_grown: Arc::default(),
             until: Duration::ZERO,

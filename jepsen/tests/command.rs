@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// Stands in for this program: tells that it began, and lasts.
-const LASTS: &str = "#!/bin/sh\necho begun >> \"$(dirname \"$0\")/runs\"\nexec sleep 2\n";
+const SLOW_STUB: &str = "#!/bin/sh\necho begun >> \"$(dirname \"$0\")/runs\"\nexec sleep 2\n";
 
 fn jepsen(arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_jepsen"));
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    command.args(arguments).current_dir(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    command.args(arguments).current_dir(dir.path());
     command.output().expect("jepsen runs")
 }
 
@@ -31,29 +31,29 @@ fn without_a_run_the_exit_code_is_two_and_the_fault_has_its_remedy() {
     ];
     for (arguments, remedy) in cases {
         let output = jepsen(arguments);
-        let said = [output.stdout, output.stderr].concat();
-        let said = String::from_utf8_lossy(&said);
-        assert_eq!(output.status.code(), Some(2), "{arguments:?}: {said}");
-        assert!(said.contains(remedy), "{arguments:?}: {said}");
+        let text = [output.stdout, output.stderr].concat();
+        let text = String::from_utf8_lossy(&text);
+        assert_eq!(output.status.code(), Some(2), "{arguments:?}: {text}");
+        assert!(text.contains(remedy), "{arguments:?}: {text}");
     }
 }
 
 #[test]
 fn an_interrupt_ends_every_fault_and_begins_no_other_run() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let (program, runs) = (folder.path().join("jepsen"), folder.path().join("runs"));
-    fs::write(&program, LASTS).expect("a program");
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let (program, runs) = (dir.path().join("jepsen"), dir.path().join("runs"));
+    fs::write(&program, SLOW_STUB).expect("a program");
     fs::set_permissions(&program, Permissions::from_mode(0o755)).expect("it is ours");
     // Whoever runs tests in the background may have all of them ignore it.
     let mut command = Command::new("env");
     command.args(["--default-signal=INT", "./every-fault", "--at-once=1"]);
     command.args(["--nodes=3", "--faults=kill,pause,network"]);
-    command.arg("--programs").arg(folder.path());
-    command.arg("--out").arg(folder.path().join("out"));
+    command.arg("--programs").arg(dir.path());
+    command.arg("--out").arg(dir.path().join("out"));
     command.stdout(Stdio::null()).stderr(Stdio::null());
     let mut script = command.process_group(0).spawn().expect("it runs");
     let deadline = Instant::now() + Duration::from_secs(30);
-    let has_begun = || fs::read(&runs).is_ok_and(|told| !told.is_empty());
+    let has_begun = || fs::read(&runs).is_ok_and(|text| !text.is_empty());
     while !has_begun() && Instant::now() < deadline {
         sleep(Duration::from_millis(10));
     }
@@ -65,24 +65,24 @@ fn an_interrupt_ends_every_fault_and_begins_no_other_run() {
 
 #[test]
 fn under_cargo_the_usual_program_is_built_first_and_no_other() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let cargo = folder.path().join("cargo");
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let cargo = dir.path().join("cargo");
     std::os::unix::fs::symlink("/bin/echo", &cargo).expect("a program");
-    let asked = |arguments: &[&str]| {
+    let build_command = |arguments: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_jepsen"));
         command.args(arguments).env("CARGO", &cargo);
-        let output = command.current_dir(folder.path()).output();
-        let said = String::from_utf8(output.expect("jepsen runs").stdout).expect("text");
-        said.lines()
+        let output = command.current_dir(dir.path()).output();
+        let text = String::from_utf8(output.expect("jepsen runs").stdout).expect("text");
+        text.lines()
             .find(|line| line.starts_with("build "))
             .map(str::to_owned)
     };
     let usual = "build --release --package skein --target-dir=target";
-    assert_eq!(asked(&[]).as_deref(), Some(usual));
-    assert_eq!(asked(&["crash-points"]).as_deref(), Some(usual));
+    assert_eq!(build_command(&[]).as_deref(), Some(usual));
+    assert_eq!(build_command(&["crash-points"]).as_deref(), Some(usual));
     assert_eq!(
-        asked(&["--planted"]),
+        build_command(&["--planted"]),
         Some(format!("{usual} --features=planted-bugs"))
     );
-    assert_eq!(asked(&["--program", "/bin/true"]), None);
+    assert_eq!(build_command(&["--program", "/bin/true"]), None);
 }

@@ -5,15 +5,15 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::harness::{Mesh, Node, Ran, skein, until};
+use crate::harness::{CommandOutput, Mesh, Node, skein, until};
 
 const CLUSTER: &str = "kind: Cluster\nname: web\nendpoints: [\"127.0.0.1:1\"]\n";
 
 /// Keys with history, and config.
 fn fill(mesh: &Mesh) {
-    for at in 0..20 {
-        let key = format!("k/{}", at % 6);
-        mesh.skein(&["put", &key, &at.to_string()]).ok();
+    for index in 0..20 {
+        let key = format!("k/{}", index % 6);
+        mesh.skein(&["put", &key, &index.to_string()]).ok();
     }
     mesh.skein(&["del", "k/5"]).ok();
     mesh.apply(CLUSTER);
@@ -32,11 +32,11 @@ fn voters(node: &Node) -> usize {
     let members = members["members"].as_array().cloned().unwrap_or_default();
     members
         .iter()
-        .filter(|one| one["role"] != "learner")
+        .filter(|item| item["role"] != "learner")
         .count()
 }
 
-fn recover(node: &Node, more: &[&str]) -> Ran {
+fn recover(node: &Node, more: &[&str]) -> CommandOutput {
     let dir = node.data.to_str().expect("UTF-8");
     skein(&[&["recover", "--data-dir", dir, "-o", "json"], more].concat())
 }
@@ -114,7 +114,7 @@ fn a_restore_that_was_killed_says_so_and_is_done_again() {
     std::fs::create_dir(&data).expect("made");
     std::fs::write(data.join("UNFINISHED"), "").expect("written");
     std::fs::write(data.join("identity"), "half").expect("written");
-    let refused = later.nodes[0].run_to_end().exits(1);
+    let refused = later.nodes[0].run_to_exit().exits(1);
     assert!(refused.stderr.contains("UNFINISHED"), "{}", refused.stderr);
     let data = data.to_str().expect("UTF-8");
     skein(&["snapshot", "restore", file, "--data-dir", data]).ok();
@@ -124,8 +124,8 @@ fn a_restore_that_was_killed_says_so_and_is_done_again() {
 }
 
 /// Flips a bit in every so many bytes that were written in a folder of a stopped node.
-fn flip(node: &Node, folder: &str, every: usize) {
-    for entry in std::fs::read_dir(node.data.join(folder)).expect("a folder") {
+fn flip(node: &Node, directory: &str, every: usize) {
+    for entry in std::fs::read_dir(node.data.join(directory)).expect("a folder") {
         let path = entry.expect("an entry").path();
         if path.is_file() {
             let mut bytes = std::fs::read(&path).expect("read");
@@ -141,37 +141,37 @@ fn flip(node: &Node, folder: &str, every: usize) {
 fn a_member_with_a_damaged_disk_heals_itself() {
     let mut mesh = Mesh::start(3);
     fill(&mesh);
-    let hurt = (mesh.leader() + 1) % 3;
-    assert!(mesh.nodes[hurt].stop().success());
-    flip(&mesh.nodes[hurt], "rows", 500);
-    mesh.nodes[hurt].start();
+    let damaged = (mesh.leader() + 1) % 3;
+    assert!(mesh.nodes[damaged].stop().success());
+    flip(&mesh.nodes[damaged], "rows", 500);
+    mesh.nodes[damaged].start();
     mesh.wait_formed();
-    let before = rows(&mesh.nodes[(hurt + 1) % 3]);
+    let before = rows(&mesh.nodes[(damaged + 1) % 3]);
     until("it has all keys", || {
-        rows(&mesh.nodes[hurt])["rows"] == before["rows"]
+        rows(&mesh.nodes[damaged])["rows"] == before["rows"]
     });
-    let log = mesh.nodes[hurt].log();
+    let log = mesh.nodes[damaged].log();
     assert!(log.contains("found damage, and recovered"), "{log}");
 
-    assert!(mesh.nodes[hurt].stop().success());
-    flip(&mesh.nodes[hurt], "wal", 500);
-    returns_anew(&mut mesh, hurt);
+    assert!(mesh.nodes[damaged].stop().success());
+    flip(&mesh.nodes[damaged], "wal", 500);
+    assert_rejoins(&mut mesh, damaged);
 }
 
 /// Starts a node that lost what only the others have now.
-fn returns_anew(mesh: &mut Mesh, hurt: usize) {
-    mesh.nodes[hurt].start();
+fn assert_rejoins(mesh: &mut Mesh, damaged: usize) {
+    mesh.nodes[damaged].start();
     mesh.skein(&["put", "meanwhile", "1"]).ok();
     until("it returned as another member", || {
-        mesh.nodes[hurt].log().contains("joins its mesh anew")
+        mesh.nodes[damaged].log().contains("joins its mesh anew")
     });
     mesh.wait_formed();
     until("it votes again", || {
         mesh.nodes.iter().all(|node| voters(node) == 3)
     });
-    let now = rows(&mesh.nodes[(hurt + 1) % 3]);
+    let now = rows(&mesh.nodes[(damaged + 1) % 3]);
     until("it has all keys", || {
-        rows(&mesh.nodes[hurt])["rows"] == now["rows"]
+        rows(&mesh.nodes[damaged])["rows"] == now["rows"]
     });
 }
 
@@ -181,8 +181,8 @@ fn a_member_with_a_sound_log_that_begins_behind_all_it_has_returns_as_a_new_one(
     mesh.nodes.iter_mut().for_each(Node::start);
     mesh.wait_formed();
     fill(&mesh);
-    let hurt = (mesh.leader() + 1) % 3;
-    let log = mesh.nodes[hurt].data.join("wal");
+    let damaged = (mesh.leader() + 1) % 3;
+    let log = mesh.nodes[damaged].data.join("wal");
     let files = || std::fs::read_dir(&log).expect("a folder");
     let first = files().map(|file| file.expect("a file").path()).min();
     let first = first.expect("a log");
@@ -190,12 +190,12 @@ fn a_member_with_a_sound_log_that_begins_behind_all_it_has_returns_as_a_new_one(
         mesh.skein(&["put", "large", &"x".repeat(10_000)]).ok();
         !first.exists()
     });
-    assert!(mesh.nodes[hurt].stop().success());
-    flip(&mesh.nodes[hurt], "rows", 500);
-    flip(&mesh.nodes[hurt], "snapshots", 500);
-    returns_anew(&mut mesh, hurt);
-    let told = mesh.nodes[hurt].log();
-    assert!(told.contains("neither rows nor a snapshot"), "{told}");
+    assert!(mesh.nodes[damaged].stop().success());
+    flip(&mesh.nodes[damaged], "rows", 500);
+    flip(&mesh.nodes[damaged], "snapshots", 500);
+    assert_rejoins(&mut mesh, damaged);
+    let output = mesh.nodes[damaged].log();
+    assert!(output.contains("neither rows nor a snapshot"), "{output}");
 }
 
 #[test]
@@ -227,7 +227,7 @@ fn a_mesh_that_lost_its_quorum_is_recovered_from_one_disk() {
     let mut mesh = Mesh::start(3);
     fill(&mesh);
     let leader = mesh.leader();
-    let (one, two) = ((leader + 1) % 3, (leader + 2) % 3);
+    let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
     let old = mesh_id(&mesh.nodes[leader]);
 
     // While it runs, and while the others could do without it, it is refused.
@@ -240,21 +240,21 @@ fn a_mesh_that_lost_its_quorum_is_recovered_from_one_disk() {
         "{}",
         lives.stderr
     );
-    mesh.nodes[one].kill();
+    mesh.nodes[first].kill();
     let one_lives = recover(&mesh.nodes[leader], &["--yes"]).exits(3);
-    let told = one_lives.stderr;
-    assert!(told.contains("quorum is not lost"), "{told}");
+    let output = one_lives.stderr;
+    assert!(output.contains("quorum is not lost"), "{output}");
     mesh.nodes[leader].start();
     mesh.wait_formed();
-    for at in 0..20 {
-        mesh.skein(&["put", &format!("late/{at}"), "x", "--timeout", "20s"])
+    for index in 0..20 {
+        mesh.skein(&["put", &format!("late/{index}"), "x", "--timeout", "20s"])
             .ok();
     }
     // The survivor is one that has what was acknowledged: with two left, both have.
     let before = rows(&mesh.nodes[leader]);
     mesh.nodes[leader].kill();
-    mesh.nodes[two].kill();
-    for lost in [one, two] {
+    mesh.nodes[second].kill();
+    for lost in [first, second] {
         std::fs::remove_dir_all(&mesh.nodes[lost].data).expect("a disk is lost");
     }
 
@@ -279,10 +279,10 @@ fn a_mesh_that_lost_its_quorum_is_recovered_from_one_disk() {
 }
 
 /// `skein recover` at a terminal, where somebody types `answer`; `None` where there is no `script`.
-fn recover_at_a_terminal(node: &Node, answer: &str) -> Option<Ran> {
-    let program = skein::command().get_program().to_owned();
-    let program = program.to_str().expect("UTF-8").to_owned();
-    let command = format!("{program} recover --data-dir {}", node.data.display());
+fn recover_at_a_terminal(node: &Node, reply: &str) -> Option<CommandOutput> {
+    let binary = skein::command().get_program().to_owned();
+    let binary = binary.to_str().expect("UTF-8").to_owned();
+    let command = format!("{binary} recover --data-dir {}", node.data.display());
     let mut script = std::process::Command::new("script");
     script.args(["--quiet", "--return", "--command", &command, "/dev/null"]);
     let child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
@@ -295,12 +295,12 @@ fn recover_at_a_terminal(node: &Node, answer: &str) -> Option<Ran> {
         return None;
     };
     let mut typed = child.stdin.take().expect("piped");
-    writeln!(typed, "{answer}").expect("typed");
+    writeln!(typed, "{reply}").expect("typed");
     // The line stays open until the command has ended: nobody hangs up.
     let output = std::thread::spawn(move || child.wait_with_output());
-    let ran = output.join().expect("it ran").expect("its output").into();
+    let result = output.join().expect("it ran").expect("its output").into();
     drop(typed);
-    Some(ran)
+    Some(result)
 }
 
 #[test]
@@ -320,15 +320,18 @@ fn whoever_recovers_is_asked_and_must_say_yes() {
     let Some(refused) = recover_at_a_terminal(&mesh.nodes[0], "y") else {
         return;
     };
-    let said = refused.exits(3).stdout;
+    let message = refused.exits(3).stdout;
     assert!(
-        said.contains("Type yes:") && said.contains("nothing was changed"),
-        "{said}"
+        message.contains("Type yes:") && message.contains("nothing was changed"),
+        "{message}"
     );
     assert!(!kept(&mesh.nodes[0]));
     let agreed = recover_at_a_terminal(&mesh.nodes[0], "yes").expect("it is there");
-    let said = agreed.ok().stdout;
-    assert!(said.contains("the only member of the new mesh"), "{said}");
+    let message = agreed.ok().stdout;
+    assert!(
+        message.contains("the only member of the new mesh"),
+        "{message}"
+    );
     assert!(kept(&mesh.nodes[0]));
     mesh.nodes[0].start();
     until("it serves alone", || {
@@ -339,7 +342,7 @@ fn whoever_recovers_is_asked_and_must_say_yes() {
 
 #[test]
 fn rows_that_are_older_than_the_log_are_rebuilt_and_told() {
-    const TOLD: &str = "the rows are older than the log";
+    const MESSAGE: &str = "the rows are older than the log";
     let mut mesh = Mesh::start(1);
     fill(&mesh);
     let (kept, aside) = (
@@ -357,7 +360,7 @@ fn rows_that_are_older_than_the_log_are_rebuilt_and_told() {
     );
     mesh.nodes[0].start();
     mesh.wait_formed();
-    assert!(!mesh.nodes[0].log().contains(TOLD));
+    assert!(!mesh.nodes[0].log().contains(MESSAGE));
     mesh.skein(&["put", "late", "comer"]).ok();
     let before = rows(&mesh.nodes[0]);
 
@@ -369,5 +372,5 @@ fn rows_that_are_older_than_the_log_are_rebuilt_and_told() {
     assert_eq!(mesh.skein(&["get", "late"]).ok().stdout, "comer\n");
     assert_eq!(rows(&mesh.nodes[0])["rows"], before["rows"]);
     let log = mesh.nodes[0].log();
-    assert!(log.contains(TOLD), "{log}");
+    assert!(log.contains(MESSAGE), "{log}");
 }

@@ -18,9 +18,9 @@ fn a_snapshot_of_a_mesh_is_saved_from_whoever_lives() {
         mesh.skein(&["put", key, value]).ok();
     }
     mesh.apply("kind: Cluster\nname: web\nendpoints: [\"127.0.0.1:1\"]\n");
-    let folder = mesh.dir.path().join("backup");
-    std::fs::create_dir(&folder).expect("made");
-    let file = folder.join("a.skein");
+    let directory = mesh.dir.path().join("backup");
+    std::fs::create_dir(&directory).expect("made");
+    let file = directory.join("a.skein");
     let file = file.to_str().expect("UTF-8");
     mesh.nodes[0].kill();
     let saved = mesh.skein(&["snapshot", "save", file, "-o", "json", "--timeout", "20s"]);
@@ -33,11 +33,11 @@ fn a_snapshot_of_a_mesh_is_saved_from_whoever_lives() {
     assert_eq!(saved["revision"], revision["revision"]);
     let status = crate::harness::skein(&["snapshot", "status", file, "-o", "json"]);
     assert_eq!(status.ok().json(), saved);
-    assert_eq!(names(&folder), ["a.skein"]);
+    assert_eq!(names(&directory), ["a.skein"]);
 
     // Without a quorum nobody knows what is newest.
     mesh.nodes[1].kill();
-    let last = folder.join("b.skein");
+    let last = directory.join("b.skein");
     let last = last.to_str().expect("UTF-8");
     let failed = mesh
         .skein(&["snapshot", "save", last, "--timeout", "5s"])
@@ -49,8 +49,8 @@ fn a_snapshot_of_a_mesh_is_saved_from_whoever_lives() {
 #[test]
 fn a_node_saves_snapshots_by_itself_and_keeps_some() {
     let mut mesh = Mesh::prepare(1);
-    let folder = mesh.dir.path().join("backup");
-    let text = folder.to_str().expect("UTF-8").to_owned();
+    let directory = mesh.dir.path().join("backup");
+    let text = directory.to_str().expect("UTF-8").to_owned();
     let node = mesh.nodes.pop().expect("a node");
     let flags = [
         "--snapshot-dir",
@@ -65,7 +65,7 @@ fn a_node_saves_snapshots_by_itself_and_keeps_some() {
     mesh.wait_formed();
     mesh.skein(&["put", "a", "1"]).ok();
     let whole = |name: &str| {
-        let file = folder.join(name);
+        let file = directory.join(name);
         let file = file.to_str().expect("UTF-8");
         let status = crate::harness::skein(&["snapshot", "status", file, "-o", "json"]);
         (status.code == 0).then(|| status.json())
@@ -74,8 +74,8 @@ fn a_node_saves_snapshots_by_itself_and_keeps_some() {
     until(
         "it has saved some, with the key, and the first is gone",
         || {
-            let names = if folder.exists() {
-                names(&folder)
+            let names = if directory.exists() {
+                names(&directory)
             } else {
                 Vec::new()
             };
@@ -103,10 +103,10 @@ fn a_snapshot_that_cannot_be_saved_is_told_and_harms_nothing() {
     let mut mesh = Mesh::prepare(1);
     let blocked = mesh.dir.path().join("file");
     std::fs::write(&blocked, "").expect("written");
-    let folder = blocked.join("backup");
+    let directory = blocked.join("backup");
     let node = mesh.nodes.pop().expect("a node");
     mesh.nodes
-        .push(node.with(&["--snapshot-dir", folder.to_str().expect("UTF-8")]));
+        .push(node.with(&["--snapshot-dir", directory.to_str().expect("UTF-8")]));
     mesh.nodes[0].start();
     mesh.wait_formed();
     until("it counts the failure", || {

@@ -47,19 +47,19 @@ fn what_is_applied_from_a_file_a_folder_and_stdin_is_read_back() {
     let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
     mesh.apply(&shop(&upstream));
 
-    let folder = mesh.dir.path().join("config");
-    std::fs::create_dir_all(folder.join("below")).unwrap();
-    std::fs::write(folder.join("a.yaml"), cluster("from-yaml", &upstream)).unwrap();
+    let directory = mesh.dir.path().join("config");
+    std::fs::create_dir_all(directory.join("below")).unwrap();
+    std::fs::write(directory.join("a.yaml"), cluster("from-yaml", &upstream)).unwrap();
     let json = format!(
         r#"{{"kind":"Cluster","name":"from-json","endpoints":["{}"]}}"#,
         upstream.address
     );
-    std::fs::write(folder.join("below/b.json"), json).unwrap();
-    std::fs::write(folder.join(".hidden.yaml"), "not: config").unwrap();
-    std::fs::write(folder.join("notes.txt"), "not config").unwrap();
-    let folder = folder.to_str().unwrap();
+    std::fs::write(directory.join("below/b.json"), json).unwrap();
+    std::fs::write(directory.join(".hidden.yaml"), "not: config").unwrap();
+    std::fs::write(directory.join("notes.txt"), "not config").unwrap();
+    let directory = directory.to_str().unwrap();
     let applied = mesh
-        .skein(&["apply", "-f", folder, "--wait", "-o", "json"])
+        .skein(&["apply", "-f", directory, "--wait", "-o", "json"])
         .ok();
     let created = |name: &str| (name.to_owned(), "created".to_owned());
     assert_eq!(
@@ -76,19 +76,19 @@ fn what_is_applied_from_a_file_a_folder_and_stdin_is_read_back() {
         .ok()
         .json();
     let names = listed["resources"].as_array().unwrap().iter();
-    let names: Vec<_> = names.map(|one| one["name"].as_str().unwrap()).collect();
+    let names: Vec<_> = names.map(|item| item["name"].as_str().unwrap()).collect();
     assert_eq!(names, ["from-json", "from-stdin", "from-yaml", "one"]);
 
-    let one = mesh
+    let resource = mesh
         .skein(&["config", "get", "Cluster", "from-json", "-o", "json"])
         .ok()
         .json();
-    assert_eq!(one["resource"]["kind"], "Cluster");
+    assert_eq!(resource["resource"]["kind"], "Cluster");
     assert_eq!(
-        one["resource"]["endpoints"][0],
+        resource["resource"]["endpoints"][0],
         upstream.address.to_string()
     );
-    assert_eq!(one["key"], "/skein/config/default/Cluster/from-json");
+    assert_eq!(resource["key"], "/skein/config/default/Cluster/from-json");
     mesh.skein(&["config", "get", "Cluster", "none"]).exits(4);
 }
 
@@ -131,11 +131,11 @@ fn a_dry_run_and_a_diff_tell_the_change_and_make_none() {
         &["apply", "--dry-run", "-f", file][..],
         &["config", "diff", "-f", file],
     ] {
-        let told = mesh.skein(command).ok();
+        let output = mesh.skein(command).ok();
         assert!(
-            told.stdout.contains("balance") && told.stdout.contains("random"),
+            output.stdout.contains("balance") && output.stdout.contains("random"),
             "{}",
-            told.stdout
+            output.stdout
         );
         let json = mesh.skein(&[command, &["-o", "json"]].concat()).ok().json();
         assert_eq!(json["summary"]["changed"], 1, "{json}");
@@ -168,32 +168,36 @@ fn what_others_refer_to_cannot_be_deleted_and_what_is_deleted_is_gone() {
     mesh.skein(&["config", "delete", "Cluster", "one"]).ok();
     mesh.skein(&["config", "delete", "Cluster", "one"]).exits(4);
     until("the route is gone from the proxy", || {
-        get(mesh.nodes[0].at(8080), "any", "/").is_ok_and(|answer| answer.status == 404)
+        get(mesh.nodes[0].address(8080), "any", "/").is_ok_and(|response| response.status == 404)
     });
     mesh.skein(&["config", "delete", "Listener", "web"]).ok();
     until("the listener is closed", || {
-        get(mesh.nodes[0].at(8080), "any", "/").is_err()
+        get(mesh.nodes[0].address(8080), "any", "/").is_err()
     });
 }
 
 /// A document that must be refused, and what the refusal must say.
 struct Bad {
-    what: &'static str,
+    case: &'static str,
     text: String,
-    says: &'static [&'static str],
+    expected: &'static [&'static str],
 }
 
-fn bad(what: &'static str, text: &str, says: &'static [&'static str]) -> Bad {
+fn bad(case: &'static str, text: &str, expected: &'static [&'static str]) -> Bad {
     let text = text.to_owned();
-    Bad { what, text, says }
+    Bad {
+        case,
+        text,
+        expected,
+    }
 }
 
 fn bad_documents(upstream: &Upstream) -> Vec<Bad> {
-    let one = cluster("one", upstream);
+    let document = cluster("one", upstream);
     vec![
         bad(
             "an unknown field",
-            &format!("{one}probes: {{ tcp: true }}\n"),
+            &format!("{document}probes: {{ tcp: true }}\n"),
             &["Cluster/one", "probes", "did you mean `probe`?"],
         ),
         bad(
@@ -223,7 +227,10 @@ fn bad_documents(upstream: &Upstream) -> Vec<Bad> {
         ),
         bad(
             "ten megabytes",
-            &format!("{one}annotations: {{ note: {} }}\n", "x".repeat(10 << 20)),
+            &format!(
+                "{document}annotations: {{ note: {} }}\n",
+                "x".repeat(10 << 20)
+            ),
             &[".yaml", "limit of 8 MiB", "split it"],
         ),
         bad(
@@ -242,7 +249,7 @@ fn bad_documents(upstream: &Upstream) -> Vec<Bad> {
         ),
         bad(
             "two documents for one name",
-            &format!("{one}---\n{one}"),
+            &format!("{document}---\n{document}"),
             &["Cluster/one", "twice", "keep one of them"],
         ),
         bad(
@@ -263,22 +270,22 @@ fn bad_config_is_refused_with_a_remedy_and_harms_nothing() {
     let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
     mesh.apply(&shop(&upstream));
     let before = stored(&mesh);
-    let traffic = Traffic::start(&mesh.at(8080), "shop.test");
+    let traffic = Traffic::start(&mesh.addresses(8080), "shop.test");
     for bad in bad_documents(&upstream) {
         for more in [&[][..], &["--dry-run"]] {
             let refused = mesh.try_apply(&bad.text, more).exits(3).stderr;
-            for part in bad.says {
+            for part in bad.expected {
                 assert!(
                     refused.contains(part),
                     "{}: {part} is not in {refused}",
-                    bad.what
+                    bad.case
                 );
             }
-            assert_eq!(stored(&mesh), before, "{}", bad.what);
+            assert_eq!(stored(&mesh), before, "{}", bad.case);
         }
     }
     traffic.wait_for(20);
-    traffic.stop_unharmed();
+    traffic.stop_without_failures();
 }
 
 const ONE_KEY: &str = "/skein/config/default/Cluster/one";
@@ -349,15 +356,15 @@ fn bad_config_that_is_put_as_a_key_is_refused_by_the_leader() {
     let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
     mesh.apply(&shop(&upstream));
     let before = stored(&mesh);
-    let traffic = Traffic::start(&mesh.at(8080), "shop.test");
+    let traffic = Traffic::start(&mesh.addresses(8080), "shop.test");
     let put = |key, value: &str| mesh.skein_with_input(&["put", key, "-"], value.as_bytes());
     for (key, bad) in bad_values(&upstream) {
         let refused = put(key, &bad.text).exits(3).stderr;
-        for part in bad.says {
-            let what = bad.what;
+        for part in bad.expected {
+            let what = bad.case;
             assert!(refused.contains(part), "{what}: {part} is not in {refused}");
         }
-        assert_eq!(stored(&mesh), before, "{}", bad.what);
+        assert_eq!(stored(&mesh), before, "{}", bad.case);
     }
     // A value beyond the size of a request is an error as in etcd, and no end of the connection.
     let refused = put(ONE_KEY, &"x".repeat(10 << 20)).exits(1).stderr;
@@ -369,7 +376,7 @@ fn bad_config_that_is_put_as_a_key_is_refused_by_the_leader() {
     assert!(refused.contains("VirtualHost/shop"), "{refused}");
     assert_eq!(stored(&mesh), before);
     traffic.wait_for(20);
-    traffic.stop_unharmed();
+    traffic.stop_without_failures();
     // The judge is in order: what is good goes through.
     let good = one_value(&upstream);
     let better = good.replace("\"endpoints\"", "\"balance\":\"random\",\"endpoints\"");
@@ -393,10 +400,10 @@ fn a_resource_with_nodes_is_in_force_on_those_alone_and_all_are_synced() {
     let on_n2 =
         "kind: Listener\nname: extra\nnodes: [n2]\nbind: \":8081\"\nprotocol: http\n".to_owned();
     mesh.apply(&format!("{everywhere}---\n{on_n2}"));
-    for (at, node) in mesh.nodes.iter().enumerate() {
-        assert_eq!(get(node.at(8080), "shop", "/").unwrap().status, 200);
-        let extra = get(node.at(8081), "shop", "/");
-        assert_eq!(extra.is_ok(), at == 1, "{}: {extra:?}", node.name);
+    for (index, node) in mesh.nodes.iter().enumerate() {
+        assert_eq!(get(node.address(8080), "shop", "/").unwrap().status, 200);
+        let extra = get(node.address(8081), "shop", "/");
+        assert_eq!(extra.is_ok(), index == 1, "{}: {extra:?}", node.name);
     }
     mesh.wait_synced();
     let status = mesh.nodes[2].status().unwrap();
@@ -428,11 +435,11 @@ fn changes_at_one_time_through_all_nodes_all_come_into_force() {
     mesh.apply(&shop(&upstream));
     let before = stored(&mesh).0;
     std::thread::scope(|scope| {
-        for (at, node) in mesh.nodes.iter().enumerate() {
+        for (index, node) in mesh.nodes.iter().enumerate() {
             let (mesh, upstream) = (&mesh, &upstream);
             scope.spawn(move || {
                 for change in 0..5 {
-                    let name = format!("c{at}-{change}");
+                    let name = format!("c{index}-{change}");
                     let file = mesh.dir.path().join(&name).with_extension("yaml");
                     std::fs::write(&file, cluster(&name, upstream)).unwrap();
                     node.skein(&["apply", "-f", file.to_str().unwrap()]).ok();
@@ -464,34 +471,34 @@ fn changes_of_one_resource_at_one_time_come_one_after_the_other() {
         let file = file.to_str().unwrap();
         loop {
             let apply = ["apply", "-f", file, "-o", "json", "--timeout", "60s"];
-            let ran = mesh.skein(&apply);
-            if ran.code == 0 {
-                return ran.json();
+            let result = mesh.skein(&apply);
+            if result.code == 0 {
+                return result.json();
             }
             // Who was overtaken time and again is told so, and that nothing was changed.
             assert!(
-                ran.stderr.contains("others keep changing"),
+                result.stderr.contains("others keep changing"),
                 "{}",
-                ran.stderr
+                result.stderr
             );
         }
     };
-    let mut told: Vec<Value> = std::thread::scope(|scope| {
+    let mut reports: Vec<Value> = std::thread::scope(|scope| {
         let change = &change;
         let write = move |writer| (0..CHANGES).map(|number| change(writer, number)).collect();
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| scope.spawn(move || -> Vec<Value> { write(writer) }))
             .collect();
-        let told = writers.into_iter().map(|writer| writer.join().unwrap());
-        told.flatten().collect()
+        let results = writers.into_iter().map(|writer| writer.join().unwrap());
+        results.flatten().collect()
     });
-    told.sort_by_key(|report| report["config_revision"].as_u64().unwrap());
-    assert_eq!(told.len(), usize::from(WRITERS * CHANGES));
-    for pair in told.windows(2) {
+    reports.sort_by_key(|report| report["config_revision"].as_u64().unwrap());
+    assert_eq!(reports.len(), usize::from(WRITERS * CHANGES));
+    for pair in reports.windows(2) {
         let (earlier, later) = (&pair[0]["changes"][0], &pair[1]["changes"][0]);
         assert_eq!(earlier["after"], later["before"], "{pair:#?}");
     }
-    let last = &told[told.len() - 1]["changes"][0]["after"];
+    let last = &reports[reports.len() - 1]["changes"][0]["after"];
     let stored = mesh.skein(&["config", "get", "Cluster", "a", "-o", "json"]);
     let stored = stored.ok().json().to_string();
     assert!(
@@ -517,7 +524,7 @@ fn explain_names_the_endpoint_that_a_hash_leads_to() {
         let ip = mesh.subnet.ip(last);
         Upstream::start(&format!("{ip}:8000"), (ip, 8000))
     });
-    let endpoints = upstreams.each_ref().map(|one| one.address.to_string());
+    let endpoints = upstreams.each_ref().map(|item| item.address.to_string());
     mesh.apply(&format!(
         "{HASHING}---\nkind: Cluster\nname: ring\nbalance: ring_hash\nendpoints: {endpoints:?}\n\
          ---\nkind: Cluster\nname: maglev\nbalance: maglev\nendpoints: {endpoints:?}\n"
@@ -528,15 +535,16 @@ fn explain_names_the_endpoint_that_a_hash_leads_to() {
             let header = format!("x-user: user-{user}");
             let explained = mesh.skein(&["explain", path, "-H", &header, "-o", "json"]);
             let explained = explained.ok().json();
-            let told = &explained["chosen"]["targets"][0]["hashed_to"]["endpoint"];
+            let predicted = &explained["chosen"]["targets"][0]["hashed_to"]["endpoint"];
             let head =
                 format!("GET {path} HTTP/1.1\r\nhost: a\r\n{header}\r\nconnection: close\r\n\r\n");
-            let answer = request(mesh.nodes[0].at(8080), &head).unwrap();
-            let (answered, _) = answer.body.split_once(' ').unwrap();
-            assert_eq!(told.as_str(), Some(answered), "{header}: {explained}");
-            if named.insert(answered.to_owned()) {
+            let response = request(mesh.nodes[0].address(8080), &head).unwrap();
+            let (served_by, _) = response.body.split_once(' ').unwrap();
+            assert_eq!(predicted.as_str(), Some(served_by), "{header}: {explained}");
+            if named.insert(served_by.to_owned()) {
                 let text = mesh.skein(&["explain", path, "-H", &header]).ok().stdout;
-                let line = format!("the hash leads to {answered}, unless that cannot be reached\n");
+                let line =
+                    format!("the hash leads to {served_by}, unless that cannot be reached\n");
                 assert!(text.contains(&line), "{text}");
             }
         }
@@ -590,16 +598,16 @@ fn explain_and_graph_tell_what_the_proxy_would_do() {
         "-H",
         "x-tenant: blue",
     ];
-    let told = mesh.skein(&blue).ok().stdout;
-    let dead_line = told
+    let output = mesh.skein(&blue).ok().stdout;
+    let dead_line = output
         .lines()
         .find(|line| line.contains(&dead.0.to_string()))
         .unwrap();
     assert!(
         dead_line.contains("unhealthy") && dead_line.contains("n1"),
-        "{told}"
+        "{output}"
     );
-    assert!(told.contains("3s"), "{told}");
+    assert!(output.contains("3s"), "{output}");
     let none = mesh.skein(&["explain", "http://other.test:8080/"]).ok();
     assert!(none.stdout.contains("404"), "{}", none.stdout);
     let by_header = [
@@ -631,12 +639,12 @@ fn explain_and_graph_tell_what_the_proxy_would_do() {
 
 #[test]
 fn the_examples_are_valid_each_by_itself() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../config-examples");
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../config-examples");
     let mut checked = 0;
-    for entry in std::fs::read_dir(folder).unwrap() {
+    for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         if path.extension().is_some_and(|end| end == "yaml") {
-            let answer = skein(&[
+            let response = skein(&[
                 "config",
                 "validate",
                 "-f",
@@ -644,7 +652,7 @@ fn the_examples_are_valid_each_by_itself() {
                 "-o",
                 "json",
             ]);
-            assert_eq!(answer.ok().json()["valid"], true, "{}", path.display());
+            assert_eq!(response.ok().json()["valid"], true, "{}", path.display());
             checked += 1;
         }
     }

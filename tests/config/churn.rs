@@ -20,7 +20,7 @@ use store_api::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use store_client::{Client, ClientOptions};
 
 use crate::harness::{Authority, Connection, Mesh, Pair, Traffic, Upstream};
-use certificate::wait_shown;
+use certificate::wait_for_certificate;
 use listener_move::Mover;
 
 /// So many changes a second are made, if the mesh takes so many.
@@ -36,91 +36,107 @@ const MOVES: [u16; 2] = [8081, 8082];
 
 #[test]
 fn nothing_is_lost_while_everything_changes() {
-    let asked = std::env::var("SKEIN_CHANGE_SECONDS").ok();
-    let asked = asked.map(|text| text.parse().expect("SKEIN_CHANGE_SECONDS is a number"));
-    let seconds = asked.unwrap_or(SECONDS);
-    let lasting = Duration::from_secs(seconds);
+    let requested = std::env::var("SKEIN_CHANGE_SECONDS").ok();
+    let requested = requested.map(|text| text.parse().expect("SKEIN_CHANGE_SECONDS is a number"));
+    let seconds = requested.unwrap_or(SECONDS);
+    let duration = Duration::from_secs(seconds);
     let mut mesh = Mesh::start(3);
     let upstreams = [("one", 101), ("two", 102)];
-    let upstreams = upstreams.map(|(name, at)| Upstream::start(name, (mesh.subnet.ip(at), 8000)));
-    let far = Far::start((mesh.subnet.ip(103), 8000).into());
+    let upstreams =
+        upstreams.map(|(name, index)| Upstream::start(name, (mesh.subnet.ip(index), 8000)));
+    let long_lived = LongLivedUpstream::start((mesh.subnet.ip(103), 8000).into());
     let ca = Authority::new(mesh.dir.path(), "ca");
     let pair = issue(&ca, "serving");
-    let world = World {
-        upstreams: upstreams.each_ref().map(|one| one.address),
-        far: far.address,
+    let world = Topology {
+        upstreams: upstreams.each_ref().map(|upstream| upstream.address),
+        far: long_lived.address,
         // Nobody tries again there, so they are of nodes that stay.
-        secure: [&mesh.at(8443)[..2], &mesh.at(8444)[..2]].concat(),
+        secure: [&mesh.addresses(8443)[..2], &mesh.addresses(8444)[..2]].concat(),
         pair: pair.clone(),
         ca: ca.ca().to_owned(),
     };
     mesh.apply(&[world.yaml(), pair.secret("serving")].join("\n---\n"));
 
-    let stays: Vec<SocketAddr> = mesh.nodes[..2].iter().map(|node| node.at(8080)).collect();
-    let plain = Traffic::start(&stays, "plain.test");
-    let over_tls = Traffic::start(&stays, "secure.test");
-    let http2 = Traffic::start_http2(&stays, "plain.test");
-    let goes = mesh.nodes[2].at(8080);
-    let going = Traffic::start_at_one_that_goes(goes, "plain.test");
-    let mut sessions: Vec<Session> = stays.iter().map(|&at| Session::websocket(at)).collect();
-    sessions.extend(mesh.at(9000)[..2].iter().map(|&at| Session::tcp(at)));
-    let long = stays.iter().map(|&at| long_answer(at)).collect::<Vec<_>>();
+    let stable: Vec<SocketAddr> = mesh.nodes[..2]
+        .iter()
+        .map(|node| node.address(8080))
+        .collect();
+    let plain = Traffic::start(&stable, "plain.test");
+    let over_tls = Traffic::start(&stable, "secure.test");
+    let http2 = Traffic::start_http2(&stable, "plain.test");
+    let restarting = mesh.nodes[2].address(8080);
+    let restarting_traffic = Traffic::start_at_restarting_node(restarting, "plain.test");
+    let mut sessions: Vec<Session> = stable
+        .iter()
+        .map(|&index| Session::websocket(index))
+        .collect();
+    sessions.extend(
+        mesh.addresses(9000)[..2]
+            .iter()
+            .map(|&index| Session::tcp(index)),
+    );
+    let long = stable
+        .iter()
+        .map(|&index| long_response(index))
+        .collect::<Vec<_>>();
 
     let changes = Changes::start(&mesh, world);
     let mover = Mover::start(&mesh, Arc::clone(&changes.stop));
-    let until_when = Instant::now() + lasting;
+    let deadline = Instant::now() + duration;
     let mut rounds = 0;
-    while Instant::now() < until_when || rounds == 0 {
+    while Instant::now() < deadline || rounds == 0 {
         let next = format!("next-{rounds}");
         renew(&mesh, &issue(&ca, &next), &pair);
-        stop_in_order(&mut mesh, goes);
+        stop_gracefully(&mut mesh, restarting);
         plain.wait_for(50);
         mesh.nodes[2].start();
-        going.iter().for_each(|one| one.wait_for(50));
+        restarting_traffic
+            .iter()
+            .for_each(|traffic| traffic.wait_for(50));
         over_tls.wait_for(50);
-        sessions.iter_mut().for_each(Session::talk);
-        wait_shown(&mesh, &ca, &next);
+        sessions.iter_mut().for_each(Session::assert_echoes);
+        wait_for_certificate(&mesh, &ca, &next);
         rounds += 1;
     }
     let (moves, at_ports) = mover.stop();
     let made = changes.stop();
-    far.finish.store(true, Ordering::Relaxed);
-    let answered: Vec<_> = [plain, over_tls, http2]
+    long_lived.finish.store(true, Ordering::Relaxed);
+    let served: Vec<_> = [plain, over_tls, http2]
         .into_iter()
-        .chain(going)
-        .map(|one| one.stop_unharmed().by)
+        .chain(restarting_traffic)
+        .map(|traffic| traffic.stop_without_failures().by)
         .collect();
-    sessions.iter_mut().for_each(Session::talk);
-    for one in long {
-        one.join().expect("the long answer came whole");
+    sessions.iter_mut().for_each(Session::assert_echoes);
+    for reader in long {
+        reader.join().expect("the long answer came whole");
     }
     println!(
         "{seconds} s: {made} changes, {moves} moves of a listener (answered at its ports: {at_ports:?}), \
          {rounds} times a node left and returned; \
-         answered plain, over TLS, by HTTP/2, and by the node that went (the last two): {answered:?}"
+         answered plain, over TLS, by HTTP/2, and by the node that went (the last two): {served:?}"
     );
     assert!(
-        made as u64 > least_changes(asked) && moves > 1,
+        made as u64 > min_changes(requested) && moves > 1,
         "{made} changes, {moves} moves"
     );
     mesh.wait_synced();
-    ends_when_its_listener_does(&mesh, sessions);
+    assert_sessions_close_with_their_listener(&mesh, sessions);
 }
 
 /// Who asks for a long run wants it as it is promised, and has a machine for it.
-fn least_changes(asked: Option<u64>) -> u64 {
-    asked.map_or(10, |seconds| {
+fn min_changes(requested: Option<u64>) -> u64 {
+    requested.map_or(10, |seconds| {
         seconds * u64::from(CHANGES_PER_SECOND) * 99 / 100
     })
 }
 
 /// The third node leaves in good order, to return: its traffic is others', and theirs stays. What it
 /// has begun, it ends.
-fn stop_in_order(mesh: &mut Mesh, goes: SocketAddr) {
-    let mut under_way = slow_request(goes);
+fn stop_gracefully(mesh: &mut Mesh, address: SocketAddr) {
+    let mut in_flight = slow_request(address);
     assert!(mesh.nodes[2].stop().success(), "it stops in order");
-    let answer = under_way.answer().expect("it is answered");
-    assert_eq!(answer.status, 200, "{answer:?}");
+    let response = in_flight.read_response().expect("it is answered");
+    assert_eq!(response.status, 200, "{response:?}");
 }
 
 /// Another certificate and key, for the two listeners that all of `secure.test` goes through.
@@ -130,7 +146,7 @@ fn renew(mesh: &Mesh, next: &Pair, serving: &Pair) {
 }
 
 /// What removes a session ends it, after the time for draining.
-fn ends_when_its_listener_does(mesh: &Mesh, sessions: Vec<Session>) {
+fn assert_sessions_close_with_their_listener(mesh: &Mesh, sessions: Vec<Session>) {
     mesh.apply("kind: Defaults\ndrain_timeout: 100ms\n");
     for (kind, name) in [
         ("VirtualHost", "outer"),
@@ -141,7 +157,7 @@ fn ends_when_its_listener_does(mesh: &Mesh, sessions: Vec<Session>) {
         mesh.skein(&["config", "delete", kind, name]).ok();
     }
     for session in sessions {
-        session.ends();
+        session.assert_closed();
     }
 }
 
@@ -162,7 +178,7 @@ fn client(endpoints: &str) -> Client {
 }
 
 /// What the config speaks of.
-struct World {
+struct Topology {
     upstreams: [SocketAddr; 2],
     far: SocketAddr,
     secure: Vec<SocketAddr>,
@@ -170,7 +186,7 @@ struct World {
     ca: String,
 }
 
-impl World {
+impl Topology {
     fn yaml(&self) -> String {
         let all = [
             json!({"kind": "Listener", "name": "web", "bind": ":8080", "protocol": "http"}),
@@ -210,13 +226,13 @@ impl World {
         texts.join("\n---\n")
     }
 
-    fn moving(&self, at: usize) -> Value {
-        let bind = format!(":{}", MOVES[at % 2]);
+    fn moving(&self, index: usize) -> Value {
+        let bind = format!(":{}", MOVES[index % 2]);
         json!({"kind": "Listener", "name": "moves", "bind": bind, "protocol": "http"})
     }
 
-    fn host(&self, at: u32, to: &str) -> Value {
-        let timeout = format!("{}s", 30 + at % 7);
+    fn host(&self, index: u32, to: &str) -> Value {
+        let timeout = format!("{}s", 30 + index % 7);
         json!({
             "kind": "VirtualHost", "name": "outer", "domains": ["*"], "listeners": ["web", "moves"],
             "routes": [
@@ -228,36 +244,36 @@ impl World {
     }
 
     /// A cluster of all upstreams.
-    fn all(&self, at: u32, name: &str) -> Value {
-        let weights = [1 + at % 3, 1 + at % 2];
+    fn all(&self, index: u32, name: &str) -> Value {
+        let weights = [1 + index % 3, 1 + index % 2];
         let endpoints = self.upstreams.iter().zip(weights);
         let endpoints: Vec<Value> = endpoints
-            .map(|(one, weight)| json!({"address": one.to_string(), "weight": weight}))
+            .map(|(address, weight)| json!({"address": address.to_string(), "weight": weight}))
             .collect();
         json!({"kind": "Cluster", "name": name, "endpoints": endpoints})
     }
 
     /// The change of this number that this writer makes.
-    fn change(&self, writer: u32, at: u32) -> (String, Option<Value>) {
+    fn change(&self, writer: u32, index: u32) -> (String, Option<Value>) {
         let written = |value: Value| {
             let text = |field: &str| value[field].as_str().expect("text").to_owned();
             (key(&text("kind"), &text("name")), Some(value))
         };
         // A cluster appears, has all the traffic of a host, and vanishes.
-        let extra = format!("extra{writer}-{}", at / 7 % 6);
-        match at % 7 {
-            0 => written(self.all(at, &extra)),
-            1 => written(self.host(at, &extra)),
-            2 => written(self.all(at, "all")),
-            3 => written(self.host(at, "all")),
+        let extra = format!("extra{writer}-{}", index / 7 % 6);
+        match index % 7 {
+            0 => written(self.all(index, &extra)),
+            1 => written(self.host(index, &extra)),
+            2 => written(self.all(index, "all")),
+            3 => written(self.host(index, "all")),
             4 => (key("Cluster", &extra), None),
             5 => written(json!({
                 "kind": "Listener", "name": "web", "bind": ":8080", "protocol": "http",
-                "headers": {"response": {"set": {"x-change": at.to_string()}}}
+                "headers": {"response": {"set": {"x-change": index.to_string()}}}
             })),
             _ => written(json!({
                 "kind": "Cluster", "name": "far", "endpoints": [self.far.to_string()],
-                "limits": {"connections": 1000 + at % 5}
+                "limits": {"connections": 1000 + index % 5}
             })),
         }
     }
@@ -286,7 +302,7 @@ struct Changes {
 }
 
 impl Changes {
-    fn start(mesh: &Mesh, world: World) -> Self {
+    fn start(mesh: &Mesh, world: Topology) -> Self {
         let stop = Arc::<AtomicBool>::default();
         let endpoints = mesh.endpoints();
         let thread = std::thread::spawn({
@@ -304,21 +320,21 @@ impl Changes {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn change(endpoints: &str, world: &World, stop: &AtomicBool) -> usize {
+async fn change(endpoints: &str, world: &Topology, stop: &AtomicBool) -> usize {
     let client = client(endpoints);
     let writers = (0..WRITERS).map(|writer| write(&client, world, writer, stop));
     join_all(writers).await.into_iter().sum()
 }
 
-async fn write(client: &Client, world: &World, writer: u32, stop: &AtomicBool) -> usize {
+async fn write(client: &Client, world: &Topology, writer: u32, stop: &AtomicBool) -> usize {
     let mut ticks = tokio::time::interval(Duration::from_secs(1) * WRITERS / CHANGES_PER_SECOND);
     let mut made = 0;
-    for at in 0.. {
+    for index in 0.. {
         if stop.load(Ordering::Relaxed) {
             break;
         }
         ticks.tick().await;
-        let (key, value) = world.change(writer, at);
+        let (key, value) = world.change(writer, index);
         match value {
             Some(value) => drop(client.put(put(&value)).await.expect("it is written")),
             None => {
@@ -345,12 +361,12 @@ fn slow_request(to: SocketAddr) -> Connection {
 
 /// An upstream for what lasts: it echoes after an upgrade and on plain connections, answers slowly
 /// when it is asked to, and gives one answer that does not end before it is told to.
-struct Far {
+struct LongLivedUpstream {
     address: SocketAddr,
     finish: Arc<AtomicBool>,
 }
 
-impl Far {
+impl LongLivedUpstream {
     fn start(address: SocketAddr) -> Self {
         let listener = TcpListener::bind(address).expect("the address is free");
         let finish = Arc::<AtomicBool>::default();
@@ -422,7 +438,7 @@ fn echo(mut stream: TcpStream) -> std::io::Result<()> {
 /// A connection that lasts, to whoever echoes.
 struct Session {
     stream: TcpStream,
-    said: u32,
+    sent: u32,
 }
 
 impl Session {
@@ -431,14 +447,14 @@ impl Session {
         stream
             .set_read_timeout(Some(Duration::from_secs(20)))
             .expect("set");
-        Self { stream, said: 0 }
+        Self { stream, sent: 0 }
     }
 
     fn websocket(address: SocketAddr) -> Self {
         let mut session = Self::tcp(address);
-        let ask = "GET /socket HTTP/1.1\r\nhost: any\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
+        let request = "GET /socket HTTP/1.1\r\nhost: any\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
                    sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
-        session.stream.write_all(ask.as_bytes()).expect("sent");
+        session.stream.write_all(request.as_bytes()).expect("sent");
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
             let mut byte = [0];
@@ -451,9 +467,9 @@ impl Session {
     }
 
     /// It is still there, and nothing was lost on the way.
-    fn talk(&mut self) {
-        self.said += 1;
-        let word = format!("word {:08}", self.said);
+    fn assert_echoes(&mut self) {
+        self.sent += 1;
+        let word = format!("word {:08}", self.sent);
         self.stream.write_all(word.as_bytes()).expect("it stands");
         let mut back = vec![0; word.len()];
         self.stream.read_exact(&mut back).expect("it stands");
@@ -461,17 +477,17 @@ impl Session {
     }
 
     /// The other side ends it.
-    fn ends(mut self) {
+    fn assert_closed(mut self) {
         match self.stream.read(&mut [0; 16]) {
             Ok(0) => {}
             Ok(read) => panic!("{read} bytes that nobody sent"),
-            Err(fault) => assert_eq!(fault.kind(), std::io::ErrorKind::ConnectionReset, "{fault}"),
+            Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "{error}"),
         }
     }
 }
 
 /// An answer that lasts as long as everything changes, read to its proper end.
-fn long_answer(address: SocketAddr) -> JoinHandle<()> {
+fn long_response(address: SocketAddr) -> JoinHandle<()> {
     let mut stream = TcpStream::connect(address).expect("it listens");
     stream
         .write_all(b"GET /far/long HTTP/1.1\r\nhost: any\r\nconnection: close\r\n\r\n")

@@ -7,8 +7,8 @@ mod limits;
 mod long_lived;
 mod responses;
 
-use super::upstream::{Behind, Script};
-pub(super) use long_lived::GOES_OVER;
+use super::upstream::{After, Script};
+pub(super) use long_lived::SWITCHING_PROTOCOLS;
 
 /// What an upstream says unless a case says otherwise.
 const OK: &str = "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 2\r\n\r\nok";
@@ -21,7 +21,7 @@ pub(super) struct Case {
     pub(super) request: Vec<Vec<u8>>,
     pub(super) script: Script,
     /// How many answers the client waits for.
-    pub(super) answers: usize,
+    pub(super) expected_responses: usize,
     /// Whether the method is HEAD.
     pub(super) head_method: bool,
     /// The client ends its direction behind the request.
@@ -37,10 +37,10 @@ impl Case {
             request: vec![request.as_ref().to_vec()],
             script: Script {
                 early: false,
-                answer: OK.into(),
-                behind: Behind::Waits,
+                response: OK.into(),
+                after: After::Waits,
             },
-            answers: 1,
+            expected_responses: 1,
             head_method: false,
             half_closes: false,
             is_guarded: false,
@@ -62,19 +62,19 @@ impl Case {
         self
     }
 
-    fn answered(mut self, answer: impl AsRef<[u8]>) -> Self {
-        self.script.answer = answer.as_ref().to_vec();
+    fn responding(mut self, response: impl AsRef<[u8]>) -> Self {
+        self.script.response = response.as_ref().to_vec();
         self
     }
 
-    fn answered_and(self, behind: Behind, answer: impl AsRef<[u8]>) -> Self {
-        let mut case = self.answered(answer);
-        case.script.behind = behind;
+    fn responding_then(self, after: After, response: impl AsRef<[u8]>) -> Self {
+        let mut case = self.responding(response);
+        case.script.after = after;
         case
     }
 
-    fn answers(mut self, answers: usize) -> Self {
-        self.answers = answers;
+    fn responses(mut self, responses: usize) -> Self {
+        self.expected_responses = responses;
         self
     }
 }
@@ -108,13 +108,13 @@ fn chunks(name: &str, body: &str) -> Case {
 }
 
 /// A GET that the upstream answers so.
-fn answer(name: &str, answer: &str) -> Case {
-    fields(name, "").answered(answer)
+fn response(name: &str, response: &str) -> Case {
+    fields(name, "").responding(response)
 }
 
 /// A GET that the upstream answers so, and then ends the connection.
-fn last_answer(name: &str, answer: &str) -> Case {
-    fields(name, "").answered_and(Behind::Closes, answer)
+fn final_response(name: &str, response: &str) -> Case {
+    fields(name, "").responding_then(After::Closes, response)
 }
 
 pub(super) fn all() -> Vec<Case> {
@@ -127,9 +127,9 @@ pub(super) fn all() -> Vec<Case> {
         bodies::conversations(),
         responses::whole(),
         responses::broken(),
-        responses::left_alone(),
+        responses::abandoned(),
         long_lived::upgrades(),
-        long_lived::silences(),
+        long_lived::stalls(),
         to_http2(),
         limits::all(),
     ];
@@ -257,7 +257,9 @@ fn targets() -> Vec<Case> {
 }
 
 fn request_fields() -> Vec<Case> {
-    let many: String = (0..101).map(|at| format!("x-{at}: {at}\r\n")).collect();
+    let many: String = (0..101)
+        .map(|index| format!("x-{index}: {index}\r\n"))
+        .collect();
     vec![
         Case::new("no host", "GET / HTTP/1.1\r\n\r\n"),
         Case::new("an empty host", "GET / HTTP/1.1\r\nhost:\r\n\r\n"),

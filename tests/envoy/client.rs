@@ -11,12 +11,12 @@ use super::message::{Head, read_body, read_head};
 /// Silence for so long means that nothing more comes.
 const SILENCE: Duration = Duration::from_millis(1500);
 /// A connection that is not closed for so long behind the last answer is kept.
-const KEPT: Duration = Duration::from_millis(120);
+const KEEP_ALIVE_WAIT: Duration = Duration::from_millis(120);
 /// The same for one that went over to another protocol, which both end after 600 ms of silence.
-const KEPT_OVER: Duration = Duration::from_millis(350);
+const UPGRADED_WAIT: Duration = Duration::from_millis(350);
 
 /// Fields of an answer that each proxy makes in its own way, about itself and not about the message.
-pub(super) const OWN: &[&str] = &[
+pub(super) const PROXY_HEADERS: &[&str] = &[
     "connection",
     "content-length",
     "date",
@@ -30,7 +30,7 @@ pub(super) const OWN: &[&str] = &[
 
 /// What the client of a case got: one line for each answer, and how it ended.
 pub(super) fn play(proxy: SocketAddr, case: &Case) -> Vec<String> {
-    let mut told = Vec::new();
+    let mut transcript = Vec::new();
     let mut stream = TcpStream::connect(proxy).expect("the proxy listens");
     stream
         .set_read_timeout(Some(SILENCE))
@@ -49,14 +49,14 @@ pub(super) fn play(proxy: SocketAddr, case: &Case) -> Vec<String> {
     }
     let mut buffer = Vec::new();
     let (mut finals, mut closes) = (0, false);
-    while finals < case.answers {
+    while finals < case.expected_responses {
         let Some(head) = read_head(&mut stream, &mut buffer) else {
-            told.push(ending(&mut stream, &buffer));
-            return told;
+            transcript.push(ending(&mut stream, &buffer));
+            return transcript;
         };
         let status = head.start.split(' ').nth(1).unwrap_or_default().to_owned();
         if status.starts_with('1') && status != "101" {
-            told.push(format!("interim {status} {}", fields(&head)));
+            transcript.push(format!("interim {status} {}", fields(&head)));
             continue;
         }
         finals += 1;
@@ -70,26 +70,29 @@ pub(super) fn play(proxy: SocketAddr, case: &Case) -> Vec<String> {
         closes = (head.value("connection")).is_some_and(|it| it.eq_ignore_ascii_case("close"));
         // What a proxy says itself, it says in its own words.
         if head.value("x-upstream").is_some() {
-            told.push(format!("{status} {} {body}", fields(&head)));
+            transcript.push(format!("{status} {} {body}", fields(&head)));
         } else {
-            told.push(format!("own {status}"));
+            transcript.push(format!("own {status}"));
         }
     }
     // A proxy may take its time to close what it said it will.
-    let _ = stream.set_read_timeout(Some(KEPT));
-    if told.last().is_some_and(|last| last.starts_with("101 ")) {
+    let _ = stream.set_read_timeout(Some(KEEP_ALIVE_WAIT));
+    if transcript
+        .last()
+        .is_some_and(|last| last.starts_with("101 "))
+    {
         // There are no messages any more, only bytes.
-        let _ = stream.set_read_timeout(Some(KEPT_OVER));
+        let _ = stream.set_read_timeout(Some(UPGRADED_WAIT));
         let _ = stream.read_to_end(&mut buffer);
-        told.push(format!("{:?}", String::from_utf8_lossy(&buffer)));
+        transcript.push(format!("{:?}", String::from_utf8_lossy(&buffer)));
         buffer.clear();
-        let _ = stream.set_read_timeout(Some(KEPT));
+        let _ = stream.set_read_timeout(Some(KEEP_ALIVE_WAIT));
     }
-    told.push(match ending(&mut stream, &buffer) {
+    transcript.push(match ending(&mut stream, &buffer) {
         kept if kept == "kept" && closes => "closed".to_owned(),
         ending => ending,
     });
-    told
+    transcript
 }
 
 fn ending(stream: &mut TcpStream, rest: &[u8]) -> String {
@@ -108,7 +111,7 @@ fn ending(stream: &mut TcpStream, rest: &[u8]) -> String {
 fn fields(head: &Head) -> String {
     let mut fields: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (name, value) in &head.fields {
-        if !OWN.contains(&&**name) {
+        if !PROXY_HEADERS.contains(&&**name) {
             fields.entry(name).or_default().push(value);
         }
     }

@@ -13,7 +13,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use super::client::OWN;
+use super::client::PROXY_HEADERS;
 use super::upstream::Script;
 
 pub(super) use cases::all;
@@ -58,7 +58,7 @@ pub(super) struct Case {
 
 impl Case {
     /// Whether what reaches the upstream is chance.
-    pub(super) fn is_unsure(&self) -> bool {
+    pub(super) fn is_nondeterministic(&self) -> bool {
         self.is_flood
     }
 }
@@ -77,7 +77,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 struct Stream {
     /// Header lists in order; the last one may be trailers.
     lists: Vec<String>,
-    is_upstreams: bool,
+    is_from_upstream: bool,
     data: Vec<u8>,
     end: Option<&'static str>,
 }
@@ -89,7 +89,7 @@ struct Connection {
     /// A header list that is not whole.
     list: Vec<u8>,
     /// Whether there was a GOAWAY, and it was for a fault.
-    farewell: Option<bool>,
+    goaway: Option<bool>,
     pongs: usize,
 }
 
@@ -104,7 +104,7 @@ pub(super) fn play(proxy: SocketAddr, case: &Case) -> Vec<String> {
         reader: hpack::Reader::default(),
         streams: BTreeMap::new(),
         list: Vec::new(),
-        farewell: None,
+        goaway: None,
         pongs: 0,
     };
     let settings = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
@@ -116,14 +116,14 @@ pub(super) fn play(proxy: SocketAddr, case: &Case) -> Vec<String> {
         }
     }
     let ended = |it: &Connection| it.streams.values().filter(|it| it.end.is_some()).count();
-    let patience = if case.ends == 0 { BRIEF } else { SILENCE };
-    let mut open = connection.read_until(patience, |it| ended(it) >= case.ends.max(1));
+    let timeout = if case.ends == 0 { BRIEF } else { SILENCE };
+    let mut open = connection.read_until(timeout, |it| ended(it) >= case.ends.max(1));
     if open {
         let pongs = connection.pongs;
         connection.send(&frame(PING, 0, 0, b"are you?"));
         open = connection.read_until(SILENCE, |it| it.pongs > pongs);
     }
-    connection.tell(open && connection.farewell.is_none(), case.is_flood)
+    connection.transcript(open && connection.goaway.is_none(), case.is_flood)
 }
 
 impl Connection {
@@ -163,7 +163,7 @@ impl Connection {
             SETTINGS if flags & ACK == 0 => self.send(&frame(SETTINGS, ACK, 0, &[])),
             PING if flags & ACK == 0 => self.send(&frame(PING, ACK, 0, payload)),
             PING => self.pongs += usize::from(payload == b"are you?"),
-            GOAWAY => self.farewell = payload.get(4..8).map(|code| code != [0; 4]),
+            GOAWAY => self.goaway = payload.get(4..8).map(|code| code != [0; 4]),
             RST_STREAM => {
                 let stream = self.streams.entry(id).or_default();
                 stream.end.get_or_insert("reset");
@@ -182,7 +182,7 @@ impl Connection {
                 if flags & END_HEADERS != 0 {
                     let list = std::mem::take(&mut self.list);
                     let fields = self.reader.read(&list).expect("a list by RFC 7541");
-                    self.streams.entry(id).or_default().hear(&fields);
+                    self.streams.entry(id).or_default().on_headers(&fields);
                 }
             }
             _ => {}
@@ -193,9 +193,9 @@ impl Connection {
         }
     }
 
-    fn tell(&self, is_open: bool, is_flood: bool) -> Vec<String> {
+    fn transcript(&self, is_open: bool, is_flood: bool) -> Vec<String> {
         // Which code an error has is not compared, nor whether it is told before the connection ends.
-        let ending = match self.farewell {
+        let ending = match self.goaway {
             _ if is_open => "goes on",
             Some(false) if !is_flood => "goodbye",
             _ => "ended",
@@ -205,37 +205,37 @@ impl Connection {
             return vec![ending];
         }
         let streams = self.streams.iter();
-        let mut told: Vec<String> = streams
-            .map(|(id, it)| format!("{id}: {}", it.tell()))
+        let mut lines: Vec<String> = streams
+            .map(|(id, it)| format!("{id}: {}", it.describe()))
             .collect();
-        told.push(ending);
-        told
+        lines.push(ending);
+        lines
     }
 }
 
 impl Stream {
-    fn hear(&mut self, fields: &[(String, String)]) {
+    fn on_headers(&mut self, fields: &[(String, String)]) {
         let status = fields.iter().find(|(name, _)| name == ":status");
         let status = status.map_or("trailers", |(_, status)| status);
-        self.is_upstreams |= fields.iter().any(|(name, _)| name == "x-upstream");
-        let mut told: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        self.is_from_upstream |= fields.iter().any(|(name, _)| name == "x-upstream");
+        let mut headers: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (name, value) in fields {
-            if !OWN.contains(&&**name) && name != ":status" {
-                told.entry(name).or_default().push(value);
+            if !PROXY_HEADERS.contains(&&**name) && name != ":status" {
+                headers.entry(name).or_default().push(value);
             }
         }
         let is_final = status.len() == 3 && !status.starts_with('1');
-        self.lists.push(if is_final && !self.is_upstreams {
+        self.lists.push(if is_final && !self.is_from_upstream {
             // What a proxy says itself, it says in its own words.
             format!("own {status}")
         } else {
-            format!("{status} {told:?}")
+            format!("{status} {headers:?}")
         });
     }
 
-    fn tell(&self) -> String {
+    fn describe(&self) -> String {
         let data = match self.data.len() {
-            _ if !self.is_upstreams => String::new(),
+            _ if !self.is_from_upstream => String::new(),
             0..=200 => format!(" {:?}", String::from_utf8_lossy(&self.data)),
             length => format!(" {length} bytes"),
         };

@@ -54,10 +54,10 @@ impl Head {
 /// Reads up to the end of a head; `None`: there was none.
 pub(super) fn read_head(stream: &mut impl Read, buffer: &mut Vec<u8>) -> Option<Head> {
     let end = loop {
-        if let Some(at) = find(buffer, b"\r\n\r\n") {
-            break at;
+        if let Some(index) = find(buffer, b"\r\n\r\n") {
+            break index;
         }
-        more(stream, buffer)?;
+        fill(stream, buffer)?;
     };
     let head: Vec<u8> = buffer.drain(..end + 4).collect();
     let text = text(&head);
@@ -104,7 +104,7 @@ pub(super) fn read_body(
         body.bytes = read_exact(stream, buffer, length.parse().ok()?)?;
     } else if to_end {
         body.framing = "to the end";
-        while more(stream, buffer).is_some() {}
+        while fill(stream, buffer).is_some() {}
         body.bytes = std::mem::take(buffer);
     } else {
         body.framing = "none";
@@ -114,10 +114,10 @@ pub(super) fn read_body(
 
 fn read_line(stream: &mut impl Read, buffer: &mut Vec<u8>) -> Option<String> {
     let end = loop {
-        if let Some(at) = find(buffer, b"\r\n") {
-            break at;
+        if let Some(index) = find(buffer, b"\r\n") {
+            break index;
         }
-        more(stream, buffer)?;
+        fill(stream, buffer)?;
     };
     let line: Vec<u8> = buffer.drain(..end + 2).collect();
     Some(text(&line[..end]))
@@ -125,18 +125,18 @@ fn read_line(stream: &mut impl Read, buffer: &mut Vec<u8>) -> Option<String> {
 
 fn read_exact(stream: &mut impl Read, buffer: &mut Vec<u8>, count: usize) -> Option<Vec<u8>> {
     while buffer.len() < count {
-        more(stream, buffer)?;
+        fill(stream, buffer)?;
     }
     Some(buffer.drain(..count).collect())
 }
 
 /// Reads once; `None`: the end, an error, or nothing for too long.
-fn more(stream: &mut impl Read, buffer: &mut Vec<u8>) -> Option<()> {
-    let mut piece = [0; 16 * 1024];
-    match stream.read(&mut piece) {
+fn fill(stream: &mut impl Read, buffer: &mut Vec<u8>) -> Option<()> {
+    let mut chunk = [0; 16 * 1024];
+    match stream.read(&mut chunk) {
         Ok(0) | Err(_) => None,
         Ok(count) => {
-            buffer.extend_from_slice(&piece[..count]);
+            buffer.extend_from_slice(&chunk[..count]);
             Some(())
         }
     }

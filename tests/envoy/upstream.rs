@@ -20,25 +20,28 @@ use crate::harness::until;
 pub(super) struct Script {
     /// Answers before it has read the body.
     pub(super) early: bool,
-    pub(super) answer: Vec<u8>,
-    pub(super) behind: Behind,
+    pub(super) response: Vec<u8>,
+    pub(super) after: After,
 }
 
 impl Script {
     /// Puts what proves that WebSocket is meant into the answer (RFC 6455, 4.2.2).
     fn accept(&mut self, key: &str) {
-        let at = self.answer.windows(6).position(|at| at == b"ACCEPT");
-        if let Some(at) = at {
+        let index = self
+            .response
+            .windows(6)
+            .position(|index| index == b"ACCEPT");
+        if let Some(index) = index {
             let proof = Sha1::digest(format!("{key}258EAFA5-E914-47DA-95CA-C5AB0DC85B11"));
-            self.answer
-                .splice(at..at + 6, BASE64_STANDARD.encode(proof).into_bytes());
+            self.response
+                .splice(index..index + 6, BASE64_STANDARD.encode(proof).into_bytes());
         }
     }
 }
 
 /// What it does behind the answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Behind {
+pub(super) enum After {
     /// Waits for the next request.
     Waits,
     /// Ends the connection.
@@ -53,11 +56,11 @@ pub(super) enum Behind {
 
 #[derive(Default)]
 struct Shared {
-    noted: Mutex<Noted>,
+    recorded: Mutex<Recorded>,
 }
 
 #[derive(Default)]
-struct Noted {
+struct Recorded {
     /// Counts the cases: what still comes of an old one is not noted.
     case: usize,
     script: Option<Script>,
@@ -67,8 +70,8 @@ struct Noted {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Noted> {
-        self.noted.lock().expect("not poisoned")
+    fn lock(&self) -> MutexGuard<'_, Recorded> {
+        self.recorded.lock().expect("not poisoned")
     }
 }
 
@@ -103,10 +106,10 @@ impl Upstream {
     pub(super) fn expect(&self, script: &Script) {
         let mut noted = self.shared.lock();
         let case = noted.case + 1;
-        *noted = Noted {
+        *noted = Recorded {
             case,
             script: Some(script.clone()),
-            ..Noted::default()
+            ..Recorded::default()
         };
     }
 
@@ -122,7 +125,7 @@ fn serve(mut stream: TcpStream, shared: &Shared) {
     // A body that does not come whole is over by then.
     let _ = stream.set_read_timeout(Some(Duration::from_secs(1)));
     let mut buffer = Vec::new();
-    while let Some(head) = read_patiently(&mut stream, &mut buffer) {
+    while let Some(head) = read_next_head(&mut stream, &mut buffer) {
         let (case, script) = {
             let mut noted = shared.lock();
             noted.open += 1;
@@ -133,7 +136,7 @@ fn serve(mut stream: TcpStream, shared: &Shared) {
             script.accept(key);
         }
         if script.early {
-            let _ = stream.write_all(&script.answer);
+            let _ = stream.write_all(&script.response);
         }
         let body = read_body(&mut stream, &mut buffer, &head, false);
         let is_cut = body.is_none();
@@ -151,29 +154,29 @@ fn serve(mut stream: TcpStream, shared: &Shared) {
                 });
             }
         }
-        if is_cut || !script.early && stream.write_all(&script.answer).is_err() {
+        if is_cut || !script.early && stream.write_all(&script.response).is_err() {
             return;
         }
-        match script.behind {
-            Behind::Waits => {}
-            Behind::Closes => {
+        match script.after {
+            After::Waits => {}
+            After::Closes => {
                 let _ = stream.shutdown(Shutdown::Write);
                 let _ = stream.read(&mut [0; 1024]);
                 return;
             }
-            Behind::Resets => {
+            After::Resets => {
                 // What was said comes first.
                 std::thread::sleep(Duration::from_millis(50));
                 let _ = SockRef::from(&stream).set_linger(Some(Duration::ZERO));
                 return;
             }
-            Behind::Echoes => {
+            After::Echoes => {
                 let _ = stream.set_read_timeout(None);
                 let _ = stream.write_all(&buffer);
                 let _ = std::io::copy(&mut (&stream), &mut (&stream));
                 return;
             }
-            Behind::Stalls => {
+            After::Stalls => {
                 // Until the proxy gives up.
                 let _ = stream.set_read_timeout(None);
                 let _ = stream.read(&mut [0; 1024]);
@@ -184,7 +187,7 @@ fn serve(mut stream: TcpStream, shared: &Shared) {
 }
 
 /// A head, however long the connection is idle before.
-fn read_patiently(stream: &mut TcpStream, buffer: &mut Vec<u8>) -> Option<Head> {
+fn read_next_head(stream: &mut TcpStream, buffer: &mut Vec<u8>) -> Option<Head> {
     while buffer.is_empty() {
         let mut first = [0];
         match stream.read(&mut first) {
@@ -198,7 +201,7 @@ fn read_patiently(stream: &mut TcpStream, buffer: &mut Vec<u8>) -> Option<Head> 
 }
 
 /// Fields that each proxy makes anew or in its own way, about itself and not about the message.
-const OWN: &[&str] = &[
+const PROXY_HEADERS: &[&str] = &[
     "x-request-id",
     "x-envoy-expected-rq-timeout-ms",
     "x-envoy-external-address",
@@ -217,14 +220,14 @@ pub(super) fn client_of(request: &Message) -> String {
 
 /// Requests as they are compared: one line of text each, the client by that name. One that broke off is
 /// left out: whether its head went ahead of what was wrong with the body is a matter of moments.
-pub(super) fn told(requests: &[Message], client: &str) -> Vec<String> {
+pub(super) fn transcript(requests: &[Message], client: &str) -> Vec<String> {
     let whole = requests.iter().filter(|it| it.body.framing != "cut");
     let lines = whole.map(|request| {
         let mut fields: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (name, value) in &request.fields {
             let is_made = name == "sec-websocket-key" && value != SOCKET_KEY;
             let value = if is_made { "made" } else { value };
-            if !OWN.contains(&&**name) {
+            if !PROXY_HEADERS.contains(&&**name) {
                 fields.entry(name).or_default().push(value);
             }
         }

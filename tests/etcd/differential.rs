@@ -61,14 +61,18 @@ fn etcd_and_skein_answer_alike() {
 
 fn compare(sequence: &[Operation], etcd: &[String], skein: &[String]) -> Result<(), TestCaseError> {
     prop_assert_eq!(etcd.len(), skein.len());
-    for (at, (etcd, skein)) in etcd.iter().zip(skein).enumerate() {
-        let of = sequence.get(at).map(|operation| format!("{operation:?}"));
-        let of = of.unwrap_or_else(|| format!("watch {}", at - sequence.len()));
+    for (index, (etcd, skein)) in etcd.iter().zip(skein).enumerate() {
+        let label = sequence
+            .get(index)
+            .map(|operation| format!("{operation:?}"));
+        let label = label.unwrap_or_else(|| format!("watch {}", index - sequence.len()));
         let alike = etcd == skein
-            || matches!(sequence.get(at), Some(Operation::Txn(_)))
-                && [etcd, skein].into_iter().all(|answer| is_misfit(answer))
-            || sequence.get(at).is_none() && was_compacted_away(etcd, skein);
-        prop_assert!(alike, "\n{of}\netcd:  {etcd}\nSkein: {skein}");
+            || matches!(sequence.get(index), Some(Operation::Txn(_)))
+                && [etcd, skein]
+                    .into_iter()
+                    .all(|response| is_state_mismatch(response))
+            || sequence.get(index).is_none() && was_compacted_away(etcd, skein);
+        prop_assert!(alike, "\n{label}\netcd:  {etcd}\nSkein: {skein}");
     }
     Ok(())
 }
@@ -76,22 +80,22 @@ fn compare(sequence: &[Operation], etcd: &[String], skein: &[String]) -> Result<
 /// Whether a transaction was refused because an operation of the branch that was taken does not fit the
 /// state. Where several do not, etcd 3.4 tells of puts before it tells of ranges; newer ones, and
 /// Skein, tell of the first.
-fn is_misfit(answer: &str) -> bool {
-    let told = [
+fn is_state_mismatch(response: &str) -> bool {
+    let errors = [
         "NotFound: etcdserver: requested lease not found",
         "InvalidArgument: etcdserver: key not found",
         "OutOfRange: etcdserver: mvcc: required revision is a future revision",
         "OutOfRange: etcdserver: mvcc: required revision has been compacted",
     ];
-    told.contains(&answer)
+    errors.contains(&response)
 }
 
 /// Whether etcd cancelled a watch that began in the past, because history was compacted before it
 /// looked: it does so every 100 ms. Skein looks at once. What etcd told until then must be alike.
 fn was_compacted_away(etcd: &str, skein: &str) -> bool {
-    let Some((told, end)) = etcd.split_once(" and then ") else {
+    let Some((events, end)) = etcd.split_once(" and then ") else {
         return false;
     };
     let compacted = end.contains("canceled: true") && !end.contains("compact_revision: 0");
-    compacted && skein.starts_with(told)
+    compacted && skein.starts_with(events)
 }

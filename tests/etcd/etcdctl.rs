@@ -10,7 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::harness::{Lines, Mesh, Node, Ran, Upstream, get, until, until_some};
+use crate::harness::{CommandOutput, Lines, Mesh, Node, Upstream, get, until, until_some};
 
 const LISTENER: &str =
     r#"{"schema":1,"kind":"Listener","name":"edge","bind":":8080","protocol":"http"}"#;
@@ -43,14 +43,14 @@ fn command(mesh: &Mesh, arguments: &[&str]) -> Command {
     command
 }
 
-pub(crate) fn etcdctl(mesh: &Mesh, arguments: &[&str]) -> Ran {
+pub(crate) fn etcdctl(mesh: &Mesh, arguments: &[&str]) -> CommandOutput {
     let mut command = command(mesh, arguments);
     command.stdin(Stdio::null());
     command.output().expect("etcdctl runs").into()
 }
 
 /// `etcdctl txn`: compares, then what to do if they hold, then what if not.
-fn txn(mesh: &Mesh, parts: [&str; 3], arguments: &[&str]) -> Ran {
+fn txn(mesh: &Mesh, parts: [&str; 3], arguments: &[&str]) -> CommandOutput {
     let mut command = command(mesh, &[&["txn"], arguments].concat());
     let pipes = command
         .stdin(Stdio::piped())
@@ -68,8 +68,8 @@ fn txn(mesh: &Mesh, parts: [&str; 3], arguments: &[&str]) -> Ran {
 }
 
 /// Its standard output, line by line.
-fn lines(ran: &Ran) -> Vec<&str> {
-    ran.stdout.lines().collect()
+fn lines(result: &CommandOutput) -> Vec<&str> {
+    result.stdout.lines().collect()
 }
 
 fn text(value: &Value) -> String {
@@ -159,16 +159,20 @@ fn compaction_forgets_and_says_so() {
     let compacted = etcdctl(&mesh, &["compaction", "3"]).ok();
     assert_eq!(compacted.stdout, "compacted revision 3\n");
     let past = etcdctl(&mesh, &["get", "a", "--rev", "2"]).exits(1);
-    let fault = "etcdserver: mvcc: required revision has been compacted";
-    assert!(past.stderr.contains(fault), "{}", past.stderr);
+    let error = "etcdserver: mvcc: required revision has been compacted";
+    assert!(past.stderr.contains(error), "{}", past.stderr);
     let again = etcdctl(&mesh, &["compaction", "2"]).exits(1);
-    assert!(again.stderr.contains(fault), "{}", again.stderr);
+    assert!(again.stderr.contains(error), "{}", again.stderr);
     let ahead = etcdctl(&mesh, &["compaction", "99"]).exits(1);
-    let fault = "etcdserver: mvcc: required revision is a future revision";
-    assert!(ahead.stderr.contains(fault), "{}", ahead.stderr);
+    let error = "etcdserver: mvcc: required revision is a future revision";
+    assert!(ahead.stderr.contains(error), "{}", ahead.stderr);
     let watch = etcdctl(&mesh, &["watch", "a", "--rev", "1"]);
-    let said = format!("{}{}", watch.stdout, watch.stderr);
-    assert!(said.contains("compacted"), "exit {}: {said}", watch.code);
+    let message = format!("{}{}", watch.stdout, watch.stderr);
+    assert!(
+        message.contains("compacted"),
+        "exit {}: {message}",
+        watch.code
+    );
     assert_eq!(lines(&etcdctl(&mesh, &["get", "a"]).ok()), ["a", "3"]);
 }
 
@@ -219,14 +223,14 @@ fn members_and_endpoints_are_told() {
         .ok()
         .json();
     let members = members["members"].as_array().expect("members");
-    let mut names: Vec<_> = members.iter().map(|one| one["name"].as_str()).collect();
+    let mut names: Vec<_> = members.iter().map(|item| item["name"].as_str()).collect();
     names.sort();
     assert_eq!(names, [Some("n1"), Some("n2"), Some("n3")]);
-    let urls = |at: usize| format!("http://{}", mesh.nodes[at].client());
+    let urls = |index: usize| format!("http://{}", mesh.nodes[index].client());
     assert!(
         members
             .iter()
-            .any(|one| one["clientURLs"] == json!([urls(0)])),
+            .any(|item| item["clientURLs"] == json!([urls(0)])),
         "{members:?}"
     );
     let table = etcdctl(&mesh, &["member", "list", "-w", "table"]).ok();
@@ -239,31 +243,32 @@ fn members_and_endpoints_are_told() {
         let status = etcdctl(&mesh, &arguments).ok().json();
         let endpoints = status.as_array().expect("endpoints");
         assert_eq!(endpoints.len(), 3, "{status}");
-        let leads = |one: &&Value| one["Status"]["leader"] == one["Status"]["header"]["member_id"];
+        let leads =
+            |item: &&Value| item["Status"]["leader"] == item["Status"]["header"]["member_id"];
         let leaders: Vec<&Value> = endpoints.iter().filter(leads).collect();
         assert_eq!(leaders.len(), 1, "{status}");
         let address = leaders[0]["Endpoint"].as_str().expect("an address");
         assert!(address.ends_with(&mesh.nodes[leader].client()), "{status}");
         let health = etcdctl(&mesh, &[&["endpoint", "health"], more].concat()).ok();
-        let said = format!("{}{}", health.stdout, health.stderr);
-        assert_eq!(said.matches("is healthy").count(), 3, "{said}");
+        let message = format!("{}{}", health.stdout, health.stderr);
+        assert_eq!(message.matches("is healthy").count(), 3, "{message}");
     }
 }
 
 /// The member's id as etcdctl writes it, and its role, as the node at `asked` knows it.
-fn member(mesh: &Mesh, asked: usize, name: &str) -> Option<(String, String)> {
-    let members = mesh.nodes[asked].skein(&["member", "list", "-o", "json"]);
+fn member(mesh: &Mesh, via: usize, name: &str) -> Option<(String, String)> {
+    let members = mesh.nodes[via].skein(&["member", "list", "-o", "json"]);
     let members = members.ok().json();
     let members = members["members"].as_array().expect("members").clone();
-    let member = members.into_iter().find(|one| one["name"] == name)?;
+    let member = members.into_iter().find(|item| item["name"] == name)?;
     let id = member["id"].as_str()?.trim_start_matches('0').to_owned();
     Some((id, member["role"].as_str()?.to_owned()))
 }
 
 #[track_caller]
-fn fails(ran: Ran, fault: &str) {
-    let ran = ran.exits(1);
-    assert!(ran.stderr.contains(fault), "{}", ran.stderr);
+fn fails(result: CommandOutput, error: &str) {
+    let result = result.exits(1);
+    assert!(result.stderr.contains(error), "{}", result.stderr);
 }
 
 #[test]
@@ -308,12 +313,12 @@ fn a_leader_is_chosen_and_removed_as_etcdctl_asks() {
     }
     let mesh = Mesh::start(3);
     let leader = mesh.leader();
-    let (next, asked) = (&mesh.nodes[(leader + 1) % 3], (leader + 2) % 3);
-    let (id, _) = member(&mesh, asked, &next.name).expect("a member");
+    let (next, via) = (&mesh.nodes[(leader + 1) % 3], (leader + 2) % 3);
+    let (id, _) = member(&mesh, via, &next.name).expect("a member");
     let moved = etcdctl(&mesh, &["move-leader", &id]).ok().stdout;
     assert!(moved.contains("Leadership transferred"), "{moved}");
     until("the chosen one leads", || {
-        member(&mesh, asked, &next.name).is_some_and(|(_, role)| role == "leader")
+        member(&mesh, via, &next.name).is_some_and(|(_, role)| role == "leader")
     });
     let removed = etcdctl(&mesh, &["member", "remove", &id]).ok().stdout;
     assert!(removed.contains("removed from cluster"), "{removed}");
@@ -326,12 +331,12 @@ fn a_leader_is_chosen_and_removed_as_etcdctl_asks() {
     until("the node knows that it was removed", || {
         let own = next.status_of(&next.name);
         own.is_some_and(|own| {
-            let fault = own["store_fault"].as_str().unwrap_or_default();
-            fault.contains("no longer a member")
+            let error = own["store_fault"].as_str().unwrap_or_default();
+            error.contains("no longer a member")
         })
     });
-    mesh.nodes[asked].skein(&["put", "still", "here"]).ok();
-    let back = member(&mesh, asked, &next.name);
+    mesh.nodes[via].skein(&["put", "still", "here"]).ok();
+    let back = member(&mesh, via, &next.name);
     assert_eq!(back, None, "it did not come back");
 }
 
@@ -343,12 +348,12 @@ fn invalid_config_is_refused_in_a_put_and_in_either_branch_of_a_txn() {
     let mesh = Mesh::start(3);
     let key = "/skein/config/default/VirtualHost/all";
     etcdctl(&mesh, &["put", "a", "1"]).ok();
-    let refused = |ran: Ran, fault: &str| {
-        let ran = ran.exits(1);
-        let said = &ran.stderr;
-        assert!(said.contains("InvalidArgument"), "{said}");
-        assert!(said.contains("skein: config refused: "), "{said}");
-        assert!(said.contains(fault), "{said}");
+    let refused = |result: CommandOutput, error: &str| {
+        let result = result.exits(1);
+        let message = &result.stderr;
+        assert!(message.contains("InvalidArgument"), "{message}");
+        assert!(message.contains("skein: config refused: "), "{message}");
+        assert!(message.contains(error), "{message}");
     };
     let unknown_field = HOST.replace("routes", "rutes");
     refused(etcdctl(&mesh, &["put", key, &unknown_field]), "rutes");
@@ -395,7 +400,7 @@ fn valid_config_comes_into_force_and_what_is_in_use_cannot_be_deleted() {
     etcdctl(&mesh, &["put", listener, LISTENER]).ok();
     for node in &mesh.nodes {
         until("every node proxies", || {
-            get(node.at(8080), "any", "/x").is_ok_and(|answer| answer.body == "one /x 0\n")
+            get(node.address(8080), "any", "/x").is_ok_and(|response| response.body == "one /x 0\n")
         });
         let revision = &node.status().expect("it answers")["config_revision"];
         assert_eq!(revision, 2, "one for each accepted change");
@@ -410,13 +415,13 @@ fn valid_config_comes_into_force_and_what_is_in_use_cannot_be_deleted() {
     assert_eq!(all.stdout, "3\n");
     for node in &mesh.nodes {
         until("the listener is gone", || {
-            get(node.at(8080), "any", "/").is_err()
+            get(node.address(8080), "any", "/").is_err()
         });
     }
 }
 
 /// The hexadecimal id in `lease ID granted with TTL(60s)`.
-fn lease_of(granted: &Ran) -> String {
+fn lease_of(granted: &CommandOutput) -> String {
     let words: Vec<&str> = granted.stdout.split(' ').collect();
     assert_eq!(
         (words[0], words[2]),
@@ -449,16 +454,16 @@ fn leases_are_granted_kept_told_and_revoked() {
         kept.stdout,
         format!("lease {lease} keepalived with TTL(60)\n")
     );
-    let told = run(&["lease", "timetolive", lease, "--keys"]);
+    let output = run(&["lease", "timetolive", lease, "--keys"]);
     assert!(
-        told.stdout.contains("granted with TTL(60s), remaining("),
+        output.stdout.contains("granted with TTL(60s), remaining("),
         "{}",
-        told.stdout
+        output.stdout
     );
     assert!(
-        told.stdout.ends_with("attached keys([a b])\n"),
+        output.stdout.ends_with("attached keys([a b])\n"),
         "{}",
-        told.stdout
+        output.stdout
     );
     let got = run(&["get", "a", "-w", "json"]).json();
     let id = u64::from_str_radix(lease, 16).expect("hexadecimal");
@@ -472,10 +477,10 @@ fn leases_are_granted_kept_told_and_revoked() {
     let gone = run(&["lease", "timetolive", lease]);
     assert_eq!(gone.stdout, format!("lease {lease} already expired\n"));
     let again = etcdctl(&mesh, &["lease", "revoke", lease]).exits(1);
-    let fault = "etcdserver: requested lease not found";
-    assert!(again.stderr.contains(fault), "{}", again.stderr);
+    let error = "etcdserver: requested lease not found";
+    assert!(again.stderr.contains(error), "{}", again.stderr);
     let put = etcdctl(&mesh, &["put", "a", "1", "--lease", lease]).exits(1);
-    assert!(put.stderr.contains(fault), "{}", put.stderr);
+    assert!(put.stderr.contains(error), "{}", put.stderr);
 }
 
 #[test]

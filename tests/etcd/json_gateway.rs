@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::{self, Answer, Mesh, Node, until};
+use crate::harness::{self, Mesh, Node, Response, until};
 
-fn post(node: &Node, path: &str, body: &Value) -> Answer {
+fn post(node: &Node, path: &str, body: &Value) -> Response {
     let body = body.to_string();
     let request = format!(
         "POST {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
         body.len()
     );
-    harness::request(node.at(2379), &request).expect("an answer")
+    harness::request(node.address(2379), &request).expect("an answer")
 }
 
-fn told(answer: &Answer) -> Value {
-    serde_json::from_str(&answer.body)
-        .unwrap_or_else(|fault| panic!("{fault} in {:?}", answer.body))
+fn json_body(response: &Response) -> Value {
+    serde_json::from_str(&response.body)
+        .unwrap_or_else(|error| panic!("{error} in {:?}", response.body))
 }
 
 /// Some node that does not lead.
@@ -28,7 +28,7 @@ fn follower(mesh: &Mesh) -> &Node {
     let nodes = status["nodes"].as_array().expect("nodes");
     let follows = |node: &&Node| {
         let mut nodes = nodes.iter();
-        nodes.any(|one| one["name"] == node.name.as_str() && one["role"] == "follower")
+        nodes.any(|item| item["name"] == node.name.as_str() && item["role"] == "follower")
     };
     mesh.nodes.iter().find(follows).expect("a follower")
 }
@@ -37,7 +37,7 @@ fn follower(mesh: &Mesh) -> &Node {
 fn a_follower_serves_keys_and_watches_in_json() {
     let mesh = Mesh::start(3);
     let node = follower(&mesh);
-    let mut watching = TcpStream::connect(node.at(2379)).expect("connected");
+    let mut watching = TcpStream::connect(node.address(2379)).expect("connected");
     watching
         .set_read_timeout(Some(Duration::from_secs(30)))
         .expect("set");
@@ -70,10 +70,10 @@ fn a_follower_serves_keys_and_watches_in_json() {
     let event = &line()["result"]["events"][0];
     assert_eq!(
         (&event["kv"]["value"], &event["kv"]["mod_revision"]),
-        (&json!("YmFy"), &told(&put)["header"]["revision"])
+        (&json!("YmFy"), &json_body(&put)["header"]["revision"])
     );
     for node in &mesh.nodes {
-        let found = told(&post(node, "/v3/kv/range", &json!({ "key": "Zm9v" })));
+        let found = json_body(&post(node, "/v3/kv/range", &json!({ "key": "Zm9v" })));
         assert_eq!(found["kvs"][0]["value"], "YmFy", "at {}", node.name);
     }
     let key = json!({ "key": "Zm9v" });
@@ -81,7 +81,7 @@ fn a_follower_serves_keys_and_watches_in_json() {
         "compare": [{ "key": "Zm9v", "target": "VALUE", "result": "EQUAL", "value": "YmFy" }],
         "success": [{ "request_delete_range": key }],
     });
-    let done = told(&post(node, "/v3/kv/txn", &txn));
+    let done = json_body(&post(node, "/v3/kv/txn", &txn));
     assert_eq!(
         done["responses"][0]["response_delete_range"]["deleted"],
         "1"
@@ -98,14 +98,14 @@ fn a_follower_serves_keys_and_watches_in_json() {
     let text = "etcdserver: mvcc: required revision has been compacted";
     assert_eq!(past.status, 400);
     assert_eq!(
-        told(&past),
+        json_body(&past),
         json!({ "error": text, "code": 11, "message": text })
     );
 
     let refused = json!({ "key": "L3NrZWluL2NvbmZpZy94", "value": "eA==" });
     let refused = post(node, "/v3/kv/put", &refused);
     assert_eq!(refused.status, 400);
-    let text = told(&refused)["message"].to_string();
+    let text = json_body(&refused)["message"].to_string();
     assert!(text.contains("skein: config refused"), "{text}");
 }
 
@@ -113,7 +113,7 @@ fn a_follower_serves_keys_and_watches_in_json() {
 fn the_pages_tell_the_nodes_health_and_metrics_and_garbage_hurts_nobody() {
     let mut mesh = Mesh::start(3);
     for node in &mesh.nodes {
-        let metrics = harness::get(node.at(2379), "x", "/metrics").expect("metrics");
+        let metrics = harness::get(node.address(2379), "x", "/metrics").expect("metrics");
         assert!(
             metrics.body.contains("skein_raft_has_quorum 1"),
             "{}",
@@ -124,7 +124,7 @@ fn the_pages_tell_the_nodes_health_and_metrics_and_garbage_hurts_nobody() {
         assert!(metrics.body.ends_with("# EOF\n"));
         let kind = metrics.header("content-type").expect("a content type");
         assert!(kind.starts_with("text/plain; version=0.0.4"), "{kind}");
-        let ready = harness::get(node.at(2379), "x", "/readyz").expect("readiness");
+        let ready = harness::get(node.address(2379), "x", "/readyz").expect("readiness");
         assert_eq!((ready.status, ready.body.as_str()), (200, "ok\n"));
     }
     for garbage in [
@@ -132,7 +132,7 @@ fn the_pages_tell_the_nodes_health_and_metrics_and_garbage_hurts_nobody() {
         b"\r\n\r\n\r\n",
         b"PRI * HTTP/2.0\r\n\r\nno",
     ] {
-        let _ = harness::send_raw(mesh.nodes[0].at(2379), garbage);
+        let _ = harness::send_raw(mesh.nodes[0].address(2379), garbage);
     }
     mesh.nodes[0].skein(&["put", "a", "1"]).ok();
     let [_, second, third] = &mut mesh.nodes[..] else {
@@ -141,9 +141,9 @@ fn the_pages_tell_the_nodes_health_and_metrics_and_garbage_hurts_nobody() {
     second.kill();
     third.kill();
     until("the last node says that there is no leader", || {
-        let health = harness::get(mesh.nodes[0].at(2379), "x", "/health");
-        health.is_ok_and(|health| health.status == 503 && told(&health)["health"] == "false")
+        let health = harness::get(mesh.nodes[0].address(2379), "x", "/health");
+        health.is_ok_and(|health| health.status == 503 && json_body(&health)["health"] == "false")
     });
-    let alive = harness::get(mesh.nodes[0].at(2379), "x", "/livez").expect("liveness");
+    let alive = harness::get(mesh.nodes[0].address(2379), "x", "/livez").expect("liveness");
     assert_eq!(alive.status, 200);
 }

@@ -78,9 +78,9 @@ impl Authority {
         let certificate = parameters
             .signed_by(&key, &self.issuer)
             .expect("a certificate");
-        let folder = self.pem.parent().expect("a folder");
+        let directory = self.pem.parent().expect("a folder");
         let write = |ending: &str, text: String| {
-            let path = folder.join(format!("{name}.{ending}"));
+            let path = directory.join(format!("{name}.{ending}"));
             std::fs::write(&path, text).expect("written");
             path.to_str().expect("UTF-8").to_owned()
         };

@@ -19,7 +19,7 @@ const NXDOMAIN: u8 = 3;
 
 /// How a server behaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Mood {
+pub enum DnsBehavior {
     /// It answers.
     #[default]
     Good,
@@ -42,7 +42,7 @@ struct Zone {
     /// By name, without a dot at its end: the type and the data of each record.
     records: BTreeMap<String, Vec<(u16, Vec<u8>)>>,
     ttl: u32,
-    mood: Mood,
+    behavior: DnsBehavior,
     /// It says that it cannot, to questions for these.
     failing: BTreeSet<String>,
     questions: usize,
@@ -77,8 +77,8 @@ impl DnsServer {
         thread::spawn(move || {
             let mut question = [0; 512];
             while let Ok((length, from)) = udp.recv_from(&mut question) {
-                if let Some(answer) = lock(&known).answer(&question[..length], true) {
-                    let _ = udp.send_to(&answer, from);
+                if let Some(response) = lock(&known).response(&question[..length], true) {
+                    let _ = udp.send_to(&response, from);
                 }
             }
         });
@@ -91,11 +91,11 @@ impl DnsServer {
                     if stream.read_exact(&mut question).is_err() {
                         break;
                     }
-                    let Some(answer) = lock(&known).answer(&question, false) else {
+                    let Some(response) = lock(&known).response(&question, false) else {
                         break;
                     };
-                    let length = u16::try_from(answer.len()).unwrap().to_be_bytes();
-                    let _ = stream.write_all(&[&length[..], &answer].concat());
+                    let length = u16::try_from(response.len()).unwrap().to_be_bytes();
+                    let _ = stream.write_all(&[&length[..], &response].concat());
                 }
             }
         });
@@ -129,8 +129,8 @@ impl DnsServer {
     }
 
     /// From now on it behaves like that.
-    pub fn be(&self, mood: Mood) {
-        lock(&self.zone).mood = mood;
+    pub fn set_behavior(&self, behavior: DnsBehavior) {
+        lock(&self.zone).behavior = behavior;
     }
 
     /// From now on it says that it cannot, to whoever asks for this name.
@@ -158,33 +158,36 @@ fn encoded(name: &str) -> Vec<u8> {
 }
 
 impl Zone {
-    fn answer(&mut self, question: &[u8], is_udp: bool) -> Option<Vec<u8>> {
+    fn response(&mut self, question: &[u8], is_udp: bool) -> Option<Vec<u8>> {
         self.questions += 1;
-        let (mut name, mut at) = (Vec::new(), 12);
-        while question[at] > 0 {
-            let end = at + 1 + usize::from(question[at]);
-            name.push(String::from_utf8_lossy(&question[at + 1..end]).to_lowercase());
-            at = end;
+        let (mut name, mut index) = (Vec::new(), 12);
+        while question[index] > 0 {
+            let end = index + 1 + usize::from(question[index]);
+            name.push(String::from_utf8_lossy(&question[index + 1..end]).to_lowercase());
+            index = end;
         }
-        let asked = u16::from_be_bytes([question[at + 1], question[at + 2]]);
+        let query_type = u16::from_be_bytes([question[index + 1], question[index + 2]]);
         let name = name.join(".");
         let known = self.records.get(&name);
-        let records = known.into_iter().flatten().filter(|(of, _)| *of == asked);
+        let records = known
+            .into_iter()
+            .flatten()
+            .filter(|(record_type, _)| *record_type == query_type);
         let mut records: Vec<_> = records.collect();
         // As servers do that share load: another one is the first each time.
         if !records.is_empty() {
             let turn = self.questions % records.len();
             records.rotate_left(turn);
         }
-        let fails = match self.mood {
-            Mood::Silent => return None,
-            Mood::Garbage => return Some(vec![0xff; 64]),
-            Mood::Failing => true,
-            Mood::FailingForIpv6 => asked == AAAA,
-            Mood::FailingForIpv4 => asked == A,
-            Mood::Good | Mood::Truncating => self.failing.contains(&name),
+        let fails = match self.behavior {
+            DnsBehavior::Silent => return None,
+            DnsBehavior::Garbage => return Some(vec![0xff; 64]),
+            DnsBehavior::Failing => true,
+            DnsBehavior::FailingForIpv6 => query_type == AAAA,
+            DnsBehavior::FailingForIpv4 => query_type == A,
+            DnsBehavior::Good | DnsBehavior::Truncating => self.failing.contains(&name),
         };
-        let truncates = self.mood == Mood::Truncating && is_udp;
+        let truncates = self.behavior == DnsBehavior::Truncating && is_udp;
         let code = match known {
             _ if fails => SERVFAIL,
             None => NXDOMAIN,
@@ -193,20 +196,20 @@ impl Zone {
         if fails || truncates {
             records.clear();
         }
-        let mut answer = question[..2].to_vec();
+        let mut response = question[..2].to_vec();
         // An answer, to a question that asked for recursion, which there is.
-        answer.extend([0x81 | u8::from(truncates) << 1, 0x80 | code, 0, 1]);
-        answer.extend((records.len() as u16).to_be_bytes());
-        answer.extend([0; 4]);
-        answer.extend(&question[12..at + 5]);
-        for (of, data) in records {
-            answer.extend([0xc0, 12]);
-            answer.extend(of.to_be_bytes());
-            answer.extend([0, 1]);
-            answer.extend(self.ttl.to_be_bytes());
-            answer.extend((data.len() as u16).to_be_bytes());
-            answer.extend(data);
+        response.extend([0x81 | u8::from(truncates) << 1, 0x80 | code, 0, 1]);
+        response.extend((records.len() as u16).to_be_bytes());
+        response.extend([0; 4]);
+        response.extend(&question[12..index + 5]);
+        for (record_type, data) in records {
+            response.extend([0xc0, 12]);
+            response.extend(record_type.to_be_bytes());
+            response.extend([0, 1]);
+            response.extend(self.ttl.to_be_bytes());
+            response.extend((data.len() as u16).to_be_bytes());
+            response.extend(data);
         }
-        Some(answer)
+        Some(response)
     }
 }

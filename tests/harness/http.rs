@@ -9,7 +9,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A whole answer.
 #[derive(Debug, Clone)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     /// The status code.
     pub(crate) status: u16,
     /// The head, as it came.
@@ -18,7 +18,7 @@ pub(crate) struct Answer {
     pub(crate) body: String,
 }
 
-impl Answer {
+impl Response {
     /// The value of a header.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.head.lines().skip(1).find_map(|line| {
@@ -28,7 +28,7 @@ impl Answer {
     }
 
     /// Whether the server lets the connection stand.
-    pub(crate) fn is_kept(&self) -> bool {
+    pub(crate) fn is_keep_alive(&self) -> bool {
         !self
             .header("connection")
             .is_some_and(|value| value.eq_ignore_ascii_case("close"))
@@ -40,7 +40,7 @@ pub(crate) struct Connection {
     stream: TcpStream,
     reader: BufReader<TcpStream>,
     /// Nothing has come since something was sent.
-    unanswered: bool,
+    awaiting_response: bool,
 }
 
 impl Connection {
@@ -53,58 +53,58 @@ impl Connection {
         Ok(Self {
             stream,
             reader,
-            unanswered: true,
+            awaiting_response: true,
         })
     }
 
     /// `GET path`, and its answer; the connection stands if both sides want that.
-    pub(crate) fn get(&mut self, host: &str, path: &str) -> io::Result<Answer> {
+    pub(crate) fn get(&mut self, host: &str, path: &str) -> io::Result<Response> {
         self.send(format!("GET {path} HTTP/1.1\r\nhost: {host}\r\n\r\n").as_bytes())?;
-        self.answer()
+        self.read_response()
     }
 
     /// Sends these bytes.
     pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.unanswered = true;
+        self.awaiting_response = true;
         self.stream.write_all(bytes)
     }
 
     /// Whether nothing has come since something was sent.
-    pub(crate) fn is_unanswered(&self) -> bool {
-        self.unanswered
+    pub(crate) fn is_awaiting_response(&self) -> bool {
+        self.awaiting_response
     }
 
     /// Reads one answer, whose body must have a length.
-    pub(crate) fn answer(&mut self) -> io::Result<Answer> {
+    pub(crate) fn read_response(&mut self) -> io::Result<Response> {
         let mut head = String::new();
-        self.unanswered = self.reader.fill_buf()?.is_empty();
+        self.awaiting_response = self.reader.fill_buf()?.is_empty();
         while !head.ends_with("\r\n\r\n") {
             if self.reader.read_line(&mut head)? == 0 {
-                let fault = format!("the connection ended after `{head}`");
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, fault));
+                let error = format!("the connection ended after `{head}`");
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, error));
             }
         }
         let head = head.trim_end().to_owned();
         let status = head.split(' ').nth(1).and_then(|code| code.parse().ok());
         let status = status.ok_or_else(|| io::Error::other(format!("no status in {head:?}")))?;
-        let mut answer = Answer {
+        let mut response = Response {
             status,
             head,
             body: String::new(),
         };
-        let length = answer.header("content-length");
+        let length = response.header("content-length");
         let length: usize = length
             .and_then(|length| length.parse().ok())
-            .ok_or_else(|| io::Error::other(format!("no length in {}", answer.head)))?;
+            .ok_or_else(|| io::Error::other(format!("no length in {}", response.head)))?;
         let mut body = vec![0; length];
         self.reader.read_exact(&mut body)?;
-        answer.body = String::from_utf8_lossy(&body).into_owned();
-        Ok(answer)
+        response.body = String::from_utf8_lossy(&body).into_owned();
+        Ok(response)
     }
 }
 
 /// `GET path` on a connection of its own.
-pub(crate) fn get(address: SocketAddr, host: &str, path: &str) -> io::Result<Answer> {
+pub(crate) fn get(address: SocketAddr, host: &str, path: &str) -> io::Result<Response> {
     request(
         address,
         &format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n"),
@@ -112,7 +112,7 @@ pub(crate) fn get(address: SocketAddr, host: &str, path: &str) -> io::Result<Ans
 }
 
 /// Sends these bytes and reads one answer, up to the end of the connection.
-pub(crate) fn request(address: SocketAddr, bytes: &str) -> io::Result<Answer> {
+pub(crate) fn request(address: SocketAddr, bytes: &str) -> io::Result<Response> {
     let raw = send_raw(address, bytes.as_bytes())?;
     let text = String::from_utf8_lossy(&raw).into_owned();
     let (head, body) = text
@@ -131,7 +131,7 @@ pub(crate) fn request(address: SocketAddr, bytes: &str) -> io::Result<Answer> {
     } else {
         body.to_owned()
     };
-    Ok(Answer {
+    Ok(Response {
         status,
         head: head.to_owned(),
         body,
@@ -147,8 +147,8 @@ pub(crate) fn send_raw(address: SocketAddr, bytes: &[u8]) -> io::Result<Vec<u8>>
     match stream.read_to_end(&mut all) {
         Ok(_) => Ok(all),
         // A server that closes with our bytes unread resets; what it said counts.
-        Err(fault) if fault.kind() == io::ErrorKind::ConnectionReset && !all.is_empty() => Ok(all),
-        Err(fault) => Err(fault),
+        Err(error) if error.kind() == io::ErrorKind::ConnectionReset && !all.is_empty() => Ok(all),
+        Err(error) => Err(error),
     }
 }
 

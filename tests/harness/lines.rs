@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 
-use super::PATIENCE;
+use super::WAIT_TIMEOUT;
 
 /// A running command and the lines that it has written.
 pub(crate) struct Lines {
@@ -32,9 +32,9 @@ impl Lines {
     /// The next line; waits for it.
     #[track_caller]
     pub(crate) fn next(&self) -> String {
-        match self.lines.recv_timeout(PATIENCE) {
+        match self.lines.recv_timeout(WAIT_TIMEOUT) {
             Ok(line) => line,
-            Err(RecvTimeoutError::Timeout) => panic!("no line after {PATIENCE:?}"),
+            Err(RecvTimeoutError::Timeout) => panic!("no line after {WAIT_TIMEOUT:?}"),
             Err(RecvTimeoutError::Disconnected) => panic!("the command ended"),
         }
     }
@@ -49,9 +49,11 @@ impl Lines {
     pub(crate) fn rest(&self) -> Vec<String> {
         let mut rest = Vec::new();
         loop {
-            match self.lines.recv_timeout(PATIENCE) {
+            match self.lines.recv_timeout(WAIT_TIMEOUT) {
                 Ok(line) => rest.push(line),
-                Err(RecvTimeoutError::Timeout) => panic!("it goes on after {PATIENCE:?}: {rest:?}"),
+                Err(RecvTimeoutError::Timeout) => {
+                    panic!("it goes on after {WAIT_TIMEOUT:?}: {rest:?}")
+                }
                 Err(RecvTimeoutError::Disconnected) => return rest,
             }
         }

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::skein::{self, Ran};
-use super::{PATIENCE, Subnet, until, until_some};
+use super::skein::{self, CommandOutput};
+use super::{Subnet, WAIT_TIMEOUT, until, until_some};
 
 /// Done once: what the compiler has just written goes to the disk before any node waits for that.
 static BUILT: Once = Once::new();
@@ -69,8 +69,8 @@ impl Mesh {
             .map(|n| subnet.ip(u8::try_from(n).expect("few nodes")).into())
             .collect();
         let seeds: Vec<String> = ips.iter().map(|ip| format!("{ip}:7946")).collect();
-        let nodes = ips.iter().enumerate().map(|(at, &ip)| {
-            let mut node = Node::new(&format!("n{}", at + 1), ip, dir.path());
+        let nodes = ips.iter().enumerate().map(|(index, &ip)| {
+            let mut node = Node::new(&format!("n{}", index + 1), ip, dir.path());
             node.arguments
                 .extend(["--gossip-key-file".into(), key.display().to_string()]);
             if count > 1 {
@@ -96,7 +96,7 @@ impl Mesh {
         let count = self.running().count();
         let formed = |status: Option<Value>| {
             status.is_some_and(|status| {
-                status["has_quorum"] == true && living(&status).len() == count
+                status["has_quorum"] == true && live_nodes(&status).len() == count
             })
         };
         until("the running nodes form one mesh", || {
@@ -114,7 +114,7 @@ impl Mesh {
     }
 
     /// Runs a `skein` command against the whole mesh.
-    pub(crate) fn skein(&self, arguments: &[&str]) -> Ran {
+    pub(crate) fn skein(&self, arguments: &[&str]) -> CommandOutput {
         let endpoints = self.endpoints();
         let tls: Vec<&str> = self.nodes[0].tls.iter().map(String::as_str).collect();
         skein::skein(&[arguments, &tls, &["--endpoints", &endpoints]].concat())
@@ -122,12 +122,12 @@ impl Mesh {
 
     /// Applies this YAML and waits until it is in force on all living nodes.
     #[track_caller]
-    pub(crate) fn apply(&self, yaml: &str) -> Ran {
+    pub(crate) fn apply(&self, yaml: &str) -> CommandOutput {
         self.try_apply(yaml, &["--wait"]).ok()
     }
 
     /// Applies this YAML with more arguments.
-    pub(crate) fn try_apply(&self, yaml: &str, arguments: &[&str]) -> Ran {
+    pub(crate) fn try_apply(&self, yaml: &str, arguments: &[&str]) -> CommandOutput {
         let file = tempfile::Builder::new()
             .suffix(".yaml")
             .tempfile_in(self.dir.path());
@@ -138,14 +138,14 @@ impl Mesh {
     }
 
     /// Runs `skein` against the whole mesh with `input` on its standard input.
-    pub(crate) fn skein_with_input(&self, arguments: &[&str], input: &[u8]) -> Ran {
+    pub(crate) fn skein_with_input(&self, arguments: &[&str], input: &[u8]) -> CommandOutput {
         let endpoints = self.endpoints();
         skein::skein_with_input(&[arguments, &["--endpoints", &endpoints]].concat(), input)
     }
 
     /// The addresses of the proxies of all nodes at this port.
-    pub(crate) fn at(&self, port: u16) -> Vec<SocketAddr> {
-        self.nodes.iter().map(|node| node.at(port)).collect()
+    pub(crate) fn addresses(&self, port: u16) -> Vec<SocketAddr> {
+        self.nodes.iter().map(|node| node.address(port)).collect()
     }
 
     /// The nodes that run.
@@ -159,9 +159,9 @@ impl Mesh {
         until("all running nodes are SYNCED at one revision", || {
             self.running().all(|node| {
                 node.overview().is_some_and(|status| {
-                    let living = living(&status);
-                    living.len() == count
-                        && living.iter().all(|node| {
+                    let live = live_nodes(&status);
+                    live.len() == count
+                        && live.iter().all(|node| {
                             node["state"] == "SYNCED"
                                 && node["config_revision"] == status["config_revision"]
                         })
@@ -217,14 +217,14 @@ impl Node {
     /// Adds arguments for the next start.
     pub(crate) fn with(mut self, arguments: &[&str]) -> Self {
         self.arguments
-            .extend(arguments.iter().map(|&one| one.to_owned()));
+            .extend(arguments.iter().map(|&argument| argument.to_owned()));
         self
     }
 
     /// Gives a flag another value for the next start.
     pub(crate) fn set(mut self, flag: &str, value: &str) -> Self {
-        let at = self.arguments.iter().position(|one| one == flag);
-        self.arguments[at.expect("a flag that it has") + 1] = value.to_owned();
+        let index = self.arguments.iter().position(|argument| argument == flag);
+        self.arguments[index.expect("a flag that it has") + 1] = value.to_owned();
         self
     }
 
@@ -235,8 +235,8 @@ impl Node {
     }
 
     /// Starts it as another build of the product.
-    pub(crate) fn start_as(&mut self, program: &Path) {
-        self.start_by(skein::command_of(program));
+    pub(crate) fn start_as(&mut self, binary: &Path) {
+        self.start_by(skein::command_of(binary));
     }
 
     /// Starts it through a shell that runs `before` first, such as a limit or a trap.
@@ -251,18 +251,18 @@ impl Node {
             "cp -a {data} {data}.copy && mount -t tmpfs -o size={SMALL_DISK} small {data} && \
              cp -a {data}.copy/. {data} && cd {data} && {before}; cd / && {EXEC}"
         );
-        let mut apart = Command::new("unshare");
-        apart.arg("--mount");
+        let mut unshare = Command::new("unshare");
+        unshare.arg("--mount");
         if !rustix::process::geteuid().is_root() {
-            apart.arg("--map-root-user");
+            unshare.arg("--map-root-user");
         }
-        apart.arg("sh");
-        self.start_in(apart, &script);
+        unshare.arg("sh");
+        self.start_in(unshare, &script);
     }
 
     fn start_in(&mut self, mut shell: Command, script: &str) {
-        let program = skein::command();
-        shell.args(["-c", script]).arg(program.get_program());
+        let binary = skein::command();
+        shell.args(["-c", script]).arg(binary.get_program());
         shell.env_remove("SKEIN_LOG").stdin(Stdio::null());
         self.start_by(shell);
     }
@@ -274,14 +274,14 @@ impl Node {
     }
 
     /// Runs a shell command there, as the node sees it.
-    pub(crate) fn on_its_disk(&self, command: &str) {
-        let mut within = Command::new("nsenter");
-        within.args(["--mount", "--target", &self.pid().to_string()]);
+    pub(crate) fn run_on_disk(&self, command: &str) {
+        let mut nsenter = Command::new("nsenter");
+        nsenter.args(["--mount", "--target", &self.pid().to_string()]);
         if !rustix::process::geteuid().is_root() {
-            within.args(["--user", "--preserve-credentials"]);
+            nsenter.args(["--user", "--preserve-credentials"]);
         }
         let script = format!("cd {} && {command}", self.data.display());
-        let done = within.args(["sh", "-c", &script]).status();
+        let done = nsenter.args(["sh", "-c", &script]).status();
         assert!(done.expect("nsenter runs").success(), "{script}");
     }
 
@@ -305,12 +305,12 @@ impl Node {
 
     /// Runs it to an end that should come by itself, such as a refusal to start; killed when it
     /// does not come.
-    pub(crate) fn run_to_end(&self) -> Ran {
+    pub(crate) fn run_to_exit(&self) -> CommandOutput {
         let mut command = skein::command();
         command.arg("node").args(&self.arguments);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("skein runs");
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while child.try_wait().expect("asked").is_none() {
             if Instant::now() > deadline {
                 child.kill().expect("killed");
@@ -357,7 +357,7 @@ impl Node {
     }
 
     /// An address of its proxy.
-    pub(crate) fn at(&self, port: u16) -> SocketAddr {
+    pub(crate) fn address(&self, port: u16) -> SocketAddr {
         (self.ip, port).into()
     }
 
@@ -372,15 +372,15 @@ impl Node {
     }
 
     /// Runs a `skein` command against this node alone.
-    pub(crate) fn skein(&self, arguments: &[&str]) -> Ran {
+    pub(crate) fn skein(&self, arguments: &[&str]) -> CommandOutput {
         let tls: Vec<&str> = self.tls.iter().map(String::as_str).collect();
         skein::skein(&[arguments, &tls, &["--endpoints", &self.client()]].concat())
     }
 
     /// What it says of all nodes; `None` while it does not answer.
     pub(crate) fn status(&self) -> Option<Value> {
-        let ran = self.skein(&["status", "-o", "json", "--timeout", "2s"]);
-        (ran.code == 0).then(|| ran.json())
+        let result = self.skein(&["status", "-o", "json", "--timeout", "2s"]);
+        (result.code == 0).then(|| result.json())
     }
 
     /// The same from its admin address: a request and no process, for whoever asks again and again.
@@ -398,17 +398,17 @@ impl Node {
 
     /// Whether it thinks this endpoint, to which `url` may go, `healthy`, `unhealthy` or `unknown`.
     pub(crate) fn verdict(&self, url: &str, endpoint: SocketAddr) -> Option<String> {
-        let ran = self.skein(&["explain", url, "-o", "json", "--timeout", "2s"]);
-        let explained = (ran.code == 0).then(|| ran.json())?;
+        let result = self.skein(&["explain", url, "-o", "json", "--timeout", "2s"]);
+        let explained = (result.code == 0).then(|| result.json())?;
         let targets = explained["chosen"]["targets"].as_array()?.iter();
         let mut endpoints = targets.flat_map(|target| target["endpoints"].as_array().unwrap());
-        let found = endpoints.find(|one| one["address"] == endpoint.to_string())?;
+        let found = endpoints.find(|candidate| candidate["address"] == endpoint.to_string())?;
         Some(found["health"]["verdict"].as_str()?.to_owned())
     }
 
     /// The sum of its samples of a metric whose line starts with `start`.
     pub(crate) fn metric(&self, start: &str) -> f64 {
-        let page = self.admin("/metrics").map(|answer| answer.body);
+        let page = self.admin("/metrics").map(|response| response.body);
         let page = page.unwrap_or_default();
         let samples = page.lines().filter(|line| line.starts_with(start));
         let values = samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
@@ -416,8 +416,8 @@ impl Node {
     }
 
     /// Its admin page.
-    pub(crate) fn admin(&self, path: &str) -> Option<super::Answer> {
-        super::get(self.at(9901), "admin", path).ok()
+    pub(crate) fn admin(&self, path: &str) -> Option<super::Response> {
+        super::get(self.address(9901), "admin", path).ok()
     }
 }
 
@@ -436,7 +436,7 @@ impl Drop for Node {
 }
 
 /// The nodes of a status that are not DOWN.
-pub(crate) fn living(status: &Value) -> Vec<&Value> {
+pub(crate) fn live_nodes(status: &Value) -> Vec<&Value> {
     let nodes = status["nodes"].as_array().expect("nodes");
     nodes
         .iter()

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 /// What a command did.
-pub(crate) struct Ran {
+pub(crate) struct CommandOutput {
     /// Its exit code.
     pub(crate) code: i32,
     /// What it said on stdout.
@@ -14,11 +14,11 @@ pub(crate) struct Ran {
     pub(crate) stderr: String,
 }
 
-impl Ran {
+impl CommandOutput {
     /// Its stdout as JSON.
     pub(crate) fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.stdout)
-            .unwrap_or_else(|fault| panic!("{fault} in `{}`, stderr: {}", self.stdout, self.stderr))
+            .unwrap_or_else(|error| panic!("{error} in `{}`, stderr: {}", self.stdout, self.stderr))
     }
 
     /// Itself, if it exited with 0.
@@ -39,7 +39,7 @@ impl Ran {
     }
 }
 
-impl From<Output> for Ran {
+impl From<Output> for CommandOutput {
     fn from(output: Output) -> Self {
         Self {
             code: output.status.code().unwrap_or(-1),
@@ -55,8 +55,8 @@ pub(crate) fn command() -> Command {
 }
 
 /// The same for another build of it.
-pub(crate) fn command_of(program: &Path) -> Command {
-    let mut command = Command::new(program);
+pub(crate) fn command_of(binary: &Path) -> Command {
+    let mut command = Command::new(binary);
     command
         .env_remove("SKEIN_ENDPOINTS")
         .env_remove("SKEIN_CACERT")
@@ -73,7 +73,7 @@ pub(crate) fn command_of(program: &Path) -> Command {
 }
 
 /// Runs `skein` with these arguments to its end.
-pub(crate) fn skein(arguments: &[&str]) -> Ran {
+pub(crate) fn skein(arguments: &[&str]) -> CommandOutput {
     command()
         .args(arguments)
         .output()
@@ -82,7 +82,7 @@ pub(crate) fn skein(arguments: &[&str]) -> Ran {
 }
 
 /// Runs `skein` with `input` on its standard input.
-pub(crate) fn skein_with_input(arguments: &[&str], input: &[u8]) -> Ran {
+pub(crate) fn skein_with_input(arguments: &[&str], input: &[u8]) -> CommandOutput {
     let child = command()
         .args(arguments)
         .stdin(Stdio::piped())

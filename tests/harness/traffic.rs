@@ -19,18 +19,18 @@ use super::{Connection, until};
 /// So many requests use one connection; then a new one is made.
 const REQUESTS_PER_CONNECTION: usize = 10;
 /// So many are sent at a time over HTTP/2.
-const AT_ONCE: usize = 4;
+const CONCURRENCY: usize = 4;
 /// The pause between two requests: steady, but the machine is shared.
 const PAUSE: Duration = Duration::from_millis(3);
 /// A drain closes a connection that is idle for so long.
 pub(crate) const DRAIN_IDLE: Duration = Duration::from_secs(1);
 /// So many failures are told one by one.
-const FAILURES_TOLD: usize = 20;
+const FAILURES_LISTED: usize = 20;
 
 /// One sender for each address, until [`Traffic::stop`].
 pub(crate) struct Traffic {
     stop: Arc<AtomicBool>,
-    answers: Arc<AtomicUsize>,
+    responses: Arc<AtomicUsize>,
     senders: Vec<JoinHandle<Tally>>,
 }
 
@@ -50,68 +50,73 @@ struct Sender {
     address: SocketAddr,
     host: String,
     /// Whoever is asked may go and come back: what it never took up is asked again.
-    may_go: bool,
+    may_restart: bool,
     stop: Arc<AtomicBool>,
-    answers: Arc<AtomicUsize>,
+    responses: Arc<AtomicUsize>,
 }
 
 /// The end of one request.
-enum End {
+enum Outcome {
     /// A whole answer.
-    Answer { status: u16, body: String },
+    Response { status: u16, body: String },
     /// Nothing of an answer came, and the request may be sent again.
-    Nothing(String),
+    Unprocessed(String),
     /// An answer that began and was cut, or none where there has to be one.
-    Cut(String),
+    Truncated(String),
 }
 
 impl Traffic {
     /// Sends `GET /` for `host` to each of `addresses`, over connections that are kept for a while.
     pub(crate) fn start(addresses: &[SocketAddr], host: &str) -> Self {
-        Self::by(addresses, host, false, Sender::send)
+        Self::spawn(addresses, host, false, Sender::send)
     }
 
     /// The same over HTTP/2, several requests at a time.
     pub(crate) fn start_http2(addresses: &[SocketAddr], host: &str) -> Self {
-        Self::by(addresses, host, false, Sender::send_http2)
+        Self::spawn(addresses, host, false, Sender::send_http2)
     }
 
     /// By HTTP/1.1 and by HTTP/2 to a node that goes and comes back. Nobody has to be there, but who was
     /// accepted is answered until it is told to go.
-    pub(crate) fn start_at_one_that_goes(address: SocketAddr, host: &str) -> [Self; 2] {
-        [Sender::send, Sender::send_http2].map(|send| Self::by(&[address], host, true, send))
+    pub(crate) fn start_at_restarting_node(address: SocketAddr, host: &str) -> [Self; 2] {
+        [Sender::send, Sender::send_http2].map(|send| Self::spawn(&[address], host, true, send))
     }
 
-    fn by(addresses: &[SocketAddr], host: &str, may_go: bool, send: fn(&Sender) -> Tally) -> Self {
+    fn spawn(
+        addresses: &[SocketAddr],
+        host: &str,
+        may_restart: bool,
+        send: fn(&Sender) -> Tally,
+    ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let answers = Arc::new(AtomicUsize::new(0));
+        let responses = Arc::new(AtomicUsize::new(0));
         let sender = |&address: &SocketAddr| {
             let sender = Sender {
                 address,
                 host: host.to_owned(),
-                may_go,
+                may_restart,
                 stop: Arc::clone(&stop),
-                answers: Arc::clone(&answers),
+                responses: Arc::clone(&responses),
             };
             std::thread::spawn(move || send(&sender))
         };
         let senders = addresses.iter().map(sender).collect();
         Self {
             stop,
-            answers,
+            responses,
             senders,
         }
     }
 
     /// Answers so far, good or bad.
-    pub(crate) fn answers(&self) -> usize {
-        self.answers.load(Ordering::Relaxed)
+    pub(crate) fn responses(&self) -> usize {
+        self.responses.load(Ordering::Relaxed)
     }
 
     /// Waits until so many more were answered.
     pub(crate) fn wait_for(&self, more: usize) {
-        let goal = self.answers() + more;
-        until("traffic flows", || self.answers() >= goal);
+        let goal = self.responses() + more;
+        until("traffic flows", || self.responses() >= goal);
     }
 
     /// Ends it.
@@ -130,7 +135,7 @@ impl Traffic {
 
     /// Ends it, and no request may have failed.
     #[track_caller]
-    pub(crate) fn stop_unharmed(self) -> Tally {
+    pub(crate) fn stop_without_failures(self) -> Tally {
         let tally = self.stop();
         assert_eq!(tally.failed, 0, "{tally:?}");
         assert!(!tally.by.is_empty(), "nothing was answered");
@@ -155,35 +160,35 @@ impl Sender {
     fn send(&self) -> Tally {
         let mut tally = Tally::default();
         let mut kept: Option<(Connection, usize)> = None;
-        let mut began = Instant::now();
+        let mut started = Instant::now();
         while !self.stop.load(Ordering::Relaxed) {
-            let since = std::mem::replace(&mut began, Instant::now());
+            let since = std::mem::replace(&mut started, Instant::now());
             let (connection, used) = kept.take().unzip();
             let used = used.unwrap_or(0) + 1;
             let end = match connection.map_or_else(|| Connection::open(self.address), Ok) {
-                Err(fault) => End::Nothing(fault.to_string()),
+                Err(error) => Outcome::Unprocessed(error.to_string()),
                 Ok(mut connection) => match connection.get(&self.host, "/") {
-                    Ok(answer) => {
-                        if answer.is_kept() && used < REQUESTS_PER_CONNECTION {
+                    Ok(response) => {
+                        if response.is_keep_alive() && used < REQUESTS_PER_CONNECTION {
                             kept = Some((connection, used));
                         }
-                        End::Answer {
-                            status: answer.status,
-                            body: answer.body,
+                        Outcome::Response {
+                            status: response.status,
+                            body: response.body,
                         }
                     }
                     // The kernel resets whom it connected as the listener closed. Who was served is told when
                     // to go, unless a machine that holds this thread up made it look idle.
-                    Err(fault)
-                        if connection.is_unanswered()
+                    Err(error)
+                        if connection.is_awaiting_response()
                             && (used == 1 || since.elapsed() >= DRAIN_IDLE) =>
                     {
-                        End::Nothing(format!("request {used}: {fault}"))
+                        Outcome::Unprocessed(format!("request {used}: {error}"))
                     }
-                    Err(fault) => End::Cut(format!("request {used}: {fault}")),
+                    Err(error) => Outcome::Truncated(format!("request {used}: {error}")),
                 },
             };
-            self.note(&mut tally, end);
+            self.record(&mut tally, end);
             std::thread::sleep(PAUSE);
         }
         tally
@@ -195,7 +200,7 @@ impl Sender {
         while !self.stop.load(Ordering::Relaxed) {
             match self.connect_http2().await {
                 Ok(connection) => self.use_http2(&connection, &mut tally).await,
-                Err(fault) => self.note(&mut tally, End::Nothing(fault.to_string())),
+                Err(error) => self.record(&mut tally, Outcome::Unprocessed(error.to_string())),
             }
             tokio::time::sleep(PAUSE).await;
         }
@@ -214,9 +219,9 @@ impl Sender {
     /// Sends on this connection, until it has had its share or is given up.
     async fn use_http2(&self, connection: &http2::SendRequest<Empty<Bytes>>, tally: &mut Tally) {
         for _ in 0..REQUESTS_PER_CONNECTION {
-            let asked = (0..AT_ONCE).map(|_| self.get_http2(connection.clone()));
-            for end in join_all(asked).await {
-                self.note(tally, end);
+            let requests = (0..CONCURRENCY).map(|_| self.get_http2(connection.clone()));
+            for end in join_all(requests).await {
+                self.record(tally, end);
             }
             if connection.is_closed() || self.stop.load(Ordering::Relaxed) {
                 return;
@@ -225,45 +230,47 @@ impl Sender {
         }
     }
 
-    async fn get_http2(&self, mut connection: http2::SendRequest<Empty<Bytes>>) -> End {
+    async fn get_http2(&self, mut connection: http2::SendRequest<Empty<Bytes>>) -> Outcome {
         let request = hyper::Request::get(format!("http://{}/", self.host));
         let request = request.body(Empty::new()).expect("a good request");
-        let answer = match connection.send_request(request).await {
-            Ok(answer) => answer,
-            Err(fault) if is_untouched(&fault) => return End::Nothing(format!("{fault:?}")),
-            Err(fault) => return End::Cut(format!("{fault:?}")),
+        let response = match connection.send_request(request).await {
+            Ok(response) => response,
+            Err(error) if is_unprocessed(&error) => {
+                return Outcome::Unprocessed(format!("{error:?}"));
+            }
+            Err(error) => return Outcome::Truncated(format!("{error:?}")),
         };
-        let status = answer.status().as_u16();
-        match answer.into_body().collect().await {
-            Ok(body) => End::Answer {
+        let status = response.status().as_u16();
+        match response.into_body().collect().await {
+            Ok(body) => Outcome::Response {
                 status,
                 body: String::from_utf8_lossy(&body.to_bytes()).into_owned(),
             },
-            Err(fault) => End::Cut(format!("{status}, then {fault:?}")),
+            Err(error) => Outcome::Truncated(format!("{status}, then {error:?}")),
         }
     }
 
-    fn note(&self, tally: &mut Tally, end: End) {
+    fn record(&self, tally: &mut Tally, end: Outcome) {
         match end {
-            End::Answer { status: 200, body } => {
+            Outcome::Response { status: 200, body } => {
                 let name = body.split(' ').next().unwrap_or_default();
                 *tally.by.entry(name.to_owned()).or_default() += 1;
             }
-            End::Nothing(_) if self.may_go => return,
-            End::Answer { status, body } => tally.fail(format!("{status} {body}")),
-            End::Nothing(fault) | End::Cut(fault) => {
-                tally.fail(format!("{}: {fault}", self.address));
+            Outcome::Unprocessed(_) if self.may_restart => return,
+            Outcome::Response { status, body } => tally.fail(format!("{status} {body}")),
+            Outcome::Unprocessed(error) | Outcome::Truncated(error) => {
+                tally.fail(format!("{}: {error}", self.address));
             }
         }
-        self.answers.fetch_add(1, Ordering::Relaxed);
+        self.responses.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 /// Whether the server surely did not look at a request: it was not sent, or refused, or came after the last one that
 /// the connection's end speaks of (RFC 9113, 6.8 and 8.7).
-fn is_untouched(fault: &hyper::Error) -> bool {
-    let cause = fault.source().and_then(|it| it.downcast_ref::<h2::Error>());
-    fault.is_canceled()
+fn is_unprocessed(error: &hyper::Error) -> bool {
+    let cause = error.source().and_then(|it| it.downcast_ref::<h2::Error>());
+    error.is_canceled()
         || cause.is_some_and(|it| match it.reason() {
             Some(h2::Reason::REFUSED_STREAM) => true,
             Some(h2::Reason::NO_ERROR) => it.is_go_away(),
@@ -274,7 +281,7 @@ fn is_untouched(fault: &hyper::Error) -> bool {
 impl Tally {
     fn fail(&mut self, what: String) {
         self.failed += 1;
-        if self.failures.len() < FAILURES_TOLD {
+        if self.failures.len() < FAILURES_LISTED {
             self.failures.push(what);
         }
     }

@@ -71,7 +71,7 @@ impl Upstream {
     }
 
     /// From now on probes are answered 503; requests are answered as before.
-    pub(crate) fn fall_sick(&self) {
+    pub(crate) fn fail_health_checks(&self) {
         self.shared.sick.store(true, Ordering::Relaxed);
     }
 
@@ -155,11 +155,11 @@ fn serve(mut stream: TcpStream, shared: &Shared, name: &str) {
             false => "200 OK",
         };
         let text = format!("{name} {path} {}\n", body.len());
-        let answer = format!(
+        let response = format!(
             "HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{text}",
             text.len()
         );
-        if stream.write_all(answer.as_bytes()).is_err() {
+        if stream.write_all(response.as_bytes()).is_err() {
             return;
         }
     }

@@ -10,7 +10,7 @@ use store_client::{Client, ClientOptions};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::{Mesh, Node, PATIENCE, until};
+use super::{Mesh, Node, WAIT_TIMEOUT, until};
 
 /// What all keys of the writers begin with, and the first one behind them.
 const KEYS: [&str; 2] = ["w/", "w0"];
@@ -51,7 +51,7 @@ impl Writers {
     }
 
     /// Waits for so many more writes.
-    pub(crate) fn more(&self, count: usize) {
+    pub(crate) fn wait_for(&self, count: usize) {
         let from = self.written.load(Ordering::Relaxed);
         until("writes go on", || {
             let failed = self.tasks.iter().any(JoinHandle::is_finished);
@@ -78,7 +78,7 @@ impl Writers {
         assert!(lost.is_empty(), "{lost:?}");
         let mut seen = BTreeSet::new();
         while seen.len() < keys.len() {
-            let next = async { tokio::time::timeout(PATIENCE, self.watched.recv()).await };
+            let next = async { tokio::time::timeout(WAIT_TIMEOUT, self.watched.recv()).await };
             let key = self.runtime.block_on(next);
             let key = key.unwrap_or_else(|_| panic!("{} of {} seen", seen.len(), keys.len()));
             let key = key.expect("the watcher goes on");

@@ -152,8 +152,8 @@ fn a_node_that_only_joins_does_not_hold_up_the_founders() {
 }
 
 /// The URLs that the node at `asked` has recorded of the member `name`.
-fn recorded(mesh: &Mesh, asked: usize, name: &str) -> Option<(String, String)> {
-    let members = mesh.nodes[asked].skein(&["members", "-o", "json", "--timeout", "2s"]);
+fn recorded(mesh: &Mesh, via: usize, name: &str) -> Option<(String, String)> {
+    let members = mesh.nodes[via].skein(&["members", "-o", "json", "--timeout", "2s"]);
     if members.code != 0 {
         return None;
     }
@@ -168,21 +168,25 @@ fn recorded(mesh: &Mesh, asked: usize, name: &str) -> Option<(String, String)> {
 }
 
 /// Stops the node, and starts it again at this peer port.
-fn move_to(mesh: &mut Mesh, at: usize, port: u16) {
-    assert!(mesh.nodes[at].stop().success());
-    start_moved(mesh, at, port);
+fn move_to(mesh: &mut Mesh, index: usize, port: u16) {
+    assert!(mesh.nodes[index].stop().success());
+    start_moved(mesh, index, port);
 }
 
 /// Starts the node at this peer port, on its data.
-fn start_moved(mesh: &mut Mesh, at: usize, port: u16) {
-    let address = format!("{}:{port}", mesh.nodes[at].ip);
-    let node = Node::new(&mesh.nodes[at].name, mesh.nodes[at].ip, mesh.dir.path());
+fn start_moved(mesh: &mut Mesh, index: usize, port: u16) {
+    let address = format!("{}:{port}", mesh.nodes[index].ip);
+    let node = Node::new(
+        &mesh.nodes[index].name,
+        mesh.nodes[index].ip,
+        mesh.dir.path(),
+    );
     let key = mesh.dir.path().join("gossip.key");
     let key = key.to_str().expect("UTF-8").to_owned();
-    mesh.nodes[at] = node
+    mesh.nodes[index] = node
         .with(&["--gossip-key-file", &key])
         .set("--peer-addr", &address);
-    mesh.nodes[at].start();
+    mesh.nodes[index].start();
 }
 
 #[test]
@@ -194,7 +198,7 @@ fn a_member_that_moved_is_recorded_where_it_is_and_its_vote_counts() {
     let name = mesh.nodes[moved].name.clone();
     let url = format!("http://{}:2390", mesh.nodes[moved].ip);
     until("all record the new address", || {
-        (0..3).all(|at| recorded(&mesh, at, &name).is_some_and(|(peer, _)| peer == url))
+        (0..3).all(|index| recorded(&mesh, index, &name).is_some_and(|(peer, _)| peer == url))
     });
     // The two that are left need each other, at the new address.
     let lost = (moved + 1) % 3;
@@ -225,13 +229,13 @@ fn a_mesh_whose_members_all_moved_at_once_finds_itself_by_gossip() {
     for node in &mut mesh.nodes {
         node.kill();
     }
-    for at in 0..3 {
-        start_moved(&mut mesh, at, 2390);
+    for index in 0..3 {
+        start_moved(&mut mesh, index, 2390);
     }
     mesh.wait_formed();
-    for at in 0..3 {
-        let url = format!("http://{}:2390", mesh.nodes[at].ip);
-        let name = mesh.nodes[at].name.clone();
+    for index in 0..3 {
+        let url = format!("http://{}:2390", mesh.nodes[index].ip);
+        let name = mesh.nodes[index].name.clone();
         until("everybody records every address", || {
             (0..3).all(|asked| recorded(&mesh, asked, &name).is_some_and(|(peer, _)| peer == url))
         });
@@ -254,8 +258,8 @@ fn a_replaced_member_that_returns_is_told_and_stays_out() {
     let settled = |mesh: &Mesh| {
         let members = mesh.nodes[1].skein(&["members", "-o", "json"]).json();
         let members = members["members"].as_array().expect("members").clone();
-        let ids: Vec<_> = members.iter().map(|one| one["id"].to_string()).collect();
-        (ids.len() == 3 && members.iter().all(|one| one["role"] != "learner")).then_some(ids)
+        let ids: Vec<_> = members.iter().map(|item| item["id"].to_string()).collect();
+        (ids.len() == 3 && members.iter().all(|item| item["role"] != "learner")).then_some(ids)
     };
     let founders = settled(&mesh);
     mesh.nodes[0].kill();
@@ -277,7 +281,7 @@ fn a_replaced_member_that_returns_is_told_and_stays_out() {
         &seed,
     ]);
     returned.start();
-    let fault = until_some("its status says what became of it", || {
+    let error = until_some("its status says what became of it", || {
         let status = returned.status()?;
         let nodes = status["nodes"].as_array()?.clone();
         let address = format!("{}:2380", returned.ip);
@@ -286,10 +290,10 @@ fn a_replaced_member_that_returns_is_told_and_stays_out() {
             .find(|node| node["addresses"]["peer"] == address)?;
         Some(own["store_fault"].as_str()?.to_owned())
     });
-    assert!(fault.contains("no longer a member"), "{fault}");
+    assert!(error.contains("no longer a member"), "{error}");
     let successor = format!("{}:2380", mesh.nodes[0].ip);
-    assert!(fault.contains(&successor), "{fault}");
-    assert!(fault.contains("empty its data directory"), "{fault}");
+    assert!(error.contains(&successor), "{error}");
+    assert!(error.contains("empty its data directory"), "{error}");
     assert_eq!(returned.log().matches("no longer a member").count(), 1);
     // It serves what it has, the mesh goes on, and nobody took it back.
     let read = returned.skein(&["get", "kept", "--local"]).ok();

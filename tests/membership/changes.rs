@@ -44,8 +44,8 @@ fn leadership_moves_and_members_go_by_name() {
     until("the removed node says so", || {
         let own = next.status_of(&next.name);
         own.is_some_and(|own| {
-            let fault = own["store_fault"].as_str().unwrap_or_default();
-            fault.contains("no longer a member")
+            let error = own["store_fault"].as_str().unwrap_or_default();
+            error.contains("no longer a member")
         })
     });
 }
@@ -54,20 +54,20 @@ fn leadership_moves_and_members_go_by_name() {
 fn a_removal_that_would_cost_the_quorum_is_refused() {
     let mesh = Mesh::start(3);
     let leader = mesh.leader();
-    let (silent, living) = (&mesh.nodes[(leader + 1) % 3], &mesh.nodes[(leader + 2) % 3]);
+    let (silent, live) = (&mesh.nodes[(leader + 1) % 3], &mesh.nodes[(leader + 2) % 3]);
     silent.signal(Signal::STOP);
     until("the leader misses it", || {
         let seen = mesh.nodes[leader].status_of(&silent.name);
         seen.is_some_and(|seen| seen["state"] == "DOWN")
     });
-    let refused = mesh.nodes[leader].skein(&["member", "remove", &living.name, "-o", "json"]);
+    let refused = mesh.nodes[leader].skein(&["member", "remove", &live.name, "-o", "json"]);
     let text = refused.exits(3).stderr;
     let error: Value = serde_json::from_str(&text).expect("JSON");
     assert_eq!(error["error"]["kind"], "refused", "{error}");
     let message = error["error"]["message"].as_str().expect("text");
     assert!(message.contains("stays a member"), "{message}");
     silent.signal(Signal::CONT);
-    assert_eq!(members(living), 3);
+    assert_eq!(members(live), 3);
 }
 
 #[test]
@@ -75,11 +75,11 @@ fn no_write_fails_while_the_leader_is_stopped() {
     let mut mesh = Mesh::start(3);
     let leader = mesh.leader();
     let writers = Writers::start(&mesh);
-    writers.more(200);
+    writers.wait_for(200);
     mesh.nodes[leader].signal(Signal::TERM);
-    writers.more(200);
+    writers.wait_for(200);
     assert!(mesh.nodes[leader].wait().success());
-    writers.more(200);
+    writers.wait_for(200);
     writers.end(&mesh.nodes[(leader + 1) % 3]);
 }
 
@@ -99,12 +99,12 @@ fn no_write_is_cut_off_where_the_others_take_their_time_to_succeed_the_leader() 
     });
     let writers = Writers::start(&mesh);
     until("the leader takes no new clients", || {
-        std::net::TcpStream::connect(mesh.nodes[leader].at(2379)).is_err()
+        std::net::TcpStream::connect(mesh.nodes[leader].address(2379)).is_err()
     });
     for other in others {
         mesh.nodes[other].signal(Signal::CONT);
     }
     assert!(mesh.nodes[leader].wait().success());
-    writers.more(100);
+    writers.wait_for(100);
     writers.end(&mesh.nodes[others[0]]);
 }

@@ -19,7 +19,7 @@ fn next_build() -> PathBuf {
 }
 
 /// Waits until all nodes know the mesh at this version, and whether it is held there.
-fn agreed(mesh: &Mesh, version: &str, downgrade: bool) {
+fn wait_for_version(mesh: &Mesh, version: &str, downgrade: bool) {
     until(&format!("the mesh is at {version}"), || {
         mesh.running().all(|node| {
             node.overview().is_some_and(|status| {
@@ -32,13 +32,13 @@ fn agreed(mesh: &Mesh, version: &str, downgrade: bool) {
 /// Replaces the build of one node after the other, the leader's last, while config changes.
 fn replace_all(mesh: &mut Mesh, writers: &Writers, start: impl Fn(&mut Node), upstream: &Upstream) {
     let leader = mesh.leader();
-    for at in [leader + 1, leader + 2, leader].map(|at| at % 3) {
-        assert!(mesh.nodes[at].stop().success());
-        writers.more(100);
-        start(&mut mesh.nodes[at]);
+    for index in [leader + 1, leader + 2, leader].map(|index| index % 3) {
+        assert!(mesh.nodes[index].stop().success());
+        writers.wait_for(100);
+        start(&mut mesh.nodes[index]);
         mesh.wait_formed();
-        apply(mesh, &format!("round-{at}"), upstream);
-        writers.more(100);
+        apply(mesh, &format!("round-{index}"), upstream);
+        writers.wait_for(100);
     }
 }
 
@@ -51,14 +51,14 @@ fn apply(mesh: &Mesh, path: &str, upstream: &Upstream) {
          ---\nkind: Cluster\nname: one\nendpoints: [\"{}\"]\n",
         upstream.address
     ));
-    for address in mesh.at(8080) {
-        let answer = get(address, "any", &format!("/{path}")).expect("an answer");
-        assert_eq!(answer.status, 200, "{}", answer.body);
+    for address in mesh.addresses(8080) {
+        let response = get(address, "any", &format!("/{path}")).expect("an answer");
+        assert_eq!(response.status, 200, "{}", response.body);
     }
 }
 
-fn starts_as(program: &Path) -> impl Fn(&mut Node) {
-    |node| node.start_as(program)
+fn starts_as(binary: &Path) -> impl Fn(&mut Node) {
+    |node| node.start_as(binary)
 }
 
 #[test]
@@ -67,13 +67,13 @@ fn a_mesh_goes_to_the_next_version_and_back_unnoticed() {
     let next = next_build();
     let mut mesh = Mesh::start(3);
     let upstream = Upstream::start("one", (mesh.subnet.ip(9), 0));
-    agreed(&mesh, NOW, false);
+    wait_for_version(&mesh, NOW, false);
     apply(&mesh, "before", &upstream);
     let writers = Writers::start(&mesh);
-    writers.more(100);
+    writers.wait_for(100);
 
     replace_all(&mut mesh, &writers, starts_as(&next), &upstream);
-    agreed(&mesh, NEXT, false);
+    wait_for_version(&mesh, NEXT, false);
     let too_old = mesh.skein(&["downgrade", "validate", "0.0"]).exits(2);
     assert!(
         too_old.stderr.contains("one minor version"),
@@ -87,24 +87,24 @@ fn a_mesh_goes_to_the_next_version_and_back_unnoticed() {
     // Its traffic goes on, and it says what is wrong.
     assert!(mesh.nodes[0].stop().success());
     mesh.nodes[0].start();
-    let said = format!("this node runs version {NOW}, and the mesh is at version {NEXT}");
+    let message = format!("this node runs version {NOW}, and the mesh is at version {NEXT}");
     until("the older build says why its store stays closed", || {
         let own = mesh.nodes[0].status_of("n1");
         own.is_some_and(|own| {
             own["store_fault"]
                 .as_str()
                 .unwrap_or_default()
-                .contains(&said)
+                .contains(&message)
         })
     });
-    let answer = get(mesh.nodes[0].at(8080), "any", "/").expect("an answer");
-    assert_eq!(answer.status, 404, "{}", answer.body);
+    let response = get(mesh.nodes[0].address(8080), "any", "/").expect("an answer");
+    assert_eq!(response.status, 404, "{}", response.body);
     assert_eq!(mesh.nodes[0].stop().code(), Some(1));
     mesh.nodes[0].start_as(&next);
     mesh.wait_formed();
 
     mesh.skein(&["downgrade", "validate", NOW]).ok();
-    agreed(&mesh, NEXT, false);
+    wait_for_version(&mesh, NEXT, false);
     let enabled = mesh
         .skein(&["downgrade", "enable", NOW, "-o", "json"])
         .ok()
@@ -113,13 +113,13 @@ fn a_mesh_goes_to_the_next_version_and_back_unnoticed() {
         (&enabled["from"], &enabled["target"]),
         (&NEXT.into(), &NOW.into())
     );
-    agreed(&mesh, NOW, true);
+    wait_for_version(&mesh, NOW, true);
     mesh.skein(&["downgrade", "cancel"]).ok();
-    agreed(&mesh, NEXT, false);
+    wait_for_version(&mesh, NEXT, false);
     mesh.skein(&["downgrade", "enable", NOW]).ok();
-    agreed(&mesh, NOW, true);
+    wait_for_version(&mesh, NOW, true);
     replace_all(&mut mesh, &writers, Node::start, &upstream);
-    agreed(&mesh, NOW, false);
+    wait_for_version(&mesh, NOW, false);
     writers.end(&mesh.nodes[0]);
 }
 
@@ -159,7 +159,7 @@ fn a_mesh_of_the_previous_release_is_upgraded_and_downgraded_under_traffic() {
     let mut mesh = Mesh::prepare(3);
     mesh.nodes.iter_mut().for_each(starts_as(&previous));
     mesh.wait_formed();
-    agreed(&mesh, PREVIOUS, false);
+    wait_for_version(&mesh, PREVIOUS, false);
     let mut upstreams = ["good", "bad"].map(|name| Upstream::start(name, (mesh.subnet.ip(9), 0)));
     upstreams[1].die();
     apply_probed(&mesh, &upstreams, 0);
@@ -168,28 +168,29 @@ fn a_mesh_of_the_previous_release_is_upgraded_and_downgraded_under_traffic() {
     let mut round = 0;
     let mut replace_each = |mesh: &mut Mesh, start: &dyn Fn(&mut Node)| {
         let leader = mesh.leader();
-        for at in [leader + 1, leader + 2, leader].map(|at| at % 3) {
-            let others = [1, 2].map(|step| mesh.nodes[(at + step) % 3].at(8080));
-            let [http1, http2] = Traffic::start_at_one_that_goes(mesh.nodes[at].at(8080), "any");
+        for index in [leader + 1, leader + 2, leader].map(|index| index % 3) {
+            let others = [1, 2].map(|step| mesh.nodes[(index + step) % 3].address(8080));
+            let [http1, http2] =
+                Traffic::start_at_restarting_node(mesh.nodes[index].address(8080), "any");
             let traffic = [http1, http2, Traffic::start(&others, "any")];
             traffic.iter().for_each(|it| it.wait_for(10));
-            assert!(mesh.nodes[at].stop().success());
-            writers.more(100);
-            start(&mut mesh.nodes[at]);
+            assert!(mesh.nodes[index].stop().success());
+            writers.wait_for(100);
+            start(&mut mesh.nodes[index]);
             mesh.wait_formed();
             round += 1;
             apply_probed(mesh, &upstreams, round);
             for traffic in traffic {
                 traffic.wait_for(10);
-                traffic.stop_unharmed();
+                traffic.stop_without_failures();
             }
         }
     };
     replace_each(&mut mesh, &Node::start);
-    agreed(&mesh, NOW, false);
+    wait_for_version(&mesh, NOW, false);
     mesh.skein(&["downgrade", "enable", PREVIOUS]).ok();
-    agreed(&mesh, PREVIOUS, true);
+    wait_for_version(&mesh, PREVIOUS, true);
     replace_each(&mut mesh, &starts_as(&previous));
-    agreed(&mesh, PREVIOUS, false);
+    wait_for_version(&mesh, PREVIOUS, false);
     writers.end(&mesh.nodes[0]);
 }

@@ -102,7 +102,7 @@ fn the_admin_port_speaks_tls_and_checks_client_certificates() {
         ])
         .with(&["--admin-trusted-ca-file", authority.ca()]);
     mesh.nodes[0].start();
-    let admin: SocketAddr = mesh.nodes[0].at(9901);
+    let admin: SocketAddr = mesh.nodes[0].address(9901);
     // A second node's proxy is the TLS client.
     let client = Mesh::start(1);
     let (ca, cert, key) = (authority.ca(), &pair.cert, &pair.key);
@@ -115,7 +115,7 @@ fn the_admin_port_speaks_tls_and_checks_client_certificates() {
            certificate: {{certificate_chain: {cert}, private_key: {key}}}}}}}"
     ));
     let status = |host| {
-        get(client.nodes[0].at(8080), host, "/status")
+        get(client.nodes[0].address(8080), host, "/status")
             .unwrap()
             .status
     };

@@ -4,7 +4,7 @@ use std::os::unix::net::UnixDatagram;
 
 use rustix::process::Signal;
 
-use crate::harness::{Mesh, PATIENCE, until};
+use crate::harness::{Mesh, WAIT_TIMEOUT, until};
 
 #[test]
 fn reload_signals_are_ignored_and_sigquit_drains() {
@@ -28,9 +28,9 @@ fn the_service_manager_hears_ready_watchdog_status_and_stopping() {
     let mut mesh = Mesh::prepare(1);
     let path = mesh.dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let expect = |wanted: &str| {
-        let deadline = std::time::Instant::now() + PATIENCE;
+        let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
         let mut message = [0; 512];
         loop {
             let length = socket.recv(&mut message).expect(wanted);

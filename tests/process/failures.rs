@@ -15,20 +15,20 @@ fn upstream(mesh: &Mesh) -> Upstream {
 }
 
 fn serves(node: &Node) -> bool {
-    get(node.at(8080), "any", "/").is_ok_and(|answer| answer.status == 200)
+    get(node.address(8080), "any", "/").is_ok_and(|response| response.status == 200)
 }
 
 /// Writes keys one after the other through all nodes, and remembers what was acknowledged.
 fn write_until(stop: &AtomicBool, endpoints: &str) -> Vec<String> {
     let mut acknowledged = Vec::new();
-    let mut at = 0;
+    let mut index = 0;
     while !stop.load(Ordering::Relaxed) {
-        let key = format!("written/{at:06}");
+        let key = format!("written/{index:06}");
         let put = ["put", &key, &key, "--endpoints", endpoints];
         if skein(&put).code == 0 {
             acknowledged.push(key);
         }
-        at += 1;
+        index += 1;
     }
     acknowledged
 }
@@ -43,11 +43,11 @@ fn wait_written(mesh: &Mesh) {
 
 /// The acknowledged keys that this node's own copy lacks.
 fn missing(node: &Node, acknowledged: &[String]) -> Vec<String> {
-    let ran = node
+    let result = node
         .skein(&["get", "written/", "--prefix", "--local", "-o", "json"])
         .ok()
         .json();
-    let found: std::collections::HashSet<String> = ran["rows"]
+    let found: std::collections::HashSet<String> = result["rows"]
         .as_array()
         .unwrap()
         .iter()
@@ -67,8 +67,8 @@ fn a_leader_killed_under_traffic_and_writes_costs_nothing_that_was_promised() {
     mesh.apply(&upstream.config());
     let leader = mesh.leader();
     let others: Vec<SocketAddr> = (0..3)
-        .filter(|at| *at != leader)
-        .map(|at| mesh.nodes[at].at(8080))
+        .filter(|index| *index != leader)
+        .map(|index| mesh.nodes[index].address(8080))
         .collect();
     let traffic = Traffic::start(&others, "any");
     let stop = Arc::new(AtomicBool::new(false));
@@ -84,7 +84,7 @@ fn a_leader_killed_under_traffic_and_writes_costs_nothing_that_was_promised() {
     traffic.wait_for(50);
     mesh.apply("kind: Defaults\nroute_timeout: 9s\n");
     traffic.wait_for(20);
-    traffic.stop_unharmed();
+    traffic.stop_without_failures();
     mesh.nodes[leader].start();
     wait_written(&mesh);
     stop.store(true, Ordering::Relaxed);
@@ -118,8 +118,8 @@ fn one_node_of_three_restarted_alone_serves_at_once_and_says_it_has_no_quorum() 
             status["has_quorum"] == false && status["config_revision"] == revision
         })
     });
-    let told = alone.skein(&["status"]).ok().stdout;
-    assert!(told.to_lowercase().contains("no quorum"), "{told}");
+    let output = alone.skein(&["status"]).ok().stdout;
+    assert!(output.to_lowercase().contains("no quorum"), "{output}");
     // The dead are shown as such, and a write says clearly that it cannot be.
     let dead = |name| {
         alone
@@ -151,7 +151,7 @@ fn quorum_lost_at_runtime_disturbs_no_traffic_and_is_told() {
     let mut mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
-    let traffic = Traffic::start(&[mesh.nodes[2].at(8080)], "any");
+    let traffic = Traffic::start(&[mesh.nodes[2].address(8080)], "any");
     mesh.nodes[0].kill();
     mesh.nodes[1].kill();
     until("the survivor says that there is no quorum", || {
@@ -169,7 +169,7 @@ fn quorum_lost_at_runtime_disturbs_no_traffic_and_is_told() {
             .contains("Cluster/all")
     );
     traffic.wait_for(50);
-    traffic.stop_unharmed();
+    traffic.stop_without_failures();
 }
 
 #[test]
@@ -249,8 +249,8 @@ fn a_damaged_last_known_good_file_is_named_and_the_store_tells_the_config_again(
 fn is_closed(address: SocketAddr, bytes: &[u8]) -> bool {
     match send_raw(address, bytes) {
         Ok(_) => true,
-        Err(fault) => matches!(
-            fault.kind(),
+        Err(error) => matches!(
+            error.kind(),
             std::io::ErrorKind::ConnectionReset | std::io::ErrorKind::BrokenPipe
         ),
     }
@@ -261,9 +261,11 @@ fn garbage_on_any_port_ends_that_connection_only() {
     let mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
-    let traffic = Traffic::start(&mesh.at(8080), "any");
+    let traffic = Traffic::start(&mesh.addresses(8080), "any");
     let node = &mesh.nodes[0];
-    let noise: Vec<u8> = (0..8192_u32).map(|at| (at * 7919 % 251) as u8).collect();
+    let noise: Vec<u8> = (0..8192_u32)
+        .map(|index| (index * 7919 % 251) as u8)
+        .collect();
     let half_http2 = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &noise].concat();
     for port in [2379, 2380, 9901, 8080] {
         for bytes in [
@@ -272,13 +274,13 @@ fn garbage_on_any_port_ends_that_connection_only() {
             b"\x16\x03\x01\x00\x05hello\r\n\r\n",
         ] {
             assert!(
-                is_closed(node.at(port), bytes),
+                is_closed(node.address(port), bytes),
                 "port {port} keeps a stranger's connection"
             );
         }
         // Opened, half a word, and gone.
         for _ in 0..20 {
-            let mut stream = TcpStream::connect(node.at(port)).unwrap();
+            let mut stream = TcpStream::connect(node.address(port)).unwrap();
             let _ = stream.write_all(&noise[..3]);
         }
     }
@@ -292,25 +294,27 @@ fn garbage_on_any_port_ends_that_connection_only() {
     until("what is no request at a listener is counted", || {
         node.metric("http_downstream_rq_refused_total{listener=\"web\"") >= 2.0
     });
-    let stranger = UdpSocket::bind((mesh.subnet.ip(200), 0)).unwrap();
+    let socket = UdpSocket::bind((mesh.subnet.ip(200), 0)).unwrap();
     let dropped = "skein_gossip_dropped_total";
     let before = node.metric(dropped);
     for length in [0, 1, 7, 64, 1200, 1201, 8192] {
-        stranger.send_to(&noise[..length], node.at(7946)).unwrap();
+        socket
+            .send_to(&noise[..length], node.address(7946))
+            .unwrap();
     }
     until("the stranger's datagrams are counted", || {
         node.metric(dropped) >= before + 7.0
     });
     until("a stranger is named in the log", || {
         node.log()
-            .contains(&stranger.local_addr().unwrap().to_string())
+            .contains(&socket.local_addr().unwrap().to_string())
     });
     // All goes on: traffic, writes through this very node, gossip.
     node.skein(&["put", "k", "v"]).ok();
     mesh.wait_synced();
     assert_eq!(node.admin("/ready").unwrap().status, 200);
     traffic.wait_for(50);
-    traffic.stop_unharmed();
+    traffic.stop_without_failures();
     let status = node.status().unwrap();
     assert!(
         status["nodes"]

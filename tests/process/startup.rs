@@ -9,7 +9,7 @@ use std::path::Path;
 use rustix::process::Signal;
 
 use crate::harness::skein::command;
-use crate::harness::{Connection, Mesh, Node, Ran, Subnet, skein, until};
+use crate::harness::{CommandOutput, Connection, Mesh, Node, Subnet, skein, until};
 
 /// A node of its own that was never started.
 fn lone(name: &str, subnet: &Subnet, last: u8, dir: &Path) -> Node {
@@ -18,13 +18,13 @@ fn lone(name: &str, subnet: &Subnet, last: u8, dir: &Path) -> Node {
 
 /// Asserts that it failed with `code` and one line, which has all of `parts`.
 #[track_caller]
-fn one_line(ran: &Ran, code: i32, parts: &[&str]) {
-    let said = &ran.stderr;
-    assert_eq!(ran.code, code, "{said}");
-    assert!(said.starts_with("skein: "), "{said}");
-    assert_eq!(said.lines().count(), 1, "{said}");
+fn assert_one_line_error(result: &CommandOutput, code: i32, parts: &[&str]) {
+    let message = &result.stderr;
+    assert_eq!(result.code, code, "{message}");
+    assert!(message.starts_with("skein: "), "{message}");
+    assert_eq!(message.lines().count(), 1, "{message}");
     for part in parts {
-        assert!(said.contains(part), "no `{part}` in {said}");
+        assert!(message.contains(part), "no `{part}` in {message}");
     }
 }
 
@@ -35,10 +35,10 @@ fn a_data_directory_that_cannot_be_one_is_named() {
     std::fs::write(&file, "not a directory").unwrap();
     for path in [file.clone(), file.join("below")] {
         let path = path.to_str().unwrap();
-        let ran = lone("n1", &subnet, 1, dir.path())
+        let result = lone("n1", &subnet, 1, dir.path())
             .set("--data-dir", path)
-            .run_to_end();
-        one_line(&ran, 1, &[path, "director"]);
+            .run_to_exit();
+        assert_one_line_error(&result, 1, &[path, "director"]);
     }
     assert_eq!(std::fs::read(&file).unwrap(), b"not a directory");
 }
@@ -62,12 +62,12 @@ fn a_data_directory_that_is_not_writable_is_named() {
         command.uid(NOBODY).gid(NOBODY);
     }
     match command.output() {
-        Ok(output) => one_line(
+        Ok(output) => assert_one_line_error(
             &output.into(),
             1,
             &[read_only.to_str().unwrap(), "ermission"],
         ),
-        Err(fault) => println!("skipped: the binary is not for other users: {fault}"),
+        Err(error) => println!("skipped: the binary is not for other users: {error}"),
     }
 }
 
@@ -76,7 +76,7 @@ fn a_data_directory_in_use_stays_with_the_node_that_has_it() {
     let mesh = Mesh::start(1);
     let data = mesh.nodes[0].data.to_str().unwrap().to_owned();
     let second = lone("n2", &mesh.subnet, 2, mesh.dir.path()).set("--data-dir", &data);
-    one_line(&second.run_to_end(), 1, &[&data, "another"]);
+    assert_one_line_error(&second.run_to_exit(), 1, &[&data, "another"]);
     mesh.skein(&["put", "a", "1"]).ok();
 }
 
@@ -86,11 +86,12 @@ fn a_port_that_is_taken_is_named_whichever_it_is() {
     let address = SocketAddr::from((subnet.ip(9), 4000));
     let _tcp = TcpListener::bind(address).unwrap();
     let _udp = UdpSocket::bind(address).unwrap();
-    for (at, flag) in ["client", "peer", "gossip", "admin"].iter().enumerate() {
+    for (index, flag) in ["client", "peer", "gossip", "admin"].iter().enumerate() {
         let flag = format!("--{flag}-addr");
-        let node = lone(&format!("n{at}"), &subnet, 1, dir.path()).set(&flag, &address.to_string());
-        let ran = node.run_to_end();
-        one_line(&ran, 1, &[&flag, &address.to_string(), "in use"]);
+        let node =
+            lone(&format!("n{index}"), &subnet, 1, dir.path()).set(&flag, &address.to_string());
+        let result = node.run_to_exit();
+        assert_one_line_error(&result, 1, &[&flag, &address.to_string(), "in use"]);
     }
 }
 
@@ -100,39 +101,39 @@ fn a_second_node_on_the_same_ports_does_not_start() {
     let data = mesh.dir.path().join("other");
     let second =
         lone("n2", &mesh.subnet, 1, mesh.dir.path()).set("--data-dir", data.to_str().unwrap());
-    one_line(&second.run_to_end(), 1, &["--client-addr", "in use"]);
+    assert_one_line_error(&second.run_to_exit(), 1, &["--client-addr", "in use"]);
 }
 
 #[test]
 fn a_first_join_with_a_wrong_key_ends_and_the_mesh_goes_on() {
     let mesh = Mesh::start(1);
-    let strangers = || mesh.nodes[0].metric("skein_gossip_dropped_total{reason=\"UnknownKey\"}");
-    assert!(strangers() < 1.0, "all know the key so far");
+    let mismatches = || mesh.nodes[0].metric("skein_gossip_dropped_total{reason=\"UnknownKey\"}");
+    assert!(mismatches() < 1.0, "all know the key so far");
     let key = mesh.dir.path().join("wrong.key");
     let key = key.to_str().unwrap();
     skein(&["keygen", "-o", key]).ok();
     let seed = format!("{}:7946", mesh.nodes[0].ip);
-    let stranger = lone("n2", &mesh.subnet, 2, mesh.dir.path()).with(&[
+    let outsider = lone("n2", &mesh.subnet, 2, mesh.dir.path()).with(&[
         "--gossip-key-file",
         key,
         "--join",
         &seed,
     ]);
-    let ran = stranger.run_to_end();
-    assert_eq!(ran.code, 1, "{}", ran.stderr);
-    let lines = ran
+    let result = outsider.run_to_exit();
+    assert_eq!(result.code, 1, "{}", result.stderr);
+    let lines = result
         .stderr
         .lines()
         .filter(|line| line.starts_with("skein: "));
     let lines: Vec<_> = lines.collect();
-    assert_eq!(lines.len(), 1, "{}", ran.stderr);
+    assert_eq!(lines.len(), 1, "{}", result.stderr);
     assert!(
         lines[0].contains(&seed) && lines[0].contains("does not know the gossip key"),
         "{}",
         lines[0]
     );
 
-    assert!(strangers() >= 1.0, "the stranger's datagrams are counted");
+    assert!(mismatches() >= 1.0, "the stranger's datagrams are counted");
     let log = mesh.nodes[0].log();
     assert!(
         log.contains(&mesh.subnet.ip(2).to_string()),
@@ -150,12 +151,12 @@ fn a_key_file_that_is_no_key_is_named() {
     let start = || {
         let node = lone("n1", &subnet, 1, dir.path());
         let node = node.with(&["--gossip-key-file", key.to_str().unwrap()]);
-        node.run_to_end()
+        node.run_to_exit()
     };
-    one_line(&start(), 1, &[key.to_str().unwrap(), "skein keygen"]);
+    assert_one_line_error(&start(), 1, &[key.to_str().unwrap(), "skein keygen"]);
     std::fs::write(&key, "too short\n").unwrap();
     std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o600)).unwrap();
-    one_line(&start(), 1, &[key.to_str().unwrap()]);
+    assert_one_line_error(&start(), 1, &[key.to_str().unwrap()]);
 }
 
 #[test]
@@ -171,47 +172,51 @@ fn addresses_off_loopback_need_a_word() {
     ] {
         let node = |words: &[&str]| {
             let node = lone("n1", &subnet, 1, dir.path()).set(flag, &off);
-            node.with(words).run_to_end()
+            node.with(words).run_to_exit()
         };
         // The admin port may be exposed: remote clients get only /ready and /metrics.
         if flag != "--admin-addr" {
-            one_line(&node(&[]), 2, &[flag, &off, "loopback", "--insecure"]);
+            assert_one_line_error(&node(&[]), 2, &[flag, &off, "loopback", "--insecure"]);
         }
-        one_line(&node(&["--insecure"]), 1, &[flag, &off]);
+        assert_one_line_error(&node(&["--insecure"]), 1, &[flag, &off]);
     }
     let advertise = ["--advertise-peer-addr", "0.0.0.0:2380"];
     let wildcard = lone("n1", &subnet, 1, dir.path()).with(&advertise);
-    one_line(&wildcard.run_to_end(), 2, &advertise);
+    assert_one_line_error(&wildcard.run_to_exit(), 2, &advertise);
 }
 
 #[test]
 fn misspelled_settings_are_usage_errors() {
     let (subnet, dir) = (Subnet::claim(), tempfile::tempdir().unwrap());
     let flag = lone("n1", &subnet, 1, dir.path()).with(&["--workres", "2"]);
-    let ran = flag.run_to_end().exits(2);
-    assert!(ran.stderr.contains("--workres"), "{}", ran.stderr);
-    assert!(ran.stderr.contains("'--workers'"), "{}", ran.stderr);
+    let result = flag.run_to_exit().exits(2);
+    assert!(result.stderr.contains("--workres"), "{}", result.stderr);
+    assert!(result.stderr.contains("'--workers'"), "{}", result.stderr);
 
     let file = dir.path().join("node.yaml");
     let with_file = || {
         let node = lone("n1", &subnet, 1, dir.path());
         node.with(&["--config", file.to_str().unwrap()])
-            .run_to_end()
+            .run_to_exit()
     };
-    one_line(&with_file(), 2, &["--config", file.to_str().unwrap()]);
+    assert_one_line_error(&with_file(), 2, &["--config", file.to_str().unwrap()]);
     std::fs::write(&file, "name: n1\nworkres: 2\n").unwrap();
-    let ran = with_file().exits(2);
+    let result = with_file().exits(2);
     for part in [
         file.to_str().unwrap(),
         "node.yaml:2:",
         "`workres`",
         "workers",
     ] {
-        assert!(ran.stderr.contains(part), "no `{part}` in {}", ran.stderr);
+        assert!(
+            result.stderr.contains(part),
+            "no `{part}` in {}",
+            result.stderr
+        );
     }
     std::fs::write(&file, "workers: many\n").unwrap();
-    let ran = with_file().exits(2);
-    assert!(ran.stderr.contains("node.yaml:1:"), "{}", ran.stderr);
+    let result = with_file().exits(2);
+    assert!(result.stderr.contains("node.yaml:1:"), "{}", result.stderr);
     assert!(!dir.path().join("n1").exists(), "nothing was begun");
 }
 
@@ -238,11 +243,11 @@ fn a_node_that_is_told_to_stop_leaves_at_once_and_continues_when_started_again()
     let leader = mesh.leader();
     mesh.skein(&["put", "a", "1"]).ok();
     // The leader is the hardest to miss; then one of the others.
-    for at in [leader, (leader + 1) % 3] {
-        let name = mesh.nodes[at].name.clone();
-        let id = mesh.nodes[at].status_of(&name).unwrap()["id"].clone();
-        let status = mesh.nodes[at].stop();
-        assert_eq!(status.code(), Some(0), "{}", mesh.nodes[at].log());
+    for index in [leader, (leader + 1) % 3] {
+        let name = mesh.nodes[index].name.clone();
+        let id = mesh.nodes[index].status_of(&name).unwrap()["id"].clone();
+        let status = mesh.nodes[index].stop();
+        assert_eq!(status.code(), Some(0), "{}", mesh.nodes[index].log());
         let others: Vec<&Node> = mesh.running().collect();
         for other in &others {
             let peers = || other.skein(&["peers", "-o", "json"]).ok().json();
@@ -258,12 +263,12 @@ fn a_node_that_is_told_to_stop_leaves_at_once_and_continues_when_started_again()
         }
         others[0].skein(&["put", "a", &name]).ok();
 
-        mesh.nodes[at].start();
+        mesh.nodes[index].start();
         mesh.wait_formed();
         until("it has caught up", || {
-            mesh.nodes[at].skein(&["get", "a", "--local"]).stdout == format!("{name}\n")
+            mesh.nodes[index].skein(&["get", "a", "--local"]).stdout == format!("{name}\n")
         });
-        assert_eq!(mesh.nodes[at].status_of(&name).unwrap()["id"], id);
+        assert_eq!(mesh.nodes[index].status_of(&name).unwrap()["id"], id);
     }
     let members = mesh.skein(&["members", "-o", "json"]).ok().json();
     assert_eq!(members["members"].as_array().unwrap().len(), 3);
@@ -289,7 +294,7 @@ fn a_node_that_stops_serves_on_until_load_balancers_have_noticed() {
     mesh.apply(&WEB.replace("200", "201"));
     let node = &mut mesh.nodes[0];
     until("the change is in force", || {
-        let mut client = Connection::open(node.at(8080)).expect("it serves on");
+        let mut client = Connection::open(node.address(8080)).expect("it serves on");
         client.get("any", "/").expect("an answer").status == 201
     });
     assert_eq!(node.wait().code(), Some(0), "it ends by itself");
@@ -324,7 +329,7 @@ fn requests_under_way_get_the_time_that_was_asked_for_when_a_node_stops() {
         mesh.wait_formed();
         let slow = TcpListener::bind((mesh.subnet.ip(101), 8000)).unwrap();
         mesh.apply(&CONFIG.replace("UPSTREAM", &slow.local_addr().unwrap().to_string()));
-        let mut client = Connection::open(mesh.nodes[0].at(8080)).unwrap();
+        let mut client = Connection::open(mesh.nodes[0].address(8080)).unwrap();
         client.send(b"GET / HTTP/1.1\r\nhost: any\r\n\r\n").unwrap();
         let (upstream, _) = slow.accept().unwrap();
         (mesh, client, upstream)
@@ -334,10 +339,10 @@ fn requests_under_way_get_the_time_that_was_asked_for_when_a_node_stops() {
     // The other one is asked later and ends before.
     let (mut other, mut cut, _silent) = hasty;
     assert_eq!(other.nodes[0].stop().code(), Some(0));
-    assert_eq!(cut.answer().unwrap().status, 503);
+    assert_eq!(cut.read_response().unwrap().status, 503);
     upstream
         .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nlate")
         .unwrap();
-    assert_eq!(client.answer().unwrap().body, "late");
+    assert_eq!(client.read_response().unwrap().body, "late");
     assert_eq!(mesh.nodes[0].wait().code(), Some(0));
 }

@@ -21,7 +21,7 @@ fn a_listener_that_never_opened_fails_readiness_and_opens_while_the_store_is_bus
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
     let writers = Writers::start(&mesh);
-    let taken = [8080, 8081].map(|port| TcpListener::bind(node.at(port)).unwrap());
+    let taken = [8080, 8081].map(|port| TcpListener::bind(node.address(port)).unwrap());
     let listener = |port| format!("{{kind: Listener, name: web, bind: ':{port}', protocol: http}}");
     mesh.try_apply(&listener(8080), &[]).ok();
     until("the listener is named", || {
@@ -36,7 +36,7 @@ fn a_listener_that_never_opened_fails_readiness_and_opens_while_the_store_is_bus
     // It fails to move, and keeps serving where it is.
     assert_ne!(mesh.try_apply(&listener(8081), &["--wait"]).code, 0);
     assert_eq!(ready(node), Some(200));
-    writers.more(1);
+    writers.wait_for(1);
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn a_node_that_joins_opens_a_listener_whose_secret_exists() {
         .with(&["--gossip-key-file", key.to_str().unwrap()]);
     joiner.start();
     until("the new node is ready", || ready(&joiner) == Some(200));
-    std::net::TcpStream::connect(joiner.at(8443)).expect("ready means listening");
+    std::net::TcpStream::connect(joiner.address(8443)).expect("ready means listening");
     mesh.nodes.push(joiner);
     mesh.wait_synced();
 }

@@ -1,6 +1,6 @@
 //! Endpoints by name: found by DNS, kept while it fails, and known after a restart without it.
 
-use crate::harness::{DnsServer, Mesh, Mood, Node, Upstream, get, until, until_some};
+use crate::harness::{DnsBehavior, DnsServer, Mesh, Node, Upstream, get, until, until_some};
 
 const CONFIG: &str = "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http\n---\n\
      kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes: [{ to: shop }]\n---\n\
@@ -27,9 +27,9 @@ fn a_name_serves_from_the_first_request_and_outlives_its_dns() {
         .map(|(name, last)| Upstream::start(name, (mesh.subnet.ip(last), 8000)));
     dns.host("shop.test", &[&blue.address.ip().to_string()]);
     mesh.apply(CONFIG);
-    let answer = |mesh: &Mesh| get(mesh.nodes[0].at(8080), "any", "/");
+    let response = |mesh: &Mesh| get(mesh.nodes[0].address(8080), "any", "/");
     // The config waited for the name.
-    assert!(answer(&mesh).unwrap().body.starts_with("blue "));
+    assert!(response(&mesh).unwrap().body.starts_with("blue "));
     let explain = |mesh: &Mesh| {
         let explained = mesh.nodes[0].skein(&["explain", "http://any:8080/"]);
         explained.ok().stdout
@@ -39,13 +39,13 @@ fn a_name_serves_from_the_first_request_and_outlives_its_dns() {
 
     dns.host("shop.test", &[&green.address.ip().to_string()]);
     until("the name leads elsewhere", || {
-        answer(&mesh).is_ok_and(|answer| answer.body.starts_with("green "))
+        response(&mesh).is_ok_and(|response| response.body.starts_with("green "))
     });
 
-    dns.be(Mood::Failing);
+    dns.set_behavior(DnsBehavior::Failing);
     until("the failure is told", || {
-        let told = explain(&mesh).contains("the endpoint of before is used");
-        told && mesh.nodes[0].metric("skein_names_failing ") > 0.0
+        let output = explain(&mesh).contains("the endpoint of before is used");
+        output && mesh.nodes[0].metric("skein_names_failing ") > 0.0
     });
     let status = mesh.nodes[0].status_of("n1").unwrap();
     assert_eq!(status["state"], "SYNCED", "no resource is behind");
@@ -59,7 +59,7 @@ fn a_name_serves_from_the_first_request_and_outlives_its_dns() {
     mesh.nodes[0].kill();
     mesh.nodes[0].start();
     until("it serves without DNS", || {
-        answer(&mesh).is_ok_and(|answer| answer.body.starts_with("green "))
+        response(&mesh).is_ok_and(|response| response.body.starts_with("green "))
     });
 }
 
@@ -70,17 +70,24 @@ fn a_name_that_fails_is_a_warning_and_holds_up_no_change() {
     let blue = Upstream::start("blue", (mesh.subnet.ip(101), 8000));
     dns.host("shop.test", &[&blue.address.ip().to_string()]);
     mesh.apply(CONFIG);
-    dns.be(Mood::Failing);
+    dns.set_behavior(DnsBehavior::Failing);
     // As each node tells of itself and of the other.
-    for (asked, name) in [(0, "n1"), (0, "n2"), (1, "n1"), (1, "n2")] {
-        let node = &mesh.nodes[asked];
-        let told = until_some("the failure is told", || {
-            let told = node.status_of(name)?;
-            told.to_string().contains("name shop.test").then_some(told)
+    for (via, name) in [(0, "n1"), (0, "n2"), (1, "n1"), (1, "n2")] {
+        let node = &mesh.nodes[via];
+        let output = until_some("the failure is told", || {
+            let output = node.status_of(name)?;
+            output
+                .to_string()
+                .contains("name shop.test")
+                .then_some(output)
         });
-        assert_eq!(told["state"], "SYNCED", "{told}");
-        assert_eq!(told["refused"].as_array().map(Vec::len), Some(0), "{told}");
-        assert_eq!(told["warnings"][0]["about"], "name shop.test:8000");
+        assert_eq!(output["state"], "SYNCED", "{output}");
+        assert_eq!(
+            output["refused"].as_array().map(Vec::len),
+            Some(0),
+            "{output}"
+        );
+        assert_eq!(output["warnings"][0]["about"], "name shop.test:8000");
     }
     let text = mesh.nodes[0].skein(&["status"]).ok().stdout;
     assert!(text.contains("n2: warning: name shop.test:8000"), "{text}");
@@ -94,6 +101,6 @@ fn a_name_that_fails_is_a_warning_and_holds_up_no_change() {
         let mut lines = log.lines().filter(|line| line.contains("none.test"));
         lines.any(|line| line.contains("it has no endpoints of before"))
     });
-    let answer = get(mesh.nodes[1].at(8080), "any", "/").unwrap();
-    assert!(answer.body.starts_with("blue "), "{answer:?}");
+    let response = get(mesh.nodes[1].address(8080), "any", "/").unwrap();
+    assert!(response.body.starts_with("blue "), "{response:?}");
 }

@@ -9,7 +9,7 @@ use crate::harness::{Mesh, Upstream, get, until, until_some};
 /// All of `web` goes to these endpoints, which are probed often. Nothing is retried: an endpoint out
 /// of rotation is seen by the answers.
 fn config(endpoints: &[SocketAddr]) -> String {
-    let endpoints: Vec<_> = endpoints.iter().map(|one| format!("\"{one}\"")).collect();
+    let endpoints: Vec<_> = endpoints.iter().map(|item| format!("\"{item}\"")).collect();
     format!(
         "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http\n---\n\
          kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes: [{{ to: all, retry: {{ times: 0 }} }}]\n---\n\
@@ -40,8 +40,8 @@ fn dies_and_returns(count: usize) {
     for node in &mesh.nodes {
         until("only the one that stays is used", || {
             (0..20).all(|_| {
-                let answer = get(node.at(8080), "any", "/").unwrap();
-                answer.body.starts_with("stays ")
+                let response = get(node.address(8080), "any", "/").unwrap();
+                response.body.starts_with("stays ")
             })
         });
     }
@@ -49,7 +49,8 @@ fn dies_and_returns(count: usize) {
     wait_verdict(&mesh, dies.address, "healthy");
     for node in &mesh.nodes {
         until("the endpoint that returned is used", || {
-            get(node.at(8080), "any", "/").is_ok_and(|answer| answer.body.starts_with("dies "))
+            get(node.address(8080), "any", "/")
+                .is_ok_and(|response| response.body.starts_with("dies "))
         });
     }
 }
@@ -79,13 +80,13 @@ fn an_endpoint_that_hangs_leaves_rotation_too() {
     mesh.apply(&config(&[stays.address, hanging]));
     wait_verdict(&mesh, hanging, "unhealthy");
     for _ in 0..20 {
-        let answer = get(mesh.nodes[0].at(8080), "any", "/").unwrap();
-        assert!(answer.body.starts_with("stays "), "{answer:?}");
+        let response = get(mesh.nodes[0].address(8080), "any", "/").unwrap();
+        assert!(response.body.starts_with("stays "), "{response:?}");
     }
 }
 
-fn probes(mesh: &Mesh, at: usize) -> f64 {
-    mesh.nodes[at].metric("skein_probe_probes_total")
+fn probes(mesh: &Mesh, index: usize) -> f64 {
+    mesh.nodes[index].metric("skein_probe_probes_total")
 }
 
 /// Four nodes, three probers for an endpoint: the fourth knows all the same, and takes over when one
@@ -98,13 +99,13 @@ fn a_node_that_does_not_probe_knows_and_takes_over_when_a_prober_dies() {
     mesh.apply(&config(&[dies.address]));
     wait_verdict(&mesh, dies.address, "healthy");
     let idle = until_some("three of four nodes probe", || {
-        let probing = |at: &usize| probes(&mesh, *at) > 0.0;
-        let idle: Vec<usize> = (0..4).filter(|at| !probing(at)).collect();
+        let probing = |index: &usize| probes(&mesh, *index) > 0.0;
+        let idle: Vec<usize> = (0..4).filter(|index| !probing(index)).collect();
         (idle.len() == 1).then(|| idle[0])
     });
-    let before: Vec<f64> = (0..4).map(|at| probes(&mesh, at)).collect();
+    let before: Vec<f64> = (0..4).map(|index| probes(&mesh, index)).collect();
     until("the probers go on", || {
-        (0..4).all(|at| at == idle || probes(&mesh, at) > before[at] + 2.0)
+        (0..4).all(|index| index == idle || probes(&mesh, index) > before[index] + 2.0)
     });
     assert!(
         probes(&mesh, idle) < 1.0,
@@ -138,7 +139,7 @@ fn a_cluster_of_one_node_has_all_its_endpoints_probed() {
             .unwrap();
         let found = endpoints
             .iter()
-            .filter(|one| one["health"]["verdict"] == "unhealthy");
+            .filter(|item| item["health"]["verdict"] == "unhealthy");
         found.count() == dead.len()
     });
 }
@@ -151,22 +152,29 @@ fn when_all_endpoints_fail_their_probes_requests_are_tried_all_the_same() {
     let both = [start("one", 101), start("two", 102)];
     let config = config(&[both[0].address, both[1].address]);
     mesh.apply(&config);
-    for one in &both {
-        one.fall_sick();
-        wait_verdict(&mesh, one.address, "unhealthy");
+    for upstream in &both {
+        upstream.fail_health_checks();
+        wait_verdict(&mesh, upstream.address, "unhealthy");
     }
-    let answer = |at| {
-        let answer = get(node.at(8080), "any", &format!("/{at}")).unwrap();
-        (answer.status, answer.body)
+    let response = |index| {
+        let response = get(node.address(8080), "any", &format!("/{index}")).unwrap();
+        (response.status, response.body)
     };
-    for at in 0..20 {
-        assert_eq!(answer(at).0, 200, "panic: better some answers than none");
+    for index in 0..20 {
+        assert_eq!(
+            response(index).0,
+            200,
+            "panic: better some answers than none"
+        );
     }
-    assert!(both.iter().all(|one| one.requests() > 0), "both are used");
+    assert!(
+        both.iter().all(|upstream| upstream.requests() > 0),
+        "both are used"
+    );
     // Who does not want that says so.
     let cluster = config.split("---\n").nth(2).unwrap();
     mesh.apply(&format!("{cluster}panic_threshold: 0\n"));
-    assert_eq!(answer(99).0, 503);
+    assert_eq!(response(99).0, 503);
 }
 
 #[test]
@@ -201,36 +209,36 @@ fn a_killed_node_is_down_on_the_others_and_a_leaving_one_at_once() {
 
 #[test]
 fn explain_tells_which_endpoint_is_ejected_and_what_for() {
-    a_dead_endpoint_is_told_of("outlier: {}", "ejected for consecutive_5xx (");
+    assert_explain_marks_dead_endpoint("outlier: {}", "ejected for consecutive_5xx (");
 }
 
 #[test]
 fn explain_tells_which_endpoint_is_passed_by() {
-    a_dead_endpoint_is_told_of("", "passed by as it could not be reached (");
+    assert_explain_marks_dead_endpoint("", "passed by as it could not be reached (");
 }
 
 /// In a cluster with this field, once there is traffic, by these words.
-fn a_dead_endpoint_is_told_of(field: &str, words: &str) {
+fn assert_explain_marks_dead_endpoint(field: &str, marker: &str) {
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
-    let well = Upstream::start("well", (mesh.subnet.ip(101), 8000));
+    let healthy = Upstream::start("well", (mesh.subnet.ip(101), 8000));
     let dead: SocketAddr = (mesh.subnet.ip(102), 8000).into();
-    let endpoints = format!("\"{}\", \"{dead}\"", well.address);
-    let config = well.config();
-    let config = config.replace(&format!("\"{}\"", well.address), &endpoints);
+    let endpoints = format!("\"{}\", \"{dead}\"", healthy.address);
+    let config = healthy.config();
+    let config = config.replace(&format!("\"{}\"", healthy.address), &endpoints);
     mesh.apply(&format!("{config}{field}\n"));
-    let is_told_of = |endpoint: SocketAddr| {
+    let is_marked = |endpoint: SocketAddr| {
         let explained = node.skein(&["explain", "/"]).ok().stdout;
         let mut lines = explained.lines();
         let line = lines.find(|line| line.contains(&endpoint.to_string()));
-        line.expect(&explained).contains(words)
+        line.expect(&explained).contains(marker)
     };
-    assert!(!is_told_of(dead));
+    assert!(!is_marked(dead));
     until("the dead one is told of", || {
-        (0..10).for_each(|_| drop(get(node.at(8080), "any", "/")));
-        is_told_of(dead)
+        (0..10).for_each(|_| drop(get(node.address(8080), "any", "/")));
+        is_marked(dead)
     });
-    assert!(!is_told_of(well.address));
+    assert!(!is_marked(healthy.address));
 }
 
 #[test]
@@ -239,7 +247,7 @@ fn a_new_endpoint_gets_no_traffic_until_a_probe_passes() {
     let node = &mesh.nodes[0];
     let old = Upstream::start("old", (mesh.subnet.ip(101), 8000));
     let new = Upstream::start("new", (mesh.subnet.ip(102), 8000));
-    new.fall_sick();
+    new.fail_health_checks();
     // The new endpoint fails its probes, but never often enough to become unhealthy.
     let apply = |endpoints: &[SocketAddr], statuses: &str| {
         let probe = format!(
@@ -257,12 +265,12 @@ fn a_new_endpoint_gets_no_traffic_until_a_probe_passes() {
     );
     assert!(explained().contains(&held), "{}", explained());
     for _ in 0..20 {
-        assert_eq!(get(node.at(8080), "any", "/").unwrap().status, 200);
+        assert_eq!(get(node.address(8080), "any", "/").unwrap().status, 200);
     }
     assert_eq!(new.requests(), 0);
     apply(&[old.address, new.address], "[2xx, 503]");
     until("the new endpoint is used", || {
-        get(node.at(8080), "any", "/").is_ok_and(|response| response.body.starts_with("new "))
+        get(node.address(8080), "any", "/").is_ok_and(|response| response.body.starts_with("new "))
     });
     assert!(
         explained().contains("expecting 200-299 or 503"),

@@ -9,9 +9,9 @@ use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use crate::harness::{Mesh, Node, Upstream, get, until};
 
 fn status(node: &Node) -> Option<u16> {
-    get(node.at(8080), "any", "/")
+    get(node.address(8080), "any", "/")
         .ok()
-        .map(|answer| answer.status)
+        .map(|response| response.status)
 }
 
 /// User and system time of a node so far, as the kernel counts it.
@@ -35,7 +35,7 @@ fn too_many_clients_get_a_quick_503_and_the_rest_of_the_node_its_descriptors() {
     // More than the process may have files. Who has a place says nothing and keeps it.
     let mut clients: Vec<TcpStream> = Vec::new();
     for _ in 0..1500 {
-        clients.push(TcpStream::connect(node.at(8080)).unwrap());
+        clients.push(TcpStream::connect(node.address(8080)).unwrap());
     }
     until("silent ones are sent away", || status(node) == Some(503));
     // Nobody makes room meanwhile: who was left to wait for it would get no answer at all.
@@ -71,13 +71,15 @@ fn descriptors_that_run_out_cost_no_core() {
     };
     let pid = Pid::from_raw(i32::try_from(node.pid()).unwrap());
     let before = prlimit(pid, Resource::Nofile, few).unwrap();
-    let clients: Vec<_> = (0..50).map(|_| TcpStream::connect(node.at(8080))).collect();
+    let clients: Vec<_> = (0..50)
+        .map(|_| TcpStream::connect(node.address(8080)))
+        .collect();
     until("it can accept no more", || {
         node.log().contains("cannot accept")
     });
-    let (spent, began) = (cpu_time(node), Instant::now());
+    let (spent, started) = (cpu_time(node), Instant::now());
     std::thread::sleep(Duration::from_secs(2));
-    let share = (cpu_time(node) - spent).as_secs_f64() / began.elapsed().as_secs_f64();
+    let share = (cpu_time(node) - spent).as_secs_f64() / started.elapsed().as_secs_f64();
     assert!(share < 0.5, "{share} of a core");
     prlimit(pid, Resource::Nofile, before).unwrap();
     until("it accepts again", || status(node) == Some(200));

@@ -31,11 +31,11 @@ fn after_a_stall_an_answer_does_not_wait_for_all_requests_that_came_before_it() 
          kind: Cluster\nname: all\nendpoints: [\"{}\"]\n",
         upstream.local_addr().unwrap()
     ));
-    let connect = || Connection::open(node.at(8080)).unwrap();
+    let connect = || Connection::open(node.address(8080)).unwrap();
     let mut old = connect();
     old.send(b"GET /old HTTP/1.1\r\nhost: any\r\n\r\n").unwrap();
-    let (mut asked, _) = upstream.accept().unwrap();
-    let mut head = BufReader::new(&asked).lines().map(Result::unwrap);
+    let (mut accepted, _) = upstream.accept().unwrap();
+    let mut head = BufReader::new(&accepted).lines().map(Result::unwrap);
     head.find(String::is_empty).expect("a whole request");
     let mut burst: Vec<Connection> = (0..BURST).map(|_| connect()).collect();
     until("all are accepted", || {
@@ -44,10 +44,14 @@ fn after_a_stall_an_answer_does_not_wait_for_all_requests_that_came_before_it() 
 
     node.signal(Signal::STOP);
     until("it stands still", || is_frozen(node));
-    for one in &mut burst {
-        one.send(b"GET /new HTTP/1.1\r\nhost: any\r\n\r\n").unwrap();
+    for client in &mut burst {
+        client
+            .send(b"GET /new HTTP/1.1\r\nhost: any\r\n\r\n")
+            .unwrap();
     }
-    asked.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").unwrap();
+    accepted
+        .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+        .unwrap();
     node.signal(Signal::CONT);
 
     until("all are answered", || {

@@ -8,13 +8,15 @@ const CONFIG: &str = "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http
      kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes: [{ to: shop, retry: { times: 0 } }]\n---\n\
      kind: Cluster\nname: shop\nservice: shop\n";
 
-fn all_answer(mesh: &Mesh, expected: &str) {
+fn wait_all_respond(mesh: &Mesh, expected: &str) {
     until(&format!("every node answers {expected}"), || {
-        let answers = mesh.running().map(|node| get(node.at(8080), "any", "/"));
-        answers.into_iter().all(|answer| {
-            answer.is_ok_and(|answer| match expected {
-                "503" => answer.status == 503,
-                name => answer.body.starts_with(name),
+        let responses = mesh
+            .running()
+            .map(|node| get(node.address(8080), "any", "/"));
+        responses.into_iter().all(|response| {
+            response.is_ok_and(|response| match expected {
+                "503" => response.status == 503,
+                name => response.body.starts_with(name),
             })
         })
     });
@@ -26,7 +28,7 @@ fn an_endpoint_serves_on_every_node_while_its_registration_lives() {
     let [blue, green] = [("blue", 101), ("green", 102)]
         .map(|(name, last)| Upstream::start(name, (mesh.subnet.ip(last), 8000)));
     mesh.apply(CONFIG);
-    all_answer(&mesh, "503");
+    wait_all_respond(&mesh, "503");
     let revision = mesh.nodes[0].status().unwrap()["config_revision"].clone();
 
     let mut register = command();
@@ -38,7 +40,7 @@ fn an_endpoint_serves_on_every_node_while_its_registration_lives() {
         registering.next(),
         "registered as /skein/endpoints/default/shop/one"
     );
-    all_answer(&mesh, "blue ");
+    wait_all_respond(&mesh, "blue ");
     let explained = mesh.nodes[1]
         .skein(&["explain", "http://any:8080/"])
         .ok()
@@ -62,7 +64,7 @@ fn an_endpoint_serves_on_every_node_while_its_registration_lives() {
         &format!(r#"{{"address": "{}", "draining": true}}"#, green.address),
     ])
     .ok();
-    all_answer(&mesh, "blue ");
+    wait_all_respond(&mesh, "blue ");
 
     // A node that starts again knows them before its store says so.
     until("the endpoints are on the disk", || {
@@ -74,21 +76,22 @@ fn an_endpoint_serves_on_every_node_while_its_registration_lives() {
     }
     mesh.nodes[0].start();
     until("it serves, alone and without a quorum", || {
-        get(mesh.nodes[0].at(8080), "any", "/").is_ok_and(|answer| answer.body.starts_with("blue "))
+        get(mesh.nodes[0].address(8080), "any", "/")
+            .is_ok_and(|response| response.body.starts_with("blue "))
     });
     for node in &mut mesh.nodes[1..] {
         node.start();
     }
     mesh.wait_synced();
-    all_answer(&mesh, "blue ");
+    wait_all_respond(&mesh, "blue ");
 
     // Told to stop, it takes the registration back; the other one no longer drains.
     mesh.skein(&["put", key, &green.address.to_string()]).ok();
     registering.terminate();
     assert!(registering.ended().success());
-    all_answer(&mesh, "green ");
+    wait_all_respond(&mesh, "green ");
     mesh.skein(&["del", key]).ok();
-    all_answer(&mesh, "503");
+    wait_all_respond(&mesh, "503");
     assert_eq!(
         mesh.nodes[0].status().unwrap()["config_revision"],
         revision,

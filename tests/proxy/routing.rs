@@ -9,7 +9,7 @@ use crate::harness::{Connection, Mesh, Traffic, Upstream, get, request, send_raw
 const WEB: &str = "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http\n---\n";
 
 fn cluster(name: &str, endpoints: &[SocketAddr]) -> String {
-    let endpoints: Vec<_> = endpoints.iter().map(|one| format!("\"{one}\"")).collect();
+    let endpoints: Vec<_> = endpoints.iter().map(|item| format!("\"{item}\"")).collect();
     let endpoints = endpoints.join(", ");
     format!("---\nkind: Cluster\nname: {name}\nendpoints: [{endpoints}]\n")
 }
@@ -40,7 +40,7 @@ fn requests_go_by_host_and_path() {
         cluster("web", &[web.address]),
         cluster("wild", &[wild.address])
     ));
-    let node = mesh.nodes[0].at(8080);
+    let node = mesh.nodes[0].address(8080);
     for (host, path, by) in [
         ("shop.test", "/api", "api"),
         ("SHOP.test:8080", "/api/x?y=1", "api"),
@@ -49,12 +49,12 @@ fn requests_go_by_host_and_path() {
         ("a.shop.test", "/in", "wild"),
         ("a.b.shop.test", "/in/x", "wild"),
     ] {
-        let answer = get(node, host, path).unwrap();
-        assert_eq!(answer.status, 200, "{host}{path}: {answer:?}");
+        let response = get(node, host, path).unwrap();
+        assert_eq!(response.status, 200, "{host}{path}: {response:?}");
         assert!(
-            answer.body.starts_with(&format!("{by} {path} ")),
+            response.body.starts_with(&format!("{by} {path} ")),
             "{host}{path} went to {}",
-            answer.body
+            response.body
         );
     }
     let post = "POST /only HTTP/1.1\r\nhost: shop.test\r\ncontent-length: 5\r\nconnection: close\r\n\r\nhello";
@@ -73,7 +73,7 @@ fn a_split_follows_its_weights() {
         "{WEB}{}{clusters}",
         host("to: { blue: 75, green: 25 }")
     ));
-    let mut connection = Connection::open(mesh.nodes[0].at(8080)).unwrap();
+    let mut connection = Connection::open(mesh.nodes[0].address(8080)).unwrap();
     for _ in 0..800 {
         assert_eq!(connection.get("any", "/").unwrap().status, 200);
     }
@@ -86,62 +86,65 @@ fn a_split_follows_its_weights() {
 #[test]
 fn connections_are_kept_on_both_sides() {
     let mesh = Mesh::start(1);
-    let [one] = upstreams(&mesh, ["one"]);
+    let [upstream] = upstreams(&mesh, ["one"]);
     mesh.apply(&format!(
         "{WEB}{}{}",
         host("to: one"),
-        cluster("one", &[one.address])
+        cluster("one", &[upstream.address])
     ));
-    let node = mesh.nodes[0].at(8080);
+    let node = mesh.nodes[0].address(8080);
     let mut connection = Connection::open(node).unwrap();
-    for at in 0..50 {
-        let path = format!("/{at}");
-        let answer = connection.get("any", &path).unwrap();
-        assert_eq!(answer.body, format!("one {path} 0\n"));
+    for index in 0..50 {
+        let path = format!("/{index}");
+        let response = connection.get("any", &path).unwrap();
+        assert_eq!(response.body, format!("one {path} 0\n"));
     }
     // Three at once without waiting for answers: they come in order.
-    let three = (0..3).map(|at| format!("GET /p{at} HTTP/1.1\r\nhost: any\r\n\r\n"));
+    let three = (0..3).map(|index| format!("GET /p{index} HTTP/1.1\r\nhost: any\r\n\r\n"));
     connection
         .send(three.collect::<String>().as_bytes())
         .unwrap();
-    for at in 0..3 {
-        assert_eq!(connection.answer().unwrap().body, format!("one /p{at} 0\n"));
+    for index in 0..3 {
+        assert_eq!(
+            connection.read_response().unwrap().body,
+            format!("one /p{index} 0\n")
+        );
     }
     assert!(
-        one.connections() <= 2,
+        upstream.connections() <= 2,
         "{} connections to the upstream for requests one after the other",
-        one.connections()
+        upstream.connections()
     );
     let last = request(
         node,
         "GET /last HTTP/1.1\r\nhost: any\r\nconnection: close\r\n\r\n",
     );
-    assert!(!last.unwrap().is_kept());
+    assert!(!last.unwrap().is_keep_alive());
 }
 
 #[test]
 fn a_request_that_meets_a_dead_endpoint_is_tried_at_a_living_one() {
     let mesh = Mesh::start(1);
-    let [one] = upstreams(&mesh, ["one"]);
+    let [upstream] = upstreams(&mesh, ["one"]);
     let dead = (mesh.subnet.ip(200), 8000).into();
     let retry = "to: one, retry: { when: [connect-failure], times: 2 }";
     mesh.apply(&format!(
         "{WEB}{}{}",
         host(retry),
-        cluster("one", &[dead, one.address])
+        cluster("one", &[dead, upstream.address])
     ));
     let node = &mesh.nodes[0];
     for _ in 0..20 {
-        let answer = get(node.at(8080), "any", "/").unwrap();
-        assert_eq!(answer.status, 200, "{answer:?}");
+        let response = get(node.address(8080), "any", "/").unwrap();
+        assert_eq!(response.status, 200, "{response:?}");
     }
     assert!(node.metric("cluster_upstream_rq_retry_total") > 0.0);
     // With nobody alive there is an answer that says why, in the client's hands and in the log.
     mesh.apply(&cluster("one", &[dead]).replace("---\n", ""));
-    let answer = get(node.at(8080), "any", "/").unwrap();
-    assert_eq!(answer.status, 503, "{answer:?}");
-    let status = answer.header("proxy-status").unwrap_or_default();
-    assert!(status.contains("connection_refused"), "{answer:?}");
+    let response = get(node.address(8080), "any", "/").unwrap();
+    assert_eq!(response.status, 503, "{response:?}");
+    let status = response.header("proxy-status").unwrap_or_default();
+    assert!(status.contains("connection_refused"), "{response:?}");
 }
 
 #[test]
@@ -150,7 +153,7 @@ fn changes_under_traffic_fail_no_request() {
     let [blue, green] = upstreams(&mesh, ["blue", "green"]);
     let clusters = cluster("blue", &[blue.address]) + &cluster("green", &[green.address]);
     mesh.apply(&format!("{WEB}{}{clusters}", host("to: blue")));
-    let traffic = Traffic::start(&mesh.at(8080), "any");
+    let traffic = Traffic::start(&mesh.addresses(8080), "any");
     traffic.wait_for(50);
     for to in ["{ blue: 1, green: 1 }", "green", "blue", "green"] {
         mesh.apply(&host(&format!("to: {to}")));
@@ -162,10 +165,10 @@ fn changes_under_traffic_fail_no_request() {
     // The cluster's endpoints change as a whole.
     mesh.apply(&cluster("green", &[blue.address]));
     traffic.wait_for(50);
-    let tally = traffic.stop_unharmed();
+    let tally = traffic.stop_without_failures();
     assert_eq!(tally.by.len(), 2, "{tally:?}");
     let before = green.requests();
-    for address in mesh.at(8080) {
+    for address in mesh.addresses(8080) {
         assert!(get(address, "any", "/").unwrap().body.starts_with("blue"));
     }
     assert_eq!(
@@ -187,8 +190,8 @@ fn a_listener_that_moves_finishes_what_it_began() {
         cluster("slow", &[slow_address])
     ));
     // A request is under way when the listener moves...
-    let mut under_way = Connection::open(node.at(8080)).unwrap();
-    under_way
+    let mut in_flight = Connection::open(node.address(8080)).unwrap();
+    in_flight
         .send(b"GET /slow HTTP/1.1\r\nhost: any\r\n\r\n")
         .unwrap();
     let (mut upstream, _) = slow.accept().unwrap();
@@ -200,30 +203,30 @@ fn a_listener_that_moves_finishes_what_it_began() {
     }
     mesh.apply(&WEB.replace("8080", "8081").replace("---\n", ""));
     until("the old port is closed", || {
-        TcpStream::connect(node.at(8080)).is_err()
+        TcpStream::connect(node.address(8080)).is_err()
     });
     // ...and is answered, with the notice that the connection ends.
     upstream
         .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nlate")
         .unwrap();
-    let answer = under_way.answer().unwrap();
-    assert_eq!((answer.status, &*answer.body), (200, "late"));
-    assert!(!answer.is_kept(), "{answer:?}");
+    let response = in_flight.read_response().unwrap();
+    assert_eq!((response.status, &*response.body), (200, "late"));
+    assert!(!response.is_keep_alive(), "{response:?}");
     // The new port serves.
     let answering = std::thread::spawn(move || {
         // The node may use the connection again that it has.
-        let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\nnew";
+        let response = b"HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\nnew";
         let mut rest = [0; 1024];
         let read = upstream.read(&mut rest).unwrap_or(0);
         if read > 0 {
-            upstream.write_all(answer).unwrap();
+            upstream.write_all(response).unwrap();
         } else {
             let (mut stream, _) = slow.accept().unwrap();
             let _ = stream.read(&mut rest).unwrap();
-            stream.write_all(answer).unwrap();
+            stream.write_all(response).unwrap();
         }
     });
-    assert_eq!(get(node.at(8081), "any", "/new").unwrap().body, "new");
+    assert_eq!(get(node.address(8081), "any", "/new").unwrap().body, "new");
     answering.join().unwrap();
     let listeners = node.status_of("n1").unwrap()["listeners"].clone();
     assert_eq!(listeners.as_array().unwrap().len(), 1, "{listeners}");
@@ -232,13 +235,13 @@ fn a_listener_that_moves_finishes_what_it_began() {
 #[test]
 fn an_idle_connection_of_a_listener_that_closes_is_let_go() {
     let mesh = Mesh::start(1);
-    let [one] = upstreams(&mesh, ["one"]);
+    let [upstream] = upstreams(&mesh, ["one"]);
     mesh.apply(&format!(
         "{WEB}{}{}",
         host("to: one"),
-        cluster("one", &[one.address])
+        cluster("one", &[upstream.address])
     ));
-    let node = mesh.nodes[0].at(8080);
+    let node = mesh.nodes[0].address(8080);
     let mut idle = TcpStream::connect(node).unwrap();
     idle.write_all(b"GET / HTTP/1.1\r\nhost: any\r\n\r\n")
         .unwrap();
@@ -270,25 +273,27 @@ fn tcp_passes_bytes_and_the_end_of_each_direction() {
             .unwrap();
         all
     });
-    let mut client = TcpStream::connect(mesh.nodes[0].at(9000)).unwrap();
+    let mut client = TcpStream::connect(mesh.nodes[0].address(9000)).unwrap();
     client
         .set_read_timeout(Some(Duration::from_secs(20)))
         .unwrap();
     let mut hello = [0; 6];
     client.read_exact(&mut hello).unwrap();
     assert_eq!(&hello, b"hello\n", "the server may speak first");
-    let sent: Vec<u8> = (0..3_000_000_u32).map(|at| at.to_le_bytes()[1]).collect();
+    let sent: Vec<u8> = (0..3_000_000_u32)
+        .map(|index| index.to_le_bytes()[1])
+        .collect();
     client.write_all(&sent).unwrap();
     client.shutdown(Shutdown::Write).unwrap();
-    let mut answer = String::new();
-    client.read_to_string(&mut answer).unwrap();
-    assert_eq!(answer, "got 3000000\n");
+    let mut response = String::new();
+    client.read_to_string(&mut response).unwrap();
+    assert_eq!(response, "got 3000000\n");
     assert!(
         serving.join().unwrap() == sent,
         "the bytes arrive as they were sent"
     );
     // Nobody there: a reset or an end, and the listener goes on.
-    let mut refused = TcpStream::connect(mesh.nodes[0].at(9000)).unwrap();
+    let mut refused = TcpStream::connect(mesh.nodes[0].address(9000)).unwrap();
     refused
         .set_read_timeout(Some(Duration::from_secs(20)))
         .unwrap();
@@ -297,7 +302,7 @@ fn tcp_passes_bytes_and_the_end_of_each_direction() {
         matches!(&read, Ok(0))
             || read
                 .as_ref()
-                .is_err_and(|fault| fault.kind() == std::io::ErrorKind::ConnectionReset),
+                .is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionReset),
         "{read:?}"
     );
 }
@@ -370,7 +375,9 @@ fn attacks() -> Vec<(&'static str, Vec<u8>)> {
         ),
         (
             "noise",
-            (0..4096_u32).map(|at| (at * 7919 % 251) as u8).collect(),
+            (0..4096_u32)
+                .map(|index| (index * 7919 % 251) as u8)
+                .collect(),
         ),
     ]
 }
@@ -378,37 +385,37 @@ fn attacks() -> Vec<(&'static str, Vec<u8>)> {
 #[test]
 fn garbage_and_framing_attacks_close_their_connection_only() {
     let mesh = Mesh::start(1);
-    let [one] = upstreams(&mesh, ["one"]);
+    let [upstream] = upstreams(&mesh, ["one"]);
     mesh.apply(&format!(
         "{WEB}{}{}",
         host("to: one"),
-        cluster("one", &[one.address])
+        cluster("one", &[upstream.address])
     ));
-    let node = mesh.nodes[0].at(8080);
+    let node = mesh.nodes[0].address(8080);
     let mut bystander = Connection::open(node).unwrap();
-    for (at, (what, bytes)) in attacks().into_iter().enumerate() {
+    for (index, (what, bytes)) in attacks().into_iter().enumerate() {
         // It ends with the bytes read or with a reset, and never with an answer of the upstream.
-        let answer = send_raw(node, &bytes).unwrap_or_default();
-        let answer = String::from_utf8_lossy(&answer).into_owned();
-        let refused = answer.is_empty()
-            || answer.starts_with("HTTP/1.1 4")
-            || answer.starts_with("HTTP/1.1 505");
-        assert!(refused, "{what}: {answer}");
+        let response = send_raw(node, &bytes).unwrap_or_default();
+        let response = String::from_utf8_lossy(&response).into_owned();
+        let refused = response.is_empty()
+            || response.starts_with("HTTP/1.1 4")
+            || response.starts_with("HTTP/1.1 505");
+        assert!(refused, "{what}: {response}");
         assert!(
-            answer.matches("HTTP/1.1 ").count() <= 1,
-            "{what}: one head, two answers: {answer}"
+            response.matches("HTTP/1.1 ").count() <= 1,
+            "{what}: one head, two answers: {response}"
         );
-        assert_eq!(one.requests(), at, "{what} reached the upstream");
-        let answer = bystander.get("any", "/").unwrap();
-        assert_eq!(answer.status, 200, "{what}: the others are served");
+        assert_eq!(upstream.requests(), index, "{what} reached the upstream");
+        let response = bystander.get("any", "/").unwrap();
+        assert_eq!(response.status, 200, "{what}: the others are served");
     }
     // A chunk that lies breaks off in the middle of a body: nothing of it is another request.
-    let before = one.requests();
+    let before = upstream.requests();
     let lie = "POST / HTTP/1.1\r\nhost: any\r\ntransfer-encoding: chunked\r\n\r\n\
                5\r\nhelloGET /smuggled HTTP/1.1\r\nhost: any\r\n\r\n";
-    let answer = send_raw(node, lie.as_bytes()).unwrap_or_default();
-    assert!(!String::from_utf8_lossy(&answer).contains("smuggled"));
-    assert!(one.requests() <= before + 1);
+    let response = send_raw(node, lie.as_bytes()).unwrap_or_default();
+    assert!(!String::from_utf8_lossy(&response).contains("smuggled"));
+    assert!(upstream.requests() <= before + 1);
     assert_eq!(bystander.get("any", "/").unwrap().status, 200);
 }
 
@@ -418,19 +425,21 @@ fn requests_are_logged_and_counted_and_the_config_can_be_seen() {
     let node = &mesh.nodes[0];
     let ready = node.admin("/ready").unwrap();
     assert_eq!(ready.status, 200, "{}", ready.body);
-    let [one] = upstreams(&mesh, ["one"]);
+    let [upstream] = upstreams(&mesh, ["one"]);
     mesh.apply(&format!(
         "kind: Defaults\naccess_log: json\n---\n{WEB}kind: VirtualHost\nname: all\n\
          domains: [known.test]\nroutes: [{{ to: one }}]\n{}",
-        cluster("one", &[one.address])
+        cluster("one", &[upstream.address])
     ));
     let nasty = "GET /a\"b HTTP/1.1\r\nhost: known.test\r\nuser-agent: te\"st\\\r\nconnection: close\r\n\r\n";
-    let nasty = request(node.at(8080), nasty).unwrap().status;
+    let nasty = request(node.address(8080), nasty).unwrap().status;
     assert_eq!(
-        get(node.at(8080), "known.test", "/a/b?c").unwrap().status,
+        get(node.address(8080), "known.test", "/a/b?c")
+            .unwrap()
+            .status,
         200
     );
-    let missing = get(node.at(8080), "unknown.test", "/").unwrap();
+    let missing = get(node.address(8080), "unknown.test", "/").unwrap();
     assert_eq!(missing.status, 404);
     until("three lines are logged", || {
         node.access_log().lines().count() >= 3
@@ -445,7 +454,7 @@ fn requests_are_logged_and_counted_and_the_config_can_be_seen() {
         ("host", "known.test"),
         ("path", "/a/b?c"),
         ("flags", "-"),
-        ("upstream", &*one.address.to_string()),
+        ("upstream", &*upstream.address.to_string()),
     ] {
         assert_eq!(good[field], value, "{field} in {good}");
     }
@@ -483,25 +492,25 @@ fn requests_are_logged_and_counted_and_the_config_can_be_seen() {
 fn a_taken_port_fails_its_listener_alone_until_it_is_free() {
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
-    let [one] = upstreams(&mesh, ["one"]);
+    let [upstream] = upstreams(&mesh, ["one"]);
     // Whether the other shares its port or not: nobody's connections are taken away.
-    let taken = TcpListener::bind(node.at(8081)).unwrap();
+    let taken = TcpListener::bind(node.address(8081)).unwrap();
     let second = WEB.replace("web", "second").replace("8080", "8081");
     let text = format!(
         "{WEB}{second}{}{}",
         host("to: one"),
-        cluster("one", &[one.address])
+        cluster("one", &[upstream.address])
     );
     let waited = mesh.try_apply(&text, &["--wait"]).exits(1).stderr;
     assert!(
         waited.contains("second") && waited.contains(":8081") && waited.contains("n1"),
         "{waited}"
     );
-    assert_eq!(get(node.at(8080), "any", "/").unwrap().status, 200);
-    let told = mesh.skein(&["status"]).ok().stdout;
+    assert_eq!(get(node.address(8080), "any", "/").unwrap().status, 200);
+    let output = mesh.skein(&["status"]).ok().stdout;
     assert!(
-        told.contains("REFUSED") && told.contains("(failed)") && told.contains("in use"),
-        "{told}"
+        output.contains("REFUSED") && output.contains("(failed)") && output.contains("in use"),
+        "{output}"
     );
     let status = node.status_of("n1").unwrap();
     let failed = |status: &serde_json::Value, name: &str| {
@@ -517,22 +526,22 @@ fn a_taken_port_fails_its_listener_alone_until_it_is_free() {
 
     drop(taken);
     until("the listener opens by itself", || {
-        get(node.at(8081), "any", "/").is_ok_and(|answer| answer.status == 200)
+        get(node.address(8081), "any", "/").is_ok_and(|response| response.status == 200)
     });
     mesh.wait_synced();
     assert_eq!(node.admin("/ready").unwrap().status, 200);
 
     // A listener that is to move to a taken port serves at its old one until then.
-    let taken = TcpListener::bind(node.at(8082)).unwrap();
+    let taken = TcpListener::bind(node.address(8082)).unwrap();
     let moved = second.replace("8081", "8082").replace("---\n", "");
     mesh.try_apply(&moved, &["--wait"]).exits(1);
-    assert_eq!(get(node.at(8081), "any", "/").unwrap().status, 200);
+    assert_eq!(get(node.address(8081), "any", "/").unwrap().status, 200);
     drop(taken);
     until("it moves by itself", || {
-        get(node.at(8082), "any", "/").is_ok_and(|answer| answer.status == 200)
+        get(node.address(8082), "any", "/").is_ok_and(|response| response.status == 200)
     });
     until("the old port is closed", || {
-        TcpStream::connect(node.at(8081)).is_err()
+        TcpStream::connect(node.address(8081)).is_err()
     });
 }
 
@@ -540,21 +549,21 @@ fn a_taken_port_fails_its_listener_alone_until_it_is_free() {
 fn listeners_swap_their_ports_in_one_change() {
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
-    let [one] = upstreams(&mesh, ["one"]);
+    let [upstream] = upstreams(&mesh, ["one"]);
     let swap = |http: u16, raw: u16| {
         format!(
             "kind: Listener\nname: web\nbind: \":{http}\"\nprotocol: http\n---\n\
              kind: Listener\nname: raw\nbind: \":{raw}\"\nprotocol: tcp\nto: one\n---\n"
         )
     };
-    let rest = host("to: one") + &cluster("one", &[one.address]);
+    let rest = host("to: one") + &cluster("one", &[upstream.address]);
     mesh.apply(&format!("{}{rest}", swap(8080, 8081)));
     // Only http adds the header; tcp passes what the upstream says as it is.
     let is_http = |port| {
-        let mut connection = Connection::open(node.at(port)).unwrap();
-        let answer = connection.get("any", "/").unwrap();
-        assert_eq!(answer.status, 200, "{answer:?}");
-        answer.header("date").is_some()
+        let mut connection = Connection::open(node.address(port)).unwrap();
+        let response = connection.get("any", "/").unwrap();
+        assert_eq!(response.status, 200, "{response:?}");
+        response.header("date").is_some()
     };
     assert!(is_http(8080) && !is_http(8081));
     mesh.apply(swap(8081, 8080).trim_end_matches("---\n"));
@@ -564,15 +573,15 @@ fn listeners_swap_their_ports_in_one_change() {
 #[test]
 fn a_node_at_work_says_so_to_the_others() {
     let mesh = Mesh::start(3);
-    let [one] = upstreams(&mesh, ["one"]);
+    let [upstream] = upstreams(&mesh, ["one"]);
     mesh.apply(&format!(
         "{WEB}{}{}",
         host("to: one"),
-        cluster("one", &[one.address])
+        cluster("one", &[upstream.address])
     ));
     let seen = |command: &str, list: &str| {
-        let answer = mesh.nodes[1].skein(&[command, "-o", "json"]).ok().json();
-        let nodes = answer[list].as_array().unwrap().iter();
+        let response = mesh.nodes[1].skein(&[command, "-o", "json"]).ok().json();
+        let nodes = response[list].as_array().unwrap().iter();
         let mut n1 = nodes.filter(|node| node["name"] == "n1");
         n1.next().unwrap()["load_percent"].as_u64().unwrap()
     };
@@ -580,14 +589,14 @@ fn a_node_at_work_says_so_to_the_others() {
     until("the others hear of it", || {
         // A small load is no news, and how many clients make a larger one goes by the build.
         if traffic.len() < 64 {
-            traffic.push(Traffic::start(&mesh.at(8080)[..1], "any"));
+            traffic.push(Traffic::start(&mesh.addresses(8080)[..1], "any"));
         }
         (1..=100).contains(&seen("status", "nodes")) && (1..=100).contains(&seen("peers", "peers"))
     });
     assert!(mesh.nodes[0].metric("worker_busy_seconds_total") > 0.0);
-    for one in traffic {
-        one.wait_for(1);
-        one.stop_unharmed();
+    for load in traffic {
+        load.wait_for(1);
+        load.stop_without_failures();
     }
     until("it is at rest again, and the others know", || {
         seen("status", "nodes") == 0 && mesh.nodes[0].metric("skein_load_percent") == 0.0
@@ -609,7 +618,7 @@ fn a_node_prefers_the_endpoints_of_its_zone() {
         far.address, near.address
     ));
     for _ in 0..30 {
-        let answer = get(mesh.nodes[0].at(8080), "any", "/").unwrap();
-        assert!(answer.body.starts_with("near"), "{answer:?}");
+        let response = get(mesh.nodes[0].address(8080), "any", "/").unwrap();
+        assert!(response.body.starts_with("near"), "{response:?}");
     }
 }

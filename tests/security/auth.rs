@@ -9,7 +9,7 @@ use std::process::Stdio;
 use serde_json::{Value, json};
 
 use crate::etcd::etcdctl::{etcdctl, is_missing};
-use crate::harness::{self, Answer, Lines, Mesh, Node, Ran, until};
+use crate::harness::{self, CommandOutput, Lines, Mesh, Node, Response, until};
 
 const CLUSTER: &str = "kind: Cluster\nname: api\nendpoints: [\"127.0.0.1:9\"]\n";
 
@@ -21,37 +21,37 @@ fn enable(mesh: &Mesh) {
     mesh.skein(&["auth", "enable"]).ok();
 }
 
-fn by(mesh: &Mesh, user: &str, arguments: &[&str]) -> Ran {
+fn run_as(mesh: &Mesh, user: &str, arguments: &[&str]) -> CommandOutput {
     mesh.skein(&[arguments, &["--user", user]].concat())
 }
 
-fn post(node: &Node, path: &str, token: &str, body: &Value) -> Answer {
+fn post(node: &Node, path: &str, token: &str, body: &Value) -> Response {
     let body = body.to_string();
     let request = format!(
         "POST {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\nauthorization: {token}\r\n\
          content-length: {}\r\n\r\n{body}",
         body.len()
     );
-    harness::request(node.at(2379), &request).expect("an answer")
+    harness::request(node.address(2379), &request).expect("an answer")
 }
 
-fn told(answer: &Answer) -> Value {
-    serde_json::from_str(&answer.body)
-        .unwrap_or_else(|fault| panic!("{fault} in {:?}", answer.body))
+fn json_body(response: &Response) -> Value {
+    serde_json::from_str(&response.body)
+        .unwrap_or_else(|error| panic!("{error} in {:?}", response.body))
 }
 
 #[test]
 fn our_own_commands_sign_in_and_are_bound_by_roles() {
     let mesh = Mesh::start(3);
-    let root = |mesh: &Mesh, arguments: &[&str]| by(mesh, "root:r00t", arguments);
+    let root = |mesh: &Mesh, arguments: &[&str]| run_as(mesh, "root:r00t", arguments);
     enable(&mesh);
-    let nobody = mesh.skein(&["get", "a"]).exits(1);
+    let anonymous = mesh.skein(&["get", "a"]).exits(1);
     assert!(
-        nobody.stderr.contains("user name is empty") && nobody.stderr.contains("--user"),
+        anonymous.stderr.contains("user name is empty") && anonymous.stderr.contains("--user"),
         "{}",
-        nobody.stderr
+        anonymous.stderr
     );
-    let wrong = by(&mesh, "root:wrong", &["put", "a", "1"]).exits(1);
+    let wrong = run_as(&mesh, "root:wrong", &["put", "a", "1"]).exits(1);
     assert!(
         wrong.stderr.contains("authentication failed"),
         "{}",
@@ -124,7 +124,7 @@ fn add_ann(mesh: &Mesh) -> String {
         &[&["role", "grant-permission", "shop"], &prefix[..]].concat(),
         &["user", "grant-role", "ann", "shop"],
     ] {
-        by(mesh, "root:r00t", arguments).ok();
+        run_as(mesh, "root:r00t", arguments).ok();
     }
     file
 }
@@ -133,7 +133,7 @@ fn add_ann(mesh: &Mesh) -> String {
 fn config_is_keys_like_others_and_a_killed_leader_changes_nothing() {
     let mut mesh = Mesh::start(3);
     enable(&mesh);
-    let root = |mesh: &Mesh, arguments: &[&str]| by(mesh, "root:r00t", arguments);
+    let root = |mesh: &Mesh, arguments: &[&str]| run_as(mesh, "root:r00t", arguments);
     let file = add_ann(&mesh);
     let ann = |mesh: &Mesh, arguments: &[&str]| {
         let user = ["--user", "ann", "--password-file", &file];
@@ -181,12 +181,12 @@ fn config_is_keys_like_others_and_a_killed_leader_changes_nothing() {
 fn users_outlive_that_all_are_killed() {
     let mut mesh = Mesh::start(1);
     enable(&mesh);
-    by(&mesh, "root:r00t", &["put", "a", "1"]).ok();
+    run_as(&mesh, "root:r00t", &["put", "a", "1"]).ok();
     for _ in 0..2 {
         mesh.nodes[0].kill();
         mesh.nodes[0].start();
         until("it serves again", || {
-            by(&mesh, "root:r00t", &["get", "a"]).code == 0
+            run_as(&mesh, "root:r00t", &["get", "a"]).code == 0
         });
         mesh.skein(&["get", "a"]).exits(1);
     }
@@ -196,7 +196,7 @@ fn users_outlive_that_all_are_killed() {
 fn a_node_that_joins_lets_nobody_in_before_it_knows_the_users() {
     let mut mesh = Mesh::start(1);
     enable(&mesh);
-    by(&mesh, "root:r00t", &["put", "a", "1"]).ok();
+    run_as(&mesh, "root:r00t", &["put", "a", "1"]).ok();
     let seed = format!("{}:7946", mesh.nodes[0].ip);
     let key = mesh.dir.path().join("gossip.key");
     let arguments = ["--join", &seed, "--gossip-key-file"];
@@ -223,11 +223,11 @@ fn a_node_that_joins_lets_nobody_in_before_it_knows_the_users() {
         let by_root = [&local[..], &["--user", "root:r00t"]].concat();
         mesh.nodes[1].skein(&by_root).stdout == "1\n"
     });
-    let nobody = mesh.nodes[1].skein(&local).exits(1);
+    let anonymous = mesh.nodes[1].skein(&local).exits(1);
     assert!(
-        nobody.stderr.contains("user name is empty"),
+        anonymous.stderr.contains("user name is empty"),
         "{}",
-        nobody.stderr
+        anonymous.stderr
     );
 }
 
@@ -236,7 +236,7 @@ fn a_watch_that_lasts_ends_when_its_right_is_taken() {
     let mesh = Mesh::start(1);
     enable(&mesh);
     let file = add_ann(&mesh);
-    let root = |arguments: &[&str]| by(&mesh, "root:r00t", arguments).ok();
+    let root = |arguments: &[&str]| run_as(&mesh, "root:r00t", arguments).ok();
     let mut watch = harness::skein::command();
     watch.args(["watch", "shop/", "--prefix", "-o", "json"]);
     watch.args(["--user", "ann", "--password-file", &file]);
@@ -249,8 +249,11 @@ fn a_watch_that_lasts_ends_when_its_right_is_taken() {
     });
     root(&["user", "revoke-role", "ann", "shop"]);
     root(&["put", "shop/1", "secret"]);
-    let told = watch.rest();
-    assert!(told.iter().all(|line| !line.contains("secret")), "{told:?}");
+    let lines = watch.rest();
+    assert!(
+        lines.iter().all(|line| !line.contains("secret")),
+        "{lines:?}"
+    );
     assert_eq!(watch.ended().code(), Some(1));
 }
 
@@ -259,23 +262,23 @@ fn a_mesh_restored_at_a_later_revision_asks_the_same_users() {
     let mesh = Mesh::start(1);
     enable(&mesh);
     add_ann(&mesh);
-    by(&mesh, "root:r00t", &["put", "shop/1", "v"]).ok();
+    run_as(&mesh, "root:r00t", &["put", "shop/1", "v"]).ok();
     let file = mesh.dir.path().join("a.skein");
     let file = file.to_str().expect("UTF-8");
-    by(&mesh, "root:r00t", &["snapshot", "save", file]).ok();
+    run_as(&mesh, "root:r00t", &["snapshot", "save", file]).ok();
     let mut later = Mesh::prepare(1);
     let data = later.nodes[0].data.to_str().expect("UTF-8").to_owned();
     let bump = ["--bump-revision", "1000", "--data-dir", &data];
     harness::skein(&[&["snapshot", "restore", file], &bump[..]].concat()).ok();
     later.nodes[0].start();
     until("it serves", || {
-        by(&later, "root:r00t", &["get", "shop/1"]).code == 0
+        run_as(&later, "root:r00t", &["get", "shop/1"]).code == 0
     });
-    let got = by(&later, "ann:geheim", &["get", "shop/1", "-o", "json"]);
+    let got = run_as(&later, "ann:geheim", &["get", "shop/1", "-o", "json"]);
     let revision = got.ok().json()["revision"].as_i64();
     assert!(revision > Some(1000), "{revision:?}");
-    by(&later, "ann:geheim", &["get", "x"]).exits(1);
-    by(&later, "ann:wrong", &["get", "shop/1"]).exits(1);
+    run_as(&later, "ann:geheim", &["get", "x"]).exits(1);
+    run_as(&later, "ann:wrong", &["get", "shop/1"]).exits(1);
     later.skein(&["get", "shop/1"]).exits(1);
 }
 
@@ -307,7 +310,7 @@ fn etcdctl_manages_users_and_signs_in() {
     // etcdctl makes the role root, and gives it to root, if need be.
     assert_eq!(run(&["auth", "enable"]), "Authentication Enabled\n");
 
-    let by =
+    let run_as =
         |user: &str, arguments: &[&str]| etcdctl(&mesh, &[arguments, &["--user", user]].concat());
     let refused = etcdctl(&mesh, &["get", "a"]).exits(1);
     assert!(
@@ -315,22 +318,22 @@ fn etcdctl_manages_users_and_signs_in() {
         "{}",
         refused.stderr
     );
-    let wrong = by("ann:wrong", &["get", "a"]);
+    let wrong = run_as("ann:wrong", &["get", "a"]);
     assert_ne!(wrong.code, 0, "etcdctl has codes of its own for this");
     let text = "etcdserver: authentication failed, invalid user ID or password";
     assert!(wrong.stderr.contains(text), "{}", wrong.stderr);
-    by("ann:geheim", &["put", "shop/1", "v"]).ok();
-    by("ann:geheim", &["get", "a"]).ok();
-    let denied = by("ann:geheim", &["put", "a", "v"]).exits(1);
+    run_as("ann:geheim", &["put", "shop/1", "v"]).ok();
+    run_as("ann:geheim", &["get", "a"]).ok();
+    let denied = run_as("ann:geheim", &["put", "a", "v"]).exits(1);
     assert!(
         denied.stderr.contains("etcdserver: permission denied"),
         "{}",
         denied.stderr
     );
-    by("ann:geheim", &["get", "shop/", "--from-key"]).exits(1);
-    by("ann:geheim", &["user", "list"]).exits(1);
-    by("ann:geheim", &["member", "list"]).ok();
-    by("ann:geheim", &["endpoint", "health"]).ok();
+    run_as("ann:geheim", &["get", "shop/", "--from-key"]).exits(1);
+    run_as("ann:geheim", &["user", "list"]).exits(1);
+    run_as("ann:geheim", &["member", "list"]).ok();
+    run_as("ann:geheim", &["endpoint", "health"]).ok();
 }
 
 #[test]
@@ -341,23 +344,23 @@ fn etcdctl_looks_at_users_and_takes_all_back() {
     let mesh = Mesh::start(1);
     enable(&mesh);
     add_ann(&mesh);
-    let by =
+    let run_as =
         |user: &str, arguments: &[&str]| etcdctl(&mesh, &[arguments, &["--user", user]].concat());
-    by("ann:geheim", &["get", "shop/1"]).ok();
-    let users = by("root:r00t", &["user", "list"]).ok().stdout;
+    run_as("ann:geheim", &["get", "shop/1"]).ok();
+    let users = run_as("root:r00t", &["user", "list"]).ok().stdout;
     assert_eq!(users, "ann\nroot\n");
-    let user = by("root:r00t", &["user", "get", "ann", "--detail"])
+    let user = run_as("root:r00t", &["user", "get", "ann", "--detail"])
         .ok()
         .stdout;
     assert!(user.contains("Role shop"), "{user}");
-    by("root:r00t", &["user", "delete", "root"]).exits(1);
-    by("root:r00t", &["user", "revoke-role", "ann", "shop"]).ok();
-    by("ann:geheim", &["get", "shop/1"]).exits(1);
-    by("root:r00t", &["role", "delete", "shop"]).ok();
-    by("root:r00t", &["user", "delete", "ann"]).ok();
-    assert_ne!(by("ann:geheim", &["get", "a"]).code, 0);
+    run_as("root:r00t", &["user", "delete", "root"]).exits(1);
+    run_as("root:r00t", &["user", "revoke-role", "ann", "shop"]).ok();
+    run_as("ann:geheim", &["get", "shop/1"]).exits(1);
+    run_as("root:r00t", &["role", "delete", "shop"]).ok();
+    run_as("root:r00t", &["user", "delete", "ann"]).ok();
+    assert_ne!(run_as("ann:geheim", &["get", "a"]).code, 0);
     assert_eq!(
-        by("root:r00t", &["auth", "disable"]).ok().stdout,
+        run_as("root:r00t", &["auth", "disable"]).ok().stdout,
         "Authentication Disabled\n"
     );
     etcdctl(&mesh, &["get", "shop/1"]).ok();
@@ -370,7 +373,7 @@ fn json_calls_bring_their_token() {
     let node = &mesh.nodes[0];
     let name = json!({"name": "root", "password": "r00t"});
     let signed_in = post(node, "/v3/auth/authenticate", "", &name);
-    let token = told(&signed_in)["token"]
+    let token = json_body(&signed_in)["token"]
         .as_str()
         .expect("a token")
         .to_owned();
@@ -378,13 +381,16 @@ fn json_calls_bring_their_token() {
     for token in [token.clone(), format!("Bearer {token}")] {
         assert_eq!(post(node, "/v3/kv/put", &token, &put).status, 200);
     }
-    let users = told(&post(node, "/v3/auth/user/list", &token, &json!({})));
+    let users = json_body(&post(node, "/v3/auth/user/list", &token, &json!({})));
     assert_eq!(users["users"], json!(["root"]));
-    let status = told(&post(node, "/v3/auth/status", &token, &json!({})));
+    let status = json_body(&post(node, "/v3/auth/status", &token, &json!({})));
     assert_eq!(status["enabled"], true);
     let refused = post(node, "/v3/kv/put", "abc.7", &put);
     assert_eq!(refused.status, 401, "{}", refused.body);
-    assert_eq!(told(&refused)["message"], "etcdserver: invalid auth token");
+    assert_eq!(
+        json_body(&refused)["message"],
+        "etcdserver: invalid auth token"
+    );
     let watch = json!({"create_request": {"key": "Zm9v"}});
     let refused = post(node, "/v3/watch", "abc.7", &watch);
     assert_eq!(refused.status, 401, "{}", refused.body);

@@ -8,18 +8,18 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde_json::Value;
 
 use crate::harness::{
-    Authority, Mesh, Node, Pair, Ran, Subnet, Upstream, get, send_raw, skein, until,
+    Authority, CommandOutput, Mesh, Node, Pair, Subnet, Upstream, get, send_raw, skein, until,
 };
 
 /// A mesh whose client ports ask for certificates of a CA, and a client's certificate of it.
-struct Guarded {
+struct TlsMesh {
     mesh: Mesh,
     ca: Authority,
     client: Pair,
     servers: Vec<Pair>,
 }
 
-impl Guarded {
+impl TlsMesh {
     fn start(count: usize) -> Self {
         let mut mesh = Mesh::prepare(count);
         let ca = Authority::new(mesh.dir.path(), "ca");
@@ -47,7 +47,7 @@ impl Guarded {
     }
 
     /// Runs `skein get a` with other arguments for TLS.
-    fn get_with(&self, arguments: &[&str]) -> Ran {
+    fn get_with(&self, arguments: &[&str]) -> CommandOutput {
         let fixed = ["get", "a", "--timeout", "20s", "--endpoints"];
         skein(&[&fixed[..], &[&*self.node().client()], arguments].concat())
     }
@@ -65,7 +65,7 @@ fn client_flags<'a>(pair: &'a Pair, ca: &'a Authority) -> [&'a str; 6] {
 }
 
 /// etcdctl against all nodes; `None` where there is none.
-fn etcdctl(mesh: &Mesh, arguments: &[&str], tls: &[String]) -> Option<Ran> {
+fn etcdctl(mesh: &Mesh, arguments: &[&str], tls: &[String]) -> Option<CommandOutput> {
     let mut command = Command::new("etcdctl");
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("ETCDCTL_")) {
         command.env_remove(name);
@@ -86,28 +86,28 @@ fn etcdctl(mesh: &Mesh, arguments: &[&str], tls: &[String]) -> Option<Ran> {
         "--command-timeout",
         "6s",
     ]);
-    let ran = command.args(["--dial-timeout", "5s"]).output();
-    if ran.is_err() {
+    let result = command.args(["--dial-timeout", "5s"]).output();
+    if result.is_err() {
         assert!(
             std::env::var("CI").as_deref() != Ok("true"),
             "there is no etcdctl in PATH"
         );
         println!("skipped in part: there is no etcdctl in PATH");
     }
-    ran.ok().map(Ran::from)
+    result.ok().map(CommandOutput::from)
 }
 
 #[test]
 fn a_guarded_client_port_serves_whoever_has_a_certificate_and_nobody_else() {
-    let guarded = Guarded::start(3);
+    let guarded = TlsMesh::start(3);
     let mesh = &guarded.mesh;
     mesh.skein(&["put", "a", "one"]).ok();
     for node in &mesh.nodes {
         assert_eq!(node.skein(&["get", "a"]).ok().stdout, "one\n");
     }
     let members = mesh.skein(&["members", "-o", "json"]).ok().json();
-    let told: Vec<&Value> = members["members"].as_array().unwrap().iter().collect();
-    for member in told {
+    let listed: Vec<&Value> = members["members"].as_array().unwrap().iter().collect();
+    for member in listed {
         let url = member["client_urls"][0].as_str().unwrap();
         assert!(url.starts_with("https://"), "{members}");
     }
@@ -144,23 +144,26 @@ fn a_guarded_client_port_serves_whoever_has_a_certificate_and_nobody_else() {
         "--cacert",
         ca,
     ]);
-    for (ran, part) in [
+    for (result, part) in [
         (none, "give --cert and --key"),
         (with(&foreign), "does not trust"),
     ] {
-        let said = ran.exits(1).stderr;
-        assert!(said.contains("not let in") && said.contains(part), "{said}");
-        assert!(!said.contains("outcome is unknown"), "{said}");
+        let message = result.exits(1).stderr;
+        assert!(
+            message.contains("not let in") && message.contains(part),
+            "{message}"
+        );
+        assert!(!message.contains("outcome is unknown"), "{message}");
     }
-    let said = with(&expired).exits(1).stderr;
-    assert!(said.contains("expired on 2021-01-01"), "{said}");
+    let message = with(&expired).exits(1).stderr;
+    assert!(message.contains("expired on 2021-01-01"), "{message}");
     assert_eq!(mesh.skein(&["get", "a"]).ok().stdout, "one\n");
 
     // The server's certificate is checked, too.
-    let said = guarded.get_with(&["--cacert", other.ca()]).exits(1).stderr;
+    let message = guarded.get_with(&["--cacert", other.ca()]).exits(1).stderr;
     assert!(
-        said.contains("not trusted here") && said.contains("--cacert"),
-        "{said}"
+        message.contains("not trusted here") && message.contains("--cacert"),
+        "{message}"
     );
 
     let tls = guarded.client.arguments(&guarded.ca);
@@ -215,9 +218,9 @@ fn both_ports_and_users_together_let_in_whoever_has_both_a_certificate_and_a_pas
         let got = node.skein(&[&["get", &node.name], &root[..]].concat()).ok();
         assert_eq!(got.stdout, "one\n");
     }
-    let nobody = mesh.skein(&["get", "n1"]).exits(1).stderr;
+    let anonymous = mesh.skein(&["get", "n1"]).exits(1).stderr;
     // Without a token the caller is the Common Name of its certificate, which is not a user here.
-    assert!(nobody.contains("permission denied"), "{nobody}");
+    assert!(anonymous.contains("permission denied"), "{anonymous}");
     let wrong = mesh.skein(&["get", "n1", "--user", "root:wrong"]);
     let wrong = wrong.exits(1).stderr;
     assert!(wrong.contains("authentication failed"), "{wrong}");
@@ -245,11 +248,11 @@ fn both_ports_and_users_together_let_in_whoever_has_both_a_certificate_and_a_pas
 
 #[test]
 fn whoever_speaks_the_wrong_thing_is_told_and_costs_nobody_else() {
-    let guarded = Guarded::start(1);
+    let guarded = TlsMesh::start(1);
     let node = guarded.node();
-    let address = node.at(2379);
-    let strangers = || node.metric("skein_port_strangers_total{port=\"client\"}");
-    assert!(strangers() < 1.0, "nobody came yet");
+    let address = node.address(2379);
+    let mismatches = || node.metric("skein_port_strangers_total{port=\"client\"}");
+    assert!(mismatches() < 1.0, "nobody came yet");
 
     let plain = send_raw(address, b"POST /v3/kv/range HTTP/1.1\r\nhost: a\r\n\r\n").unwrap();
     let plain = String::from_utf8_lossy(&plain).into_owned();
@@ -261,7 +264,7 @@ fn whoever_speaks_the_wrong_thing_is_told_and_costs_nobody_else() {
     assert_eq!(alert.first(), Some(&0x15), "{alert:?}");
     send_raw(address, b"\x00\xffgarbage").unwrap();
     send_raw(address, &[&[0x16, 3, 1, 0, 9][..], &[0xff; 9]].concat()).unwrap();
-    until("all four are counted", || strangers() > 3.5);
+    until("all four are counted", || mismatches() > 3.5);
     // Who only looks whether somebody is here is no stranger.
     drop(TcpStream::connect(address).unwrap());
 
@@ -280,18 +283,18 @@ fn whoever_speaks_the_wrong_thing_is_told_and_costs_nobody_else() {
     let ended = slow[0].read_to_end(&mut rest);
     assert!(ended.is_ok() || ended.unwrap_err().kind() == std::io::ErrorKind::ConnectionReset);
     until("those that did not go on are counted", || {
-        strangers() > 53.5
+        mismatches() > 53.5
     });
 
-    let said = guarded.get_with(&[]).exits(1).stderr;
+    let message = guarded.get_with(&[]).exits(1).stderr;
     assert!(
-        said.contains(&format!("use https://{}", node.client())),
-        "{said}"
+        message.contains(&format!("use https://{}", node.client())),
+        "{message}"
     );
 
     let plain = Mesh::start(1);
     let address = plain.nodes[0].client();
-    let said = skein(&[
+    let message = skein(&[
         "get",
         "a",
         "--endpoints",
@@ -299,8 +302,11 @@ fn whoever_speaks_the_wrong_thing_is_told_and_costs_nobody_else() {
         "--cacert",
         guarded.ca.ca(),
     ]);
-    let said = said.exits(1).stderr;
-    assert!(said.contains(&format!("use http://{address}")), "{said}");
+    let message = message.exits(1).stderr;
+    assert!(
+        message.contains(&format!("use http://{address}")),
+        "{message}"
+    );
     until("it is counted there", || {
         plain.nodes[0].metric("skein_port_strangers_total{port=\"client\"}") > 0.5
     });
@@ -309,7 +315,7 @@ fn whoever_speaks_the_wrong_thing_is_told_and_costs_nobody_else() {
 
 #[test]
 fn new_files_come_into_force_and_bad_ones_do_not() {
-    let guarded = Guarded::start(1);
+    let guarded = TlsMesh::start(1);
     let (node, dir) = (guarded.node(), guarded.mesh.dir.path());
     node.skein(&["put", "a", "one"]).ok();
     let expiry = || node.metric("skein_tls_certificate_expiry_seconds{port=\"client\"}");
@@ -326,10 +332,10 @@ fn new_files_come_into_force_and_bad_ones_do_not() {
     let refused = || node.metric("skein_tls_files_refused{port=\"client\"}") > 0.5;
     until("the bad file shows as a metric", refused);
     assert_eq!(node.skein(&["get", "a"]).ok().stdout, "one\n");
-    let told = node.status_of("n1").unwrap()["store_fault"].to_string();
+    let output = node.status_of("n1").unwrap()["store_fault"].to_string();
     assert!(
-        told.contains(cert) && told.contains("goes on with the old"),
-        "{told}"
+        output.contains(cert) && output.contains("goes on with the old"),
+        "{output}"
     );
     assert!(node.log().contains("no PEM certificate"), "{}", node.log());
     std::fs::copy(&kept, cert).unwrap();
@@ -355,7 +361,7 @@ fn new_files_come_into_force_and_bad_ones_do_not() {
 /// The members' addresses say `https://`, and whoever recovers has no certificate for them.
 #[test]
 fn a_mesh_that_speaks_tls_is_not_taken_for_lost() {
-    let mut guarded = Guarded::start(3);
+    let mut guarded = TlsMesh::start(3);
     guarded.mesh.skein(&["put", "a", "one"]).ok();
     guarded.mesh.nodes[0].stop();
     let dir = guarded.mesh.nodes[0].data.display().to_string();
@@ -369,11 +375,11 @@ fn a_mesh_that_speaks_tls_is_not_taken_for_lost() {
 
 #[test]
 fn an_expired_certificate_costs_a_node_that_starts_no_traffic() {
-    let mut guarded = Guarded::start(1);
+    let mut guarded = TlsMesh::start(1);
     let upstream = Upstream::start("up", (guarded.mesh.subnet.ip(100), 8000));
     guarded.mesh.apply(&upstream.config());
     let ip = guarded.mesh.nodes[0].ip;
-    let serves = || get((ip, 8080).into(), "any", "/").is_ok_and(|answer| answer.status == 200);
+    let serves = || get((ip, 8080).into(), "any", "/").is_ok_and(|response| response.status == 200);
     until("it serves", serves);
     guarded.mesh.nodes[0].stop();
     let renewed = guarded.ca.issue("renewed", &[ip]);
@@ -402,13 +408,17 @@ fn files_that_cannot_be_used_are_refused_at_the_start() {
     std::fs::write(&garbage, "garbage").unwrap();
     let garbage = garbage.to_str().unwrap();
     let refused = |code: i32, arguments: &[&str], parts: &[&str]| {
-        let ran = Node::new("n1", ip, dir.path())
+        let result = Node::new("n1", ip, dir.path())
             .with(arguments)
-            .run_to_end()
+            .run_to_exit()
             .exits(code);
-        assert_eq!(ran.stderr.lines().count(), 1, "{}", ran.stderr);
+        assert_eq!(result.stderr.lines().count(), 1, "{}", result.stderr);
         for part in parts {
-            assert!(ran.stderr.contains(part), "no `{part}` in {}", ran.stderr);
+            assert!(
+                result.stderr.contains(part),
+                "no `{part}` in {}",
+                result.stderr
+            );
         }
     };
     let (cert, key) = ("--client-cert-file", "--client-key-file");

@@ -56,8 +56,8 @@ fn nodes_replicate_and_forward_over_tls_and_let_no_stranger_in() {
     let other = Authority::new(mesh.dir.path(), "other");
     let foreign = other.issue("foreign", &[]);
     let node = &mesh.nodes[0];
-    let said = call(node, &["--cacert", ca.ca()]);
-    assert!(said.contains("asks for a certificate"), "{said}");
+    let message = call(node, &["--cacert", ca.ca()]);
+    assert!(message.contains("asks for a certificate"), "{message}");
     let with = |pair: &Pair| {
         call(
             node,
@@ -71,21 +71,21 @@ fn nodes_replicate_and_forward_over_tls_and_let_no_stranger_in() {
             ],
         )
     };
-    let said = with(&foreign);
+    let message = with(&foreign);
     assert!(
-        said.contains("not let in") && said.contains("does not trust"),
-        "{said}"
+        message.contains("not let in") && message.contains("does not trust"),
+        "{message}"
     );
-    let said = with(&pairs[1]);
+    let message = with(&pairs[1]);
     assert!(
-        !said.contains("not let in"),
-        "one of the CA's own gets through TLS: {said}"
+        !message.contains("not let in"),
+        "one of the CA's own gets through TLS: {message}"
     );
-    let strangers = || node.metric("skein_port_strangers_total{port=\"peer\"}");
-    until("the strangers are counted", || strangers() > 1.5);
-    let before = strangers();
-    send_raw(node.at(2380), b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").unwrap();
-    until("plain text, too", || strangers() > before + 0.5);
+    let mismatches = || node.metric("skein_port_strangers_total{port=\"peer\"}");
+    until("the strangers are counted", || mismatches() > 1.5);
+    let before = mismatches();
+    send_raw(node.address(2380), b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").unwrap();
+    until("plain text, too", || mismatches() > before + 0.5);
 
     // A node with a certificate of another CA, and one with none, stay out; the log says why.
     let seed = format!("{}:7946", node.ip);
@@ -160,13 +160,17 @@ fn a_certificate_that_the_others_would_not_take_is_refused_at_the_start() {
     let ca = Authority::new(dir.path(), "ca");
     let other = Authority::new(dir.path(), "other");
     let refused = |code: i32, arguments: &[&str], parts: &[&str]| {
-        let ran = Node::new("n1", ip, dir.path())
+        let result = Node::new("n1", ip, dir.path())
             .with(arguments)
-            .run_to_end()
+            .run_to_exit()
             .exits(code);
-        assert_eq!(ran.stderr.lines().count(), 1, "{}", ran.stderr);
+        assert_eq!(result.stderr.lines().count(), 1, "{}", result.stderr);
         for part in parts {
-            assert!(ran.stderr.contains(part), "no `{part}` in {}", ran.stderr);
+            assert!(
+                result.stderr.contains(part),
+                "no `{part}` in {}",
+                result.stderr
+            );
         }
     };
     let good = ca.issue("good", &[ip]);

@@ -41,7 +41,7 @@ fn config(mesh: &Mesh, ca: &Authority) -> String {
     for node in &mesh.nodes {
         let name = &node.name;
         all.push(json!({
-            "kind": "Cluster", "name": name, "endpoints": [node.at(SECURE).to_string()],
+            "kind": "Cluster", "name": name, "endpoints": [node.address(SECURE).to_string()],
             "tls": {"trusted_ca": "ca", "sni": HOST},
         }));
         all.push(json!({
@@ -54,10 +54,10 @@ fn config(mesh: &Mesh, ca: &Authority) -> String {
 }
 
 /// Whether the node called `of` answers over TLS whoever asks `by`.
-fn answers(mesh: &Mesh, by: usize, of: usize) -> bool {
-    let host = format!("{}.test", mesh.nodes[of].name);
-    let answer = get(mesh.nodes[by].at(PLAIN), &host, "/");
-    answer.is_ok_and(|answer| answer.status == 200 && answer.body == "over TLS")
+fn serves_tls(mesh: &Mesh, via: usize, target: usize) -> bool {
+    let host = format!("{}.test", mesh.nodes[target].name);
+    let response = get(mesh.nodes[via].address(PLAIN), &host, "/");
+    response.is_ok_and(|response| response.status == 200 && response.body == "over TLS")
 }
 
 /// The forms in which a part of a text may be somewhere: as it is, as base64 from any place on, and as a
@@ -86,9 +86,9 @@ fn holds(text: &str, forms: &[String]) -> bool {
 }
 
 /// The files below a folder, but for the data keys themselves.
-fn files(folder: &Path) -> Vec<std::path::PathBuf> {
+fn files(directory: &Path) -> Vec<std::path::PathBuf> {
     let mut files = Vec::new();
-    for entry in std::fs::read_dir(folder).expect("a folder") {
+    for entry in std::fs::read_dir(directory).expect("a folder") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
             files.extend(self::files(&path));
@@ -102,15 +102,15 @@ fn files(folder: &Path) -> Vec<std::path::PathBuf> {
 const PATH: &str = "/skein/config/default/Secret/shop";
 
 /// A way to ask for something, and the answer.
-type Door = (&'static str, String);
+type Channel = (&'static str, String);
 
 /// What shows a Secret as it is kept.
-fn doors_that_show(mesh: &Mesh) -> Vec<Door> {
+fn channels_showing_secret(mesh: &Mesh) -> Vec<Channel> {
     let run = |arguments: &[&str]| mesh.skein(arguments).ok().stdout;
     let body = format!("{{\"key\":\"{}\"}}", forms(PATH)[2]);
     let head = "POST /v3/kv/range HTTP/1.1\r\nhost: a\r\nconnection: close\r\n";
     let sent = format!("{head}content-length: {}\r\n\r\n{body}", body.len());
-    let json = request(mesh.nodes[1].at(2379), &sent).expect("answered");
+    let json = request(mesh.nodes[1].address(2379), &sent).expect("answered");
     let get = ["config", "get", "secret", "shop", "-o", "json"];
     vec![
         ("get", run(&["get", PATH])),
@@ -122,10 +122,10 @@ fn doors_that_show(mesh: &Mesh) -> Vec<Door> {
 }
 
 /// What tells of a Secret, or of a file with it.
-fn doors_that_tell(mesh: &Mesh, file: &str, renewed: &str) -> Vec<Door> {
+fn channels_mentioning_secret(mesh: &Mesh, file: &str, renewed: &str) -> Vec<Channel> {
     let run = |arguments: &[&str]| {
-        let ran = mesh.skein(arguments).ok();
-        ran.stdout + &ran.stderr
+        let result = mesh.skein(arguments).ok();
+        result.stdout + &result.stderr
     };
     let page = |path| mesh.nodes[0].admin(path).expect("a page").body;
     let url = format!("http://{HOST}:{SECURE}/");
@@ -157,7 +157,7 @@ fn a_private_key_leaves_through_no_door() {
     let (pair, first) = issue(&ca, "first");
     mesh.apply(&format!("{first}\n---\n{}", config(&mesh, &ca)));
     until("every node answers over TLS", || {
-        (0..3).all(|of| answers(&mesh, (of + 1) % 3, of))
+        (0..3).all(|of| serves_tls(&mesh, (of + 1) % 3, of))
     });
     // By any node: two of them forward what they are asked to write.
     for node in &mesh.nodes {
@@ -169,17 +169,17 @@ fn a_private_key_leaves_through_no_door() {
     let keys = [forms(&line(&pair.key)), forms(&line(&other.key))].concat();
     let path = |name: &str| dir.join(name).to_str().expect("UTF-8").to_owned();
     std::fs::write(path("shop.json"), &first).expect("written");
-    let (shown, told) = (
-        doors_that_show(&mesh),
-        doors_that_tell(&mesh, &path("shop.json"), &renewed),
+    let (shown, mentioned) = (
+        channels_showing_secret(&mesh),
+        channels_mentioning_secret(&mesh, &path("shop.json"), &renewed),
     );
-    for (door, text) in shown.iter().chain(&told) {
-        assert!(!holds(text, &keys), "{door}: {text}");
+    for (channel, text) in shown.iter().chain(&mentioned) {
+        assert!(!holds(text, &keys), "{channel}: {text}");
     }
-    for (door, text) in &shown {
-        assert!(holds(text, &certificate), "{door}: {text}");
+    for (channel, text) in &shown {
+        assert!(holds(text, &certificate), "{channel}: {text}");
     }
-    for (at, part) in [
+    for (index, part) in [
         "1 unchanged",
         "1 unchanged",
         "",
@@ -189,7 +189,7 @@ fn a_private_key_leaves_through_no_door() {
     .iter()
     .enumerate()
     {
-        assert!(told[at].1.contains(part), "{:?}", told[at]);
+        assert!(mentioned[index].1.contains(part), "{:?}", mentioned[index]);
     }
 
     // Nor is it on a disk, in a log or in a snapshot, where the certificate is.
@@ -209,9 +209,9 @@ fn a_private_key_leaves_through_no_door() {
 }
 
 /// Configs that put a private key where it does not belong, or that is none, and what is said.
-fn bad(good: &str, one: &Pair, two: &Pair) -> Vec<(String, &'static str)> {
+fn bad(good: &str, first: &Pair, second: &Pair) -> Vec<(String, &'static str)> {
     let read = |path: &str| std::fs::read_to_string(path).expect("read");
-    let (pem, other) = (read(&one.key), read(&two.key));
+    let (pem, other) = (read(&first.key), read(&second.key));
     let with = |field: &str, value: Value| {
         let mut secret: Value = serde_json::from_str(good).expect("JSON");
         secret[field] = value;
@@ -239,7 +239,7 @@ fn bad(good: &str, one: &Pair, two: &Pair) -> Vec<(String, &'static str)> {
             "private_key: expected text",
         ),
         (
-            chain(read(&one.cert) + &pem),
+            chain(read(&first.cert) + &pem),
             "move the key to `private_key`",
         ),
         (
@@ -260,18 +260,21 @@ fn bad(good: &str, one: &Pair, two: &Pair) -> Vec<(String, &'static str)> {
 fn what_is_no_good_is_refused_without_a_word_of_it() {
     let mesh = Mesh::start(1);
     let ca = Authority::new(mesh.dir.path(), "ca");
-    let ((one, good), (two, _)) = (issue(&ca, "one"), issue(&ca, "two"));
-    let keys = [forms(&line(&one.key)), forms(&line(&two.key))].concat();
-    for (text, fault) in bad(&good, &one, &two) {
+    let ((first, good), (second, _)) = (issue(&ca, "one"), issue(&ca, "two"));
+    let keys = [forms(&line(&first.key)), forms(&line(&second.key))].concat();
+    for (text, expected) in bad(&good, &first, &second) {
         let by_file = mesh.try_apply(&text, &[]).exits(3);
         // Whoever writes the key itself is not looked at by a client.
         let by_key = mesh.skein(&["put", PATH, &text]);
         assert_ne!(by_key.code, 0, "{text}");
-        for ran in [by_file, by_key] {
-            let said = ran.stdout + &ran.stderr;
-            assert!(!holds(&said, &keys), "{said}");
+        for result in [by_file, by_key] {
+            let message = result.stdout + &result.stderr;
+            assert!(!holds(&message, &keys), "{message}");
             let is_secret = text.contains("\"Secret\"");
-            assert!(said.contains(fault) || !is_secret, "{said}, not {fault}");
+            assert!(
+                message.contains(expected) || !is_secret,
+                "{message}, not {expected}"
+            );
         }
     }
     let log = mesh.nodes[0].log();
@@ -286,8 +289,8 @@ fn what_was_sealed_is_taken_back_under_its_own_name() {
     let sealed = mesh.skein(&["config", "get", "secret", "shop"]).ok().stdout;
     let copy = sealed.replace("name: shop", "name: blog");
     let refused = mesh.try_apply(&copy, &[]).exits(3).stderr;
-    let fault = "sealed for a Secret of another name";
-    assert!(refused.contains(fault), "{refused}");
+    let expected = "sealed for a Secret of another name";
+    assert!(refused.contains(expected), "{refused}");
     let again = mesh.try_apply(&sealed, &[]).ok().stdout;
     assert!(again.contains("1 unchanged"), "{again}");
     let labelled = format!("{sealed}labels: {{ team: web }}\n");
@@ -300,10 +303,10 @@ fn whoever_comes_back_with_an_empty_disk_gets_the_keys_again() {
     let ca = Authority::new(mesh.dir.path(), "ca");
     let (_, secret) = issue(&ca, "one");
     mesh.apply(&format!("{secret}\n---\n{}", config(&mesh, &ca)));
-    let keys = |at: usize| std::fs::read_to_string(mesh.nodes[at].data.join("data-keys"));
+    let keys = |index: usize| std::fs::read_to_string(mesh.nodes[index].data.join("data-keys"));
     until("all have the same data keys", || {
         let first = keys(0).ok();
-        first.is_some() && (1..3).all(|at| keys(at).ok() == first)
+        first.is_some() && (1..3).all(|index| keys(index).ok() == first)
     });
     let made = keys(0).expect("read");
     for node in &mesh.nodes {
@@ -321,10 +324,10 @@ fn whoever_comes_back_with_an_empty_disk_gets_the_keys_again() {
     mesh.nodes[other].start();
     mesh.nodes[leader].start();
     until("both answer over TLS again", || {
-        answers(&mesh, third, leader) && answers(&mesh, third, other)
+        serves_tls(&mesh, third, leader) && serves_tls(&mesh, third, other)
     });
-    for at in 0..3 {
-        let kept = std::fs::read_to_string(mesh.nodes[at].data.join("data-keys"));
+    for index in 0..3 {
+        let kept = std::fs::read_to_string(mesh.nodes[index].data.join("data-keys"));
         assert!(
             kept.expect("read")
                 .contains(made.lines().last().expect("a key"))
@@ -334,7 +337,7 @@ fn whoever_comes_back_with_an_empty_disk_gets_the_keys_again() {
     let (_, renewed) = issue(&ca, "two");
     mesh.apply(&renewed);
     until("all answer over TLS", || {
-        (0..3).all(|of| answers(&mesh, third, of))
+        (0..3).all(|of| serves_tls(&mesh, third, of))
     });
 }
 
@@ -345,11 +348,11 @@ fn another_data_key_takes_the_old_one_s_place_whoever_ends_meanwhile() {
     let (_, secret) = issue(&ca, "one");
     mesh.apply(&format!("{secret}\n---\n{}", config(&mesh, &ca)));
     until("all answer over TLS", || {
-        (0..3).all(|of| answers(&mesh, of, of))
+        (0..3).all(|of| serves_tls(&mesh, of, of))
     });
     let exported = mesh.skein(&["config", "export"]).ok().stdout;
-    let file = |mesh: &Mesh, at: usize| {
-        let path = mesh.nodes[at].data.join("data-keys");
+    let file = |mesh: &Mesh, index: usize| {
+        let path = mesh.nodes[index].data.join("data-keys");
         std::fs::read_to_string(path).expect("read")
     };
     let made = file(&mesh, 0);
@@ -368,7 +371,7 @@ fn another_data_key_takes_the_old_one_s_place_whoever_ends_meanwhile() {
     until("the old key is forgotten on two nodes", || {
         [asked, away]
             .iter()
-            .all(|at| !file(&mesh, *at).contains(&old))
+            .all(|index| !file(&mesh, *index).contains(&old))
     });
     // What it still has on its disk needs the old key, until it is as far as the others.
     mesh.nodes[leader].start();
@@ -376,7 +379,7 @@ fn another_data_key_takes_the_old_one_s_place_whoever_ends_meanwhile() {
         !file(&mesh, leader).contains(&old)
     });
     until("all answer over TLS as before", || {
-        (0..3).all(|of| answers(&mesh, asked, of))
+        (0..3).all(|of| serves_tls(&mesh, asked, of))
     });
     let kept = mesh.skein(&["get", PATH]).ok().stdout;
     assert!(kept.contains(&format!("sealed:{id}:")), "{kept}");
@@ -388,7 +391,7 @@ fn another_data_key_takes_the_old_one_s_place_whoever_ends_meanwhile() {
 #[test]
 fn who_is_alone_forgets_no_data_key() {
     let mut mesh = Mesh::start(3);
-    let paths = [0, 1, 2].map(|at: usize| mesh.nodes[at].data.join("data-keys"));
+    let paths = [0, 1, 2].map(|index: usize| mesh.nodes[index].data.join("data-keys"));
     until("all have a key", || paths.iter().all(|path| path.exists()));
     let alone = mesh.leader();
     let file = || std::fs::read_to_string(&paths[alone]).expect("read");
@@ -397,14 +400,14 @@ fn who_is_alone_forgets_no_data_key() {
     until("it heard of the new key", || file().contains("\nretired "));
     // A Secret that was sealed before may be in somebody's log; this node has none.
     let others = [(alone + 1) % 3, (alone + 2) % 3];
-    others.iter().for_each(|at| mesh.nodes[*at].kill());
+    others.iter().for_each(|index| mesh.nodes[*index].kill());
     // Longer than a key is kept that nothing is sealed under.
-    let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(20) {
+    let started = Instant::now();
+    while started.elapsed() < Duration::from_secs(20) {
         assert!(file().contains(&old), "it forgot by itself");
         std::thread::sleep(Duration::from_millis(200));
     }
-    others.iter().for_each(|at| mesh.nodes[*at].start());
+    others.iter().for_each(|index| mesh.nodes[*index].start());
     until("the old key is forgotten", || !file().contains(&old));
 }
 
@@ -453,14 +456,14 @@ fn a_snapshot_needs_the_data_keys_of_its_mesh() {
     assert_eq!(made["secrets_without_key"], json!([]));
 
     start(&mut mesh, &with);
-    until("it answers over TLS as before", || answers(&mesh, 0, 0));
+    until("it answers over TLS as before", || serves_tls(&mesh, 0, 0));
     mesh.nodes[0].stop();
     start(&mut mesh, &without);
-    let told = || {
+    let is_reported = || {
         let page = mesh.nodes[0].admin("/config_dump").expect("a page").body;
         page.contains("it is sealed under the data key")
     };
-    until("it says what is missing", told);
+    until("it says what is missing", is_reported);
     assert!(mesh.nodes[0].log().contains("apply the Secret again"));
     // What is exported can be applied all the same, and changes nothing.
     let exported = mesh.skein(&["config", "export"]).ok().stdout;
@@ -470,10 +473,10 @@ fn a_snapshot_needs_the_data_keys_of_its_mesh() {
             .stdout
             .contains("unchanged")
     );
-    assert!(!answers(&mesh, 0, 0));
+    assert!(!serves_tls(&mesh, 0, 0));
     mesh.apply(&secret);
     until("it answers once the Secret was given again", || {
-        answers(&mesh, 0, 0)
+        serves_tls(&mesh, 0, 0)
     });
 }
 
@@ -482,15 +485,15 @@ fn an_unusable_file_of_a_cluster_is_reported_until_it_is_fixed() {
     let mesh = Mesh::start(1);
     let (node, file) = (&mesh.nodes[0], mesh.dir.path().join("typo.pem"));
     let cluster = json!({
-        "kind": "Cluster", "name": "app", "endpoints": [node.at(SECURE).to_string()],
+        "kind": "Cluster", "name": "app", "endpoints": [node.address(SECURE).to_string()],
         "tls": {"trusted_ca": file},
     });
-    let ran = mesh.try_apply(&cluster.to_string(), &["--wait"]);
-    assert_ne!(ran.code, 0, "{}", ran.stdout);
+    let result = mesh.try_apply(&cluster.to_string(), &["--wait"]);
+    assert_ne!(result.code, 0, "{}", result.stdout);
     assert!(
-        ran.stderr.contains("typo.pem: No such file"),
+        result.stderr.contains("typo.pem: No such file"),
         "{}",
-        ran.stderr
+        result.stderr
     );
     let status = || node.status_of("n1").expect("a status").to_string();
     assert!(status().contains("typo.pem"), "{}", status());
@@ -521,7 +524,7 @@ fn a_certificate_without_alternative_names_is_logged_with_the_fix() {
         pair.secret("shop"),
         config(&mesh, &ca)
     ));
-    assert!(!answers(&mesh, 0, 0));
+    assert!(!serves_tls(&mesh, 0, 0));
     until("the handshake is logged with the command", || {
         mesh.nodes[0].log().lines().any(|line| {
             line.contains("handshake with an upstream failed")

@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
 
-use crate::harness::{Mesh, Node, PATIENCE, until};
+use crate::harness::{Mesh, Node, WAIT_TIMEOUT, until};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const DATA: u8 = 0;
@@ -39,7 +39,7 @@ const JSON_ALL_KEYS: &[u8] = br#"{"key":"AA==","range_end":"AA=="}"#;
 const MIB: u64 = 1 << 20;
 
 /// So many times what is enough for every day.
-fn extent() -> usize {
+fn scale() -> usize {
     std::env::var("SKEIN_ABUSE").map_or(1, |times| times.parse().expect("a number"))
 }
 
@@ -47,7 +47,7 @@ fn extent() -> usize {
 const FILES: u64 = 1 << 16;
 
 /// Lets this process, and the nodes that it starts, have as many files as they may.
-fn many_files() -> u64 {
+fn raise_file_limit() -> u64 {
     let limit = |most| Rlimit {
         current: most,
         maximum: most,
@@ -87,7 +87,7 @@ fn files(node: &Node) -> usize {
 
 /// A node that gives back at once what it freed, so that what it has is what it needs: usually the
 /// allocator keeps memory for a second, and on a busy machine that is hundreds of MiB.
-fn start_without_reserve() -> Mesh {
+fn start_with_eager_purge() -> Mesh {
     let mut mesh = Mesh::prepare(1);
     mesh.nodes[0].start_after("export MIMALLOC_PURGE_DELAY=0");
     mesh.wait_formed();
@@ -96,7 +96,7 @@ fn start_without_reserve() -> Mesh {
 
 /// Everybody else is served, on both ports.
 #[track_caller]
-fn serves_others(node: &Node, value: &str) {
+fn assert_serves_others(node: &Node, value: &str) {
     node.skein(&["put", "other", value]).ok();
     let got = node.skein(&["get", "other"]).ok();
     assert_eq!(got.stdout, format!("{value}\n"));
@@ -134,23 +134,23 @@ fn head(path: &str) -> Vec<u8> {
 }
 
 /// A client of HTTP/2 that never reads, unless the test does.
-struct Rude {
+struct RawClient {
     socket: TcpStream,
     stream: u32,
 }
 
-impl Rude {
+impl RawClient {
     fn connect(node: &Node) -> Self {
         Self::with_settings(node, &[])
     }
 
     fn with_settings(node: &Node, settings: &[u8]) -> Self {
-        let socket = TcpStream::connect(node.at(2379)).unwrap();
-        socket.set_write_timeout(Some(PATIENCE)).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
-        let mut rude = Self { socket, stream: 1 };
-        rude.send(&[PREFACE, &frame(SETTINGS, 0, 0, settings)].concat());
-        rude
+        let socket = TcpStream::connect(node.address(2379)).unwrap();
+        socket.set_write_timeout(Some(WAIT_TIMEOUT)).unwrap();
+        socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+        let mut client = Self { socket, stream: 1 };
+        client.send(&[PREFACE, &frame(SETTINGS, 0, 0, settings)].concat());
+        client
     }
 
     fn send(&mut self, bytes: &[u8]) {
@@ -168,7 +168,7 @@ impl Rude {
     }
 
     /// Reads a little, if there is something.
-    fn sip(&mut self) {
+    fn read_some(&mut self) {
         self.socket.set_nonblocking(true).unwrap();
         // It may have been ended.
         let _ = self.socket.read(&mut [0; 4096]);
@@ -178,10 +178,10 @@ impl Rude {
     /// All that comes until the other side ends.
     fn read_to_end(mut self) -> Vec<u8> {
         let mut read = Vec::new();
-        let mut piece = [0; 4096];
+        let mut chunk = [0; 4096];
         // It may end with a reset.
-        while let Ok(count @ 1..) = self.socket.read(&mut piece) {
-            read.extend_from_slice(&piece[..count]);
+        while let Ok(count @ 1..) = self.socket.read(&mut chunk) {
+            read.extend_from_slice(&chunk[..count]);
         }
         read
     }
@@ -201,72 +201,72 @@ fn is_open(socket: &mut TcpStream) -> bool {
 
 #[test]
 fn thousands_of_connections_that_come_to_nothing_cost_others_nothing() {
-    let room = usize::try_from(many_files() / 2).unwrap_or(usize::MAX);
+    let capacity = usize::try_from(raise_file_limit() / 2).unwrap_or(usize::MAX);
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
-    serves_others(node, "before");
+    assert_serves_others(node, "before");
     let (before, open) = (resident(node), files(node));
     let greeting = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
     let half_a_call = [&greeting[..], &frame(HEADERS, END_HEADERS, 1, &head(RANGE))].concat();
-    let said = [
+    let openings = [
         &b""[..],
         &PREFACE[..9],
         &greeting,
         &half_a_call,
         b"POST /v3/kv/range HTTP/1.1\r\nhost: a\r\n",
     ];
-    let count = (10_000 * extent()).min(room);
+    let count = (10_000 * scale()).min(capacity);
     let mut held = Vec::new();
-    for at in 0..count {
-        let mut one = TcpStream::connect(node.at(2379)).unwrap();
-        one.write_all(said[at % said.len()]).unwrap();
-        one.set_nonblocking(true).unwrap();
-        held.push(one);
+    for index in 0..count {
+        let mut socket = TcpStream::connect(node.address(2379)).unwrap();
+        socket.write_all(openings[index % openings.len()]).unwrap();
+        socket.set_nonblocking(true).unwrap();
+        held.push(socket);
     }
     // Where that took long, the node has ended the first silent ones already.
     until("all are taken in", || {
         files(node) >= open + held.iter_mut().map(is_open).filter(|&open| open).count()
     });
-    serves_others(node, "beside");
+    assert_serves_others(node, "beside");
     let each = resident(node).saturating_sub(before) / count as u64;
     assert!(each < 64 * 1024, "{each} bytes for each of {count}");
     drop(held);
     until("nothing is left of them", || files(node) < open + 50);
-    serves_others(node, "after");
+    assert_serves_others(node, "after");
 }
 
 #[test]
 fn half_open_calls_and_frames_that_are_none_hurt_only_themselves() {
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
-    serves_others(node, "before");
+    assert_serves_others(node, "before");
     let before = resident(node);
-    let mut open = Rude::connect(node);
-    let count = 2_000 * extent();
+    let mut open = RawClient::connect(node);
+    let count = 2_000 * scale();
     for _ in 0..count {
         open.call(RANGE, None);
     }
-    let strangers = || node.metric("skein_port_strangers_total{port=\"client\"}");
-    assert!(strangers() < 1.0);
+    let mismatches = || node.metric("skein_port_strangers_total{port=\"client\"}");
+    assert!(mismatches() < 1.0);
     // A frame of 16 MiB, of which nothing comes; then a message of 4 GiB, likewise.
-    let mut large = Rude::connect(node);
+    let mut large = RawClient::connect(node);
     large.send(&[0xff, 0xff, 0xff, DATA, 0, 0, 0, 0, 1]);
     assert!(!large.read_to_end().is_empty(), "it is told before it ends");
-    until("it is counted", || strangers() > 0.5);
-    let mut claims = Rude::connect(node);
+    until("it is counted", || mismatches() > 0.5);
+    let mut claims = RawClient::connect(node);
     let head = frame(HEADERS, END_HEADERS, 1, &head(RANGE));
     claims.send(&[head, frame(DATA, 0, 1, &[0, 0xff, 0xff, 0xff, 0xff])].concat());
-    serves_others(node, "beside");
+    assert_serves_others(node, "beside");
     let grown = resident(node).saturating_sub(before);
     let most = 64 * MIB + 32 * 1024 * count as u64;
     assert!(grown < most, "{grown} bytes");
     drop((open, claims));
-    serves_others(node, "after");
+    assert_serves_others(node, "after");
 }
 
 fn client(node: &Node) -> Client {
     let options = ClientOptions {
-        deadline: PATIENCE,
+        deadline: WAIT_TIMEOUT,
         ..ClientOptions::default()
     };
     Client::new([node.client()], options).unwrap()
@@ -284,9 +284,9 @@ fn all_keys() -> RangeRequest {
 const VALUES: u64 = 16;
 
 async fn put_large_values(client: &Client) {
-    for at in 0..VALUES {
+    for index in 0..VALUES {
         let put = PutRequest {
-            key: format!("large/{at}").into(),
+            key: format!("large/{index}").into(),
             value: vec![b'v'; MIB as usize].into(),
             ..PutRequest::default()
         };
@@ -303,25 +303,25 @@ const WINDOW_OF_1: &[u8] = &[0, INITIAL_WINDOW_SIZE, 0, 0, 0, 1];
 
 #[test]
 fn clients_that_read_nothing_share_the_memory_and_end_when_others_need_it() {
-    let mesh = start_without_reserve();
+    let mesh = start_with_eager_purge();
     let node = &mesh.nodes[0];
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let _entered = runtime.enter();
     let client = client(node);
     runtime.block_on(put_large_values(&client));
     let before = resident(node);
-    let mut rude: Vec<Rude> = (0..16)
-        .map(|_| Rude::with_settings(node, WINDOW_OF_1))
+    let mut clients: Vec<RawClient> = (0..16)
+        .map(|_| RawClient::with_settings(node, WINDOW_OF_1))
         .collect();
     // Alone, each would have 64 MiB, and those of HTTP/1.1 one answer.
-    for one in &mut rude {
-        (0..8).for_each(|_| one.call(RANGE, Some(ALL_KEYS)));
+    for raw in &mut clients {
+        (0..8).for_each(|_| raw.call(RANGE, Some(ALL_KEYS)));
     }
     let length = JSON_ALL_KEYS.len();
     let head = format!("POST {JSON_RANGE} HTTP/1.1\r\nhost: a\r\ncontent-length: {length}\r\n\r\n");
     let request = [head.as_bytes(), JSON_ALL_KEYS].concat();
     let plain = (0..16).map(|_| {
-        let mut socket = TcpStream::connect(node.at(2379)).unwrap();
+        let mut socket = TcpStream::connect(node.address(2379)).unwrap();
         socket.write_all(&request).unwrap();
         socket
     });
@@ -329,9 +329,9 @@ fn clients_that_read_nothing_share_the_memory_and_end_when_others_need_it() {
     until("they have what they may have", || {
         resident(node) > before + 450 * MIB
     });
-    serves_others(node, "beside");
-    let answer = runtime.block_on(client.range(all_keys())).unwrap();
-    assert!(answer.count as u64 >= VALUES);
+    assert_serves_others(node, "beside");
+    let response = runtime.block_on(client.range(all_keys())).unwrap();
+    assert!(response.count as u64 >= VALUES);
     let most = peak(node).saturating_sub(before);
     // Half of what they asked for; usually 530 to 730 MiB.
     assert!(most < 1024 * MIB, "{} MiB", most / MIB);
@@ -340,7 +340,7 @@ fn clients_that_read_nothing_share_the_memory_and_end_when_others_need_it() {
 
 #[test]
 fn answers_that_nobody_reads_do_not_fill_the_memory() {
-    let mesh = start_without_reserve();
+    let mesh = start_with_eager_purge();
     let node = &mesh.nodes[0];
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let _entered = runtime.enter();
@@ -352,14 +352,14 @@ fn answers_that_nobody_reads_do_not_fill_the_memory() {
         (RANGE, ALL_KEYS, WINDOW_OF_1),
         (JSON_RANGE, JSON_ALL_KEYS, WINDOW_OF_1),
     ] {
-        let mut rude = Rude::with_settings(node, settings);
+        let mut raw = RawClient::with_settings(node, settings);
         // Answers of 3 GiB in all.
         for _ in 0..200 {
-            rude.call(path, Some(request));
+            raw.call(path, Some(request));
         }
         let mut most = 0;
         for round in 0..10 {
-            serves_others(node, &round.to_string());
+            assert_serves_others(node, &round.to_string());
             most = most.max(resident(node).saturating_sub(before));
         }
         assert!(most < 256 * MIB, "{} MiB of {path}", most / MIB);
@@ -371,32 +371,32 @@ fn answers_that_nobody_reads_do_not_fill_the_memory() {
         runtime.spawn(async move { client.range(all_keys()).await })
     });
     for read in reads.collect::<Vec<_>>() {
-        let answer = runtime.block_on(read).unwrap().unwrap();
-        let bytes: usize = answer.kvs.iter().map(|row| row.value.len()).sum();
+        let response = runtime.block_on(read).unwrap().unwrap();
+        let bytes: usize = response.kvs.iter().map(|row| row.value.len()).sum();
         assert!(bytes as u64 >= VALUES * MIB);
     }
-    serves_others(node, "after");
+    assert_serves_others(node, "after");
 }
 
 #[test]
 fn requests_that_do_not_end_share_the_memory() {
-    let mesh = start_without_reserve();
+    let mesh = start_with_eager_purge();
     let node = &mesh.nodes[0];
-    serves_others(node, "before");
+    assert_serves_others(node, "before");
     let before = resident(node);
     let head = format!("POST {JSON_RANGE} HTTP/1.1\r\nhost: a\r\ncontent-length: 6000000\r\n\r\n");
     let request = [head.as_bytes(), &vec![b' '; 5 * MIB as usize]].concat();
     // 1.5 GiB in all.
     let mut held = Vec::new();
     for _ in 0..300 {
-        let mut one = TcpStream::connect(node.at(2379)).unwrap();
-        one.set_write_timeout(Some(PATIENCE)).unwrap();
+        let mut socket = TcpStream::connect(node.address(2379)).unwrap();
+        socket.set_write_timeout(Some(WAIT_TIMEOUT)).unwrap();
         // It may be the one that is ended, but it is not left waiting.
-        let fault = one.write_all(&request).err().map(|fault| fault.kind());
-        assert_ne!(fault, Some(ErrorKind::WouldBlock));
-        held.push(one);
+        let error = socket.write_all(&request).err().map(|error| error.kind());
+        assert_ne!(error, Some(ErrorKind::WouldBlock));
+        held.push(socket);
     }
-    serves_others(node, "beside");
+    assert_serves_others(node, "beside");
     let most = peak(node).saturating_sub(before);
     // Usually 560 MiB.
     assert!(most < 1024 * MIB, "{} MiB", most / MIB);
@@ -418,29 +418,29 @@ fn watch_from(key: &str, start_revision: u8) -> Vec<u8> {
 
 #[test]
 fn watches_that_are_not_read_or_slowly_share_the_memory() {
-    let mesh = start_without_reserve();
+    let mesh = start_with_eager_purge();
     let node = &mesh.nodes[0];
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let _entered = runtime.enter();
     let client = client(node);
     runtime.block_on(put_large_values(&client));
     let before = resident(node);
-    let connect = |at| {
-        let settings = if at % 2 == 0 { &[][..] } else { WINDOW_OF_1 };
-        Rude::with_settings(node, settings)
+    let connect = |index| {
+        let settings = if index % 2 == 0 { &[][..] } else { WINDOW_OF_1 };
+        RawClient::with_settings(node, settings)
     };
-    let mut rude: Vec<Rude> = (0..32).map(connect).collect();
+    let mut clients: Vec<RawClient> = (0..32).map(connect).collect();
     // Half of the watches ask for all that was, and half for what is to come. None shares its events with another.
-    for (at, one) in rude.iter_mut().enumerate() {
+    for (index, raw) in clients.iter_mut().enumerate() {
         for number in 0..32 {
-            let watch = watch_from(&format!("a{at}/{number}"), number % 2);
-            one.call(WATCH, Some(&watch));
+            let watch = watch_from(&format!("a{index}/{number}"), number % 2);
+            raw.call(WATCH, Some(&watch));
         }
     }
     for round in 0..8 {
         runtime.block_on(put_large_values(&client));
-        rude.iter_mut().step_by(4).for_each(Rude::sip);
-        serves_others(node, &round.to_string());
+        clients.iter_mut().step_by(4).for_each(RawClient::read_some);
+        assert_serves_others(node, &round.to_string());
     }
     let most = peak(node).saturating_sub(before);
     // Usually 1,080 MiB: what waits for streams, and what they will be sent; 128 more are the store's own.
@@ -463,9 +463,9 @@ fn a_watch_for_each_of_many_keys_is_served_and_small() {
     const STREAM: usize = 10_000;
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
-    serves_others(node, "before");
+    assert_serves_others(node, "before");
     let before = resident(node);
-    let count = 2 * STREAM * extent();
+    let count = 2 * STREAM * scale();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let endpoint = Endpoint::from_shared(format!("http://{}", node.client())).unwrap();
@@ -473,8 +473,8 @@ fn a_watch_for_each_of_many_keys_is_served_and_small() {
         for first in (0..count).step_by(STREAM) {
             let channel = endpoint.connect().await.unwrap();
             let (requests, outgoing) = mpsc::channel(STREAM);
-            for at in first..first + STREAM {
-                requests.try_send(watch_of(format!("k/{at}"))).unwrap();
+            for index in first..first + STREAM {
+                requests.try_send(watch_of(format!("k/{index}"))).unwrap();
             }
             let mut client = WatchClient::new(channel);
             let watching = client.watch(ReceiverStream::new(outgoing)).await;
@@ -487,17 +487,17 @@ fn a_watch_for_each_of_many_keys_is_served_and_small() {
         }
         let each = resident(node).saturating_sub(before) / count as u64;
         assert!(each < 8 * 1024, "{each} bytes for each of {count}");
-        for (at, (_, responses)) in streams.iter_mut().enumerate() {
-            let key = format!("k/{}", at * STREAM + at);
+        for (index, (_, responses)) in streams.iter_mut().enumerate() {
+            let key = format!("k/{}", index * STREAM + index);
             node.skein(&["put", &key, "v"]).ok();
-            let next = tokio::time::timeout(PATIENCE, responses.message());
-            let told = next.await.expect("in time").unwrap().unwrap();
-            assert_eq!(told.events.len(), 1, "{told:?}");
-            assert_eq!(told.events[0].kv.as_ref().unwrap().key, key);
+            let next = tokio::time::timeout(WAIT_TIMEOUT, responses.message());
+            let events = next.await.expect("in time").unwrap().unwrap();
+            assert_eq!(events.events.len(), 1, "{events:?}");
+            assert_eq!(events.events[0].kv.as_ref().unwrap().key, key);
             // Nobody else watches it.
             let more = tokio::time::timeout(Duration::from_millis(50), responses.message());
             assert!(more.await.is_err());
         }
     });
-    serves_others(node, "beside");
+    assert_serves_others(node, "beside");
 }

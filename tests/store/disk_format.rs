@@ -33,8 +33,8 @@ fn what_every_earlier_format_holds_is_there() {
         let all = node.skein(&["get", "k/", "--prefix", "-o", "json"]).ok();
         assert_eq!(all.json()["rows"].as_array().unwrap().len(), 150);
         until("the listener has its certificate", || {
-            let told = node.status_of("n1").unwrap_or_default();
-            let listener = &told["listeners"][0];
+            let output = node.status_of("n1").unwrap_or_default();
+            let listener = &output["listeners"][0];
             listener["name"] == "edge" && listener["state"] == "listening"
         });
         let log = node.log();
@@ -55,9 +55,9 @@ fn a_log_of_a_newer_format_is_refused_by_name_and_left_as_it_is() {
     assert!(node.stop().success());
     let files = std::fs::read_dir(node.data.join("wal")).unwrap();
     let path = files.map(|file| file.unwrap().path()).min().unwrap();
-    let sound = std::fs::read(&path).unwrap();
+    let original = std::fs::read(&path).unwrap();
     // The version, and behind it the checksum of the rest of the file's head.
-    let mut newer = sound.clone();
+    let mut newer = original.clone();
     newer[8] += 1;
     let checksum = crc32fast::hash(&[&newer[..12], &newer[16..64]].concat());
     newer[12..16].copy_from_slice(&checksum.to_le_bytes());
@@ -68,7 +68,7 @@ fn a_log_of_a_newer_format_is_refused_by_name_and_left_as_it_is() {
     until("it says why it has no store", || node.log().contains(line));
     node.kill();
     assert!(std::fs::read(&path).unwrap() == newer);
-    std::fs::write(&path, sound).unwrap();
+    std::fs::write(&path, original).unwrap();
     node.start();
     mesh.wait_formed();
     assert_eq!(mesh.skein(&["get", "k"]).ok().stdout, "v\n");

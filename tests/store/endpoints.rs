@@ -68,7 +68,7 @@ fn an_endpoint_that_stalls_in_the_tls_handshake_is_passed_over() {
 #[test]
 fn member_add_and_update_take_host_names() {
     let mesh = Mesh::start(1);
-    let own = mesh.nodes[0].at(2380).to_string();
+    let own = mesh.nodes[0].address(2380).to_string();
     mesh.skein(&["member", "add", &own]).exits(3);
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let named = format!("localhost:{}", silent.local_addr().unwrap().port());

@@ -34,12 +34,12 @@ fn fill(node: &Node) {
     }
 }
 
-fn make_room(node: &Node) {
+fn free_space(node: &Node) {
     std::fs::remove_file(node.small_disk().join("ballast")).unwrap();
 }
 
 fn serves(node: &Node) -> bool {
-    get(node.at(8080), "any", "/").is_ok_and(|answer| answer.status == 200)
+    get(node.address(8080), "any", "/").is_ok_and(|response| response.status == 200)
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn a_full_disk_stops_the_store_of_that_node_until_there_is_room_and_no_traffic()
     mesh.nodes[full].stop();
     mesh.nodes[full].start_on_small_disk("true");
     mesh.wait_formed();
-    let traffic = Traffic::start(&mesh.at(8080), "any");
+    let traffic = Traffic::start(&mesh.addresses(8080), "any");
     traffic.wait_for(30);
     fill(&mesh.nodes[full]);
     let value = "x".repeat(10_000);
@@ -58,11 +58,11 @@ fn a_full_disk_stops_the_store_of_that_node_until_there_is_room_and_no_traffic()
         // The others go on with the writes, whoever led.
         mesh.skein(&["put", "much", &value]);
         mesh.nodes.iter().all(|node| {
-            let told = node.status_of(&name);
-            told.is_some_and(|told| {
-                let detached = told["role"] == "none" && told["state"] == "STALE";
-                let fault = told["store_fault"].as_str().unwrap_or_default();
-                detached && fault.contains("make room")
+            let output = node.status_of(&name);
+            output.is_some_and(|output| {
+                let detached = output["role"] == "none" && output["state"] == "STALE";
+                let error = output["store_fault"].as_str().unwrap_or_default();
+                detached && error.contains("make room")
             })
         })
     });
@@ -88,14 +88,14 @@ fn a_full_disk_stops_the_store_of_that_node_until_there_is_room_and_no_traffic()
     let errors = log.matches("ERROR").count();
     assert!(errors < 5, "it says that again and again: {log}");
 
-    make_room(&mesh.nodes[full]);
+    free_space(&mesh.nodes[full]);
     mesh.wait_synced();
     until("it has what was written meanwhile", || {
         let read = mesh.nodes[full].skein(&["get", "more", "--local"]);
         read.stdout.trim() == "19"
     });
     traffic.wait_for(100);
-    traffic.stop_unharmed();
+    traffic.stop_without_failures();
     assert!(mesh.nodes[full].stop().success(), "it is whole");
 }
 
@@ -112,9 +112,9 @@ fn a_store_that_returns_shows_no_older_state_than_before_its_disk_was_full() {
             .ok();
     }
     mesh.nodes[full].start_on_small_disk("dd if=/dev/zero of=ballast bs=4k");
-    let [hurt, one, two] = [0, 1, 2].map(|step| &mesh.nodes[(full + step) % 3]);
+    let [damaged, first, second] = [0, 1, 2].map(|step| &mesh.nodes[(full + step) % 3]);
     let count = || {
-        let read = hurt.skein(&["get", "count", "--local", "--timeout", "1s"]);
+        let read = damaged.skein(&["get", "count", "--local", "--timeout", "1s"]);
         match read.code {
             0 => Some(read.stdout.trim().parse::<u32>().unwrap()),
             // The key is not there yet.
@@ -123,21 +123,21 @@ fn a_store_that_returns_shows_no_older_state_than_before_its_disk_was_full() {
         }
     };
     until("it feels that its disk is full", || {
-        hurt.log().contains("waits until there is room")
+        damaged.log().contains("waits until there is room")
     });
     let shown = until_some("the store that has stopped is read", count);
-    one.signal(Signal::STOP);
-    two.signal(Signal::STOP);
-    let starts = || hurt.log().matches("node started").count();
+    first.signal(Signal::STOP);
+    second.signal(Signal::STOP);
+    let starts = || damaged.log().matches("node started").count();
     let before = starts();
-    make_room(hurt);
+    free_space(damaged);
     until("its store is open again", || starts() > before);
     for _ in 0..3 {
         let now = count();
         assert!(now.is_none_or(|now| now >= shown), "{now:?} after {shown}");
     }
-    one.signal(Signal::CONT);
-    two.signal(Signal::CONT);
+    first.signal(Signal::CONT);
+    second.signal(Signal::CONT);
     until("it has caught up", || count() == Some(written));
 }
 
@@ -147,15 +147,15 @@ fn a_node_that_starts_on_a_full_disk_serves_and_returns_when_there_is_room() {
     mesh.nodes[2].stop();
     mesh.skein(&["put", "k", "v"]).ok();
     mesh.nodes[2].start_on_small_disk("dd if=/dev/zero of=ballast bs=4k");
-    let hurt = &mesh.nodes[2];
-    until("it serves", || serves(hurt));
+    let damaged = &mesh.nodes[2];
+    until("it serves", || serves(damaged));
     let value = "x".repeat(10_000);
     until("it feels that its disk is full", || {
         mesh.nodes[0].skein(&["put", "much", &value]).ok();
-        hurt.log().contains("waits until there is room")
+        damaged.log().contains("waits until there is room")
     });
-    assert!(serves(hurt));
-    make_room(hurt);
+    assert!(serves(damaged));
+    free_space(damaged);
     mesh.wait_synced();
     assert!(mesh.nodes[2].stop().success(), "it is whole");
 }
@@ -166,13 +166,13 @@ fn a_node_that_cannot_write_its_disk_serves_until_it_can() {
     mesh.nodes[2].stop();
     // As file systems are mounted after an error.
     mesh.nodes[2].start_on_small_disk("mount -o remount,ro .");
-    let hurt = &mesh.nodes[2];
-    until("it serves", || serves(hurt));
+    let damaged = &mesh.nodes[2];
+    until("it serves", || serves(damaged));
     until("it says why it does no more than that", || {
-        hurt.log().contains("is not writable")
+        damaged.log().contains("is not writable")
     });
-    hurt.on_its_disk("mount -o remount,rw .");
+    damaged.run_on_disk("mount -o remount,rw .");
     mesh.wait_synced();
-    assert!(serves(hurt));
+    assert!(serves(damaged));
     assert!(mesh.nodes[2].stop().success(), "it is whole");
 }

@@ -11,7 +11,7 @@ use store_api::etcdserverpb as pb;
 use store_client::{Client, ClientError, ClientOptions};
 
 use crate::harness::skein::command;
-use crate::harness::{Lines, Mesh, Node, Ran, skein, until};
+use crate::harness::{CommandOutput, Lines, Mesh, Node, skein, until};
 
 /// The names of an object's fields, in order.
 fn fields(value: &Value) -> Vec<&str> {
@@ -21,15 +21,15 @@ fn fields(value: &Value) -> Vec<&str> {
 
 /// The kind of an error that was given as JSON, and its message.
 #[track_caller]
-fn error(ran: &Ran) -> (String, String) {
-    let error: Value = serde_json::from_str(&ran.stderr).expect("one line of JSON");
+fn error(result: &CommandOutput) -> (String, String) {
+    let error: Value = serde_json::from_str(&result.stderr).expect("one line of JSON");
     let error = &error["error"];
     assert_eq!(
         fields(error),
         ["kind", "exit_code", "message", "faults"],
         "{error}"
     );
-    assert_eq!(error["exit_code"], ran.code);
+    assert_eq!(error["exit_code"], result.code);
     let text = |field: &str| error[field].as_str().expect("text").to_owned();
     (text("kind"), text("message"))
 }
@@ -231,7 +231,7 @@ fn json_has_the_documented_fields() {
 fn every_failure_has_its_exit_code_and_kind() {
     let mesh = Mesh::start(1);
     let run = |arguments: &[&str]| mesh.skein(&[arguments, &["-o", "json"]].concat());
-    let kind = |ran: Ran| error(&ran).0;
+    let kind = |result: CommandOutput| error(&result).0;
     assert_eq!(kind(run(&["get", "none"]).exits(4)), "not_found");
     assert_eq!(kind(run(&["del", "none"]).exits(4)), "not_found");
     let config = run(&["config", "get", "Cluster", "none"]).exits(4);
@@ -307,19 +307,25 @@ fn a_watch_loses_and_repeats_nothing_when_its_node_is_killed() {
     // The watch begins at a follower, so that writing goes on without a pause.
     let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
     let endpoints: Vec<String> = [first, second, leader]
-        .map(|at| mesh.nodes[at].client())
+        .map(|index| mesh.nodes[index].client())
         .into();
-    let write = |mesh: &Mesh, at: usize| {
+    let write = |mesh: &Mesh, index: usize| {
         mesh.nodes[leader]
-            .skein(&["put", &format!("seq/{at}"), &at.to_string(), "-o", "json"])
+            .skein(&[
+                "put",
+                &format!("seq/{index}"),
+                &index.to_string(),
+                "-o",
+                "json",
+            ])
             .ok()
             .json()["revision"]
             .as_i64()
             .expect("a revision")
     };
     let begin = write(&mesh, 0);
-    for at in 1..5 {
-        write(&mesh, at);
+    for index in 1..5 {
+        write(&mesh, index);
     }
     let rev = begin.to_string();
     let watch = watch(
@@ -327,19 +333,19 @@ fn a_watch_loses_and_repeats_nothing_when_its_node_is_killed() {
         &["seq/", "--prefix", "--rev", &rev, "-o", "json"],
     );
     let mut events = watch.take(5);
-    for at in 5..10 {
-        write(&mesh, at);
+    for index in 5..10 {
+        write(&mesh, index);
     }
     mesh.nodes[first].kill();
-    for at in 10..20 {
-        write(&mesh, at);
+    for index in 10..20 {
+        write(&mesh, index);
     }
     events.extend(watch.take(15));
-    for (at, event) in events.iter().enumerate() {
+    for (index, event) in events.iter().enumerate() {
         let event: Value = serde_json::from_str(event).expect("JSON");
-        assert_eq!(event["key"], format!("seq/{at}"));
-        assert_eq!(event["value"], at.to_string());
-        let revision = begin + i64::try_from(at).expect("few");
+        assert_eq!(event["key"], format!("seq/{index}"));
+        assert_eq!(event["value"], index.to_string());
+        let revision = begin + i64::try_from(index).expect("few");
         assert_eq!(event["mod_revision"], revision, "{event}");
     }
 }
@@ -422,11 +428,11 @@ fn a_leader_whose_followers_were_slow_for_a_moment_writes_when_they_are_back() {
     let mesh = Mesh::start(3);
     let leader = mesh.leader();
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
-    let tell = |signal| {
-        let nodes = followers.iter().map(|at| &mesh.nodes[*at]);
+    let signal_followers = |signal| {
+        let nodes = followers.iter().map(|index| &mesh.nodes[*index]);
         nodes.for_each(|node| node.signal(signal));
     };
-    tell(Signal::STOP);
+    signal_followers(Signal::STOP);
     let leader = &mesh.nodes[leader];
     until("the leader hears no quorum", || {
         leader
@@ -437,7 +443,7 @@ fn a_leader_whose_followers_were_slow_for_a_moment_writes_when_they_are_back() {
         let writing = scope.spawn(|| leader.skein(&["put", "a", "1", "--timeout", "30s"]));
         // Time for the write to arrive: one that comes later would prove nothing.
         std::thread::sleep(Duration::from_millis(500));
-        tell(Signal::CONT);
+        signal_followers(Signal::CONT);
         writing.join().expect("it ends").ok();
     });
     assert_eq!(mesh.skein(&["get", "a"]).ok().stdout, "1\n");

@@ -12,7 +12,7 @@ fn upstream(mesh: &Mesh) -> Upstream {
 }
 
 fn serves(node: &Node) -> bool {
-    get(node.at(8080), "any", "/").is_ok_and(|answer| answer.status == 200)
+    get(node.address(8080), "any", "/").is_ok_and(|response| response.status == 200)
 }
 
 /// Spoils the head of the oldest segment of a stopped node's log, and returns its path.
@@ -44,39 +44,39 @@ fn a_damaged_log_costs_one_node_its_store_and_nobody_any_traffic() {
     // Without a majority of the others it cannot return.
     mesh.nodes[1].stop();
     mesh.nodes[2].start();
-    let (whole, hurt) = (&mesh.nodes[0], &mesh.nodes[2]);
-    until("it serves its last-known-good config", || serves(hurt));
-    let traffic = Traffic::start(&[whole.at(8080), hurt.at(8080)], "any");
+    let (whole, damaged) = (&mesh.nodes[0], &mesh.nodes[2]);
+    until("it serves its last-known-good config", || serves(damaged));
+    let traffic = Traffic::start(&[whole.address(8080), damaged.address(8080)], "any");
 
-    let tells = |node: &Node, part: &str| {
-        node.status_of("n3").is_some_and(|told| {
-            let detached = told["role"] == "none" && told["state"] == "STALE";
-            let fault = told["store_fault"].as_str();
-            detached && fault.is_some_and(|fault| fault.contains(part))
+    let reports = |node: &Node, part: &str| {
+        node.status_of("n3").is_some_and(|output| {
+            let detached = output["role"] == "none" && output["state"] == "STALE";
+            let error = output["store_fault"].as_str();
+            detached && error.is_some_and(|error| error.contains(part))
         })
     };
-    until("it tells which file is damaged", || tells(hurt, &path));
+    until("it tells which file is damaged", || reports(damaged, &path));
     until("the others tell that it has no store", || {
-        tells(whole, "the store cannot be opened")
+        reports(whole, "the store cannot be opened")
     });
-    assert!(hurt.skein(&["status"]).ok().stdout.contains(&path));
-    let ready = hurt.admin("/ready").unwrap();
+    assert!(damaged.skein(&["status"]).ok().stdout.contains(&path));
+    let ready = damaged.admin("/ready").unwrap();
     assert_eq!(ready.status, 200, "traffic is welcome: {}", ready.body);
     assert!(ready.body.contains(&path), "{}", ready.body);
-    assert!(hurt.metric("skein_store_fault") > 0.5);
-    assert_eq!(errors_with(hurt, &path), 1, "{}", hurt.log());
+    assert!(damaged.metric("skein_store_fault") > 0.5);
+    assert_eq!(errors_with(damaged, &path), 1, "{}", damaged.log());
 
     // Asked alone, it names the fault; asked first, it hands over to the next one.
     for call in [&["put", "k", "v"][..], &["get", "k"], &["members"]] {
-        let refused = hurt.skein(call).exits(1).stderr;
+        let refused = damaged.skein(call).exits(1).stderr;
         assert!(refused.contains(&path), "{call:?}: {refused}");
         assert!(!refused.contains("unknown"), "{call:?}: {refused}");
     }
-    let endpoints = format!("{},{}", hurt.client(), whole.client());
+    let endpoints = format!("{},{}", damaged.client(), whole.client());
     let local = skein(&["get", "k", "--local", "--endpoints", &endpoints]).ok();
     assert_eq!(local.stdout, "v\n");
     traffic.wait_for(100);
-    traffic.stop_unharmed();
+    traffic.stop_without_failures();
 
     // It was never whole, and says so at its end.
     assert_eq!(mesh.nodes[2].stop().code(), Some(1));
@@ -89,51 +89,51 @@ fn a_node_with_a_damaged_log_returns_as_a_new_member_and_its_traffic_goes_on() {
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
     mesh.skein(&["put", "k", "v"]).ok();
-    let id = |node: &Node| node.status_of("n3").map(|told| told["id"].clone());
+    let id = |node: &Node| node.status_of("n3").map(|output| output["id"].clone());
     let before = id(&mesh.nodes[0]);
     mesh.nodes[2].stop();
     damage_log(&mesh.nodes[2]);
     // Until there is a majority of the others, it waits.
     mesh.nodes[1].stop();
     mesh.nodes[2].start();
-    let hurt = &mesh.nodes[2];
+    let damaged = &mesh.nodes[2];
     until("it tells of the damage", || {
-        serves(hurt) && hurt.metric("skein_store_fault") > 0.5
+        serves(damaged) && damaged.metric("skein_store_fault") > 0.5
     });
-    let traffic = Traffic::start(&[mesh.nodes[0].at(8080), hurt.at(8080)], "any");
+    let traffic = Traffic::start(&[mesh.nodes[0].address(8080), damaged.address(8080)], "any");
     // Somebody who looks at it every few seconds keeps the connection, and must not hold it up.
     let looked = [2379, 9901].map(|port| {
-        let mut kept = Connection::open(hurt.at(port)).unwrap();
+        let mut kept = Connection::open(damaged.address(port)).unwrap();
         let request = "GET /metrics HTTP/1.1\r\nhost: any\r\n\r\n";
         kept.send(request.as_bytes()).unwrap();
-        kept.answer().unwrap();
+        kept.read_response().unwrap();
         kept
     });
     mesh.nodes[1].start();
-    let hurt = &mesh.nodes[2];
+    let damaged = &mesh.nodes[2];
     until("it has the data again", || {
-        hurt.skein(&["get", "k", "--local"]).stdout == "v\n"
+        damaged.skein(&["get", "k", "--local"]).stdout == "v\n"
     });
     until("it votes, and its old self is gone", || {
         mesh.nodes.iter().all(|node| {
-            let told = node.status_of("n3");
-            let votes =
-                told.is_some_and(|told| told["role"] == "follower" || told["role"] == "leader");
+            let output = node.status_of("n3");
+            let votes = output
+                .is_some_and(|output| output["role"] == "follower" || output["role"] == "leader");
             votes && id(node) != before
         })
     });
     drop(looked);
     assert!(
-        !hurt.log().contains("waits until that is mended"),
+        !damaged.log().contains("waits until that is mended"),
         "{}",
-        hurt.log()
+        damaged.log()
     );
-    assert!(hurt.metric("skein_store_fault") < 0.5);
+    assert!(damaged.metric("skein_store_fault") < 0.5);
     mesh.apply("kind: Defaults\nroute_timeout: 9s\n");
     mesh.wait_synced();
     traffic.wait_for(100);
-    traffic.stop_unharmed();
-    let kept = std::fs::read_dir(&hurt.data).unwrap();
+    traffic.stop_without_failures();
+    let kept = std::fs::read_dir(&damaged.data).unwrap();
     let mut kept = kept.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     assert!(kept.any(|name| name.starts_with("damaged-")));
     assert!(mesh.nodes[2].stop().success(), "it is whole");
@@ -145,12 +145,12 @@ fn a_damaged_log_without_a_config_to_serve_ends_the_node() {
     mesh.skein(&["put", "k", "v"]).ok();
     assert!(mesh.nodes[0].stop().success());
     let path = damage_log(&mesh.nodes[0]).display().to_string();
-    let ran = mesh.nodes[0].run_to_end().exits(1);
-    let lines = ran.stderr.lines();
-    let told: Vec<_> = lines.filter(|line| line.starts_with("skein: ")).collect();
-    assert_eq!(told.len(), 1, "{}", ran.stderr);
+    let result = mesh.nodes[0].run_to_exit().exits(1);
+    let lines = result.stderr.lines();
+    let errors: Vec<_> = lines.filter(|line| line.starts_with("skein: ")).collect();
+    assert_eq!(errors.len(), 1, "{}", result.stderr);
     for part in [&path, "damaged", "`skein recover`"] {
-        assert!(told[0].contains(part), "no `{part}` in {}", told[0]);
+        assert!(errors[0].contains(part), "no `{part}` in {}", errors[0]);
     }
 }
 

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use telemetry::Exposition;
 
 /// What the node tells about itself. Called where blocking is allowed, a few at a time.
-pub trait Answers: Send + Sync + 'static {
+pub trait AdminSource: Send + Sync + 'static {
     /// All metrics in OpenMetrics text.
     fn metrics(&self) -> String;
     /// Whether this node should be sent traffic.
@@ -26,7 +26,7 @@ pub enum Readiness {
     /// Traffic is welcome.
     Ready {
         /// What is wrong with this node all the same.
-        fault: Option<String>,
+        warning: Option<String>,
     },
     /// Traffic should go elsewhere.
     NotReady(String),
@@ -52,44 +52,44 @@ pub(crate) struct Query {
 }
 
 /// Answers one request.
-pub(crate) fn respond(query: &Query, node: &dyn Answers) -> Response<Full<Bytes>> {
+pub(crate) fn respond(query: &Query, source: &dyn AdminSource) -> Response<Full<Bytes>> {
     let (method, path) = (&query.method, query.path.as_str());
     if !matches!(
         path,
         "/" | "/ready" | "/metrics" | "/config_dump" | "/status"
     ) {
-        let fault = json!({ "error": format!("nothing is at {path}; see / for what is") });
-        return answer(StatusCode::NOT_FOUND, JSON, fault.to_string());
+        let body = json!({ "error": format!("nothing is at {path}; see / for what is") });
+        return build_response(StatusCode::NOT_FOUND, JSON, body.to_string());
     }
     if method != Method::GET && method != Method::HEAD {
-        let fault = json!({ "error": "the admin address is read-only; use GET" });
-        let mut refusal = answer(StatusCode::METHOD_NOT_ALLOWED, JSON, fault.to_string());
-        refusal
+        let body = json!({ "error": "the admin address is read-only; use GET" });
+        let mut response = build_response(StatusCode::METHOD_NOT_ALLOWED, JSON, body.to_string());
+        response
             .headers_mut()
             .insert(header::ALLOW, header::HeaderValue::from_static("GET, HEAD"));
-        return refusal;
+        return response;
     }
     match path {
-        "/" => answer(StatusCode::OK, TEXT, INDEX.to_owned()),
-        "/ready" => match node.readiness() {
-            Readiness::Ready { fault } => answer(
+        "/" => build_response(StatusCode::OK, TEXT, INDEX.to_owned()),
+        "/ready" => match source.readiness() {
+            Readiness::Ready { warning: fault } => build_response(
                 StatusCode::OK,
                 JSON,
                 json!({ "ready": true, "fault": fault }).to_string(),
             ),
-            Readiness::NotReady(why) => answer(
+            Readiness::NotReady(reason) => build_response(
                 StatusCode::SERVICE_UNAVAILABLE,
                 JSON,
-                json!({ "ready": false, "why": why }).to_string(),
+                json!({ "ready": false, "why": reason }).to_string(),
             ),
         },
-        "/metrics" => metrics(query.exposition, node),
+        "/metrics" => metrics(query.exposition, source),
         _ if !query.is_trusted => {
             let error = json!({ "error": UNTRUSTED });
-            answer(StatusCode::FORBIDDEN, JSON, error.to_string())
+            build_response(StatusCode::FORBIDDEN, JSON, error.to_string())
         }
-        "/config_dump" => answer(StatusCode::OK, JSON, pretty(&node.config_dump())),
-        _ => answer(StatusCode::OK, JSON, pretty(&node.status())),
+        "/config_dump" => build_response(StatusCode::OK, JSON, pretty(&source.config_dump())),
+        _ => build_response(StatusCode::OK, JSON, pretty(&source.status())),
     }
 }
 
@@ -98,8 +98,8 @@ const JSON: &str = "application/json";
 const UNTRUSTED: &str = "off loopback only /ready and /metrics are served; to read this page, connect \
     over loopback, or start the node with --admin-trusted-ca-file and present a client certificate";
 
-fn metrics(exposition: Exposition, node: &dyn Answers) -> Response<Full<Bytes>> {
-    let mut response = answer(StatusCode::OK, TEXT, exposition.body(node.metrics()));
+fn metrics(exposition: Exposition, source: &dyn AdminSource) -> Response<Full<Bytes>> {
+    let mut response = build_response(StatusCode::OK, TEXT, exposition.body(source.metrics()));
     for (name, value) in exposition.headers() {
         let value = header::HeaderValue::from_static(value);
         response.headers_mut().insert(name, value);
@@ -111,7 +111,7 @@ fn pretty(value: &Value) -> String {
     format!("{value:#}\n")
 }
 
-fn answer(
+fn build_response(
     status: StatusCode,
     content_type: &'static str,
     body: impl Into<Bytes>,
@@ -134,9 +134,9 @@ fn answer(
 mod tests {
     use super::*;
 
-    struct Fixed(Readiness);
+    struct FixedSource(Readiness);
 
-    impl Answers for Fixed {
+    impl AdminSource for FixedSource {
         fn metrics(&self) -> String {
             "skein_up 1\n# EOF\n".to_owned()
         }
@@ -151,7 +151,7 @@ mod tests {
         }
     }
 
-    fn ask(method: Method, path: &str, node: &Fixed) -> StatusCode {
+    fn status_of(method: Method, path: &str, node: &FixedSource) -> StatusCode {
         respond(&query(method, path, true), node).status()
     }
 
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn an_untrusted_client_gets_readiness_and_metrics_only() {
-        let node = Fixed(Readiness::Ready { fault: None });
+        let node = FixedSource(Readiness::Ready { warning: None });
         let status = |path| respond(&query(Method::GET, path, false), &node).status();
         assert_eq!(["/ready", "/metrics"].map(status), [200; 2]);
         assert_eq!(["/config_dump", "/status"].map(status), [403; 2]);
@@ -174,23 +174,26 @@ mod tests {
 
     #[test]
     fn readiness_is_the_status_code() {
-        let ready = |fault: Option<&str>| {
-            let fault = fault.map(str::to_owned);
-            Fixed(Readiness::Ready { fault })
+        let ready = |warning: Option<&str>| {
+            let warning = warning.map(str::to_owned);
+            FixedSource(Readiness::Ready { warning })
         };
-        assert_eq!(ask(Method::GET, "/ready", &ready(None)), 200);
-        assert_eq!(ask(Method::GET, "/ready", &ready(Some("no store"))), 200);
-        let starting = Fixed(Readiness::NotReady("no config yet".into()));
-        assert_eq!(ask(Method::GET, "/ready", &starting), 503);
+        assert_eq!(status_of(Method::GET, "/ready", &ready(None)), 200);
+        assert_eq!(
+            status_of(Method::GET, "/ready", &ready(Some("no store"))),
+            200
+        );
+        let starting = FixedSource(Readiness::NotReady("no config yet".into()));
+        assert_eq!(status_of(Method::GET, "/ready", &starting), 503);
     }
 
     #[test]
     fn nothing_can_be_changed_and_unknown_paths_are_named() {
-        let node = Fixed(Readiness::Ready { fault: None });
+        let node = FixedSource(Readiness::Ready { warning: None });
         for path in ["/", "/ready", "/metrics", "/config_dump", "/status"] {
-            assert_eq!(ask(Method::GET, path, &node), 200, "{path}");
-            assert_eq!(ask(Method::POST, path, &node), 405, "{path}");
+            assert_eq!(status_of(Method::GET, path, &node), 200, "{path}");
+            assert_eq!(status_of(Method::POST, path, &node), 405, "{path}");
         }
-        assert_eq!(ask(Method::GET, "/quitquitquit", &node), 404);
+        assert_eq!(status_of(Method::GET, "/quitquitquit", &node), 404);
     }
 }

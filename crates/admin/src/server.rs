@@ -21,12 +21,12 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::pages::{Answers, Query, respond};
+use crate::pages::{AdminSource, Query, respond};
 
 /// Connections served at one time. One more closes the oldest, so idle ones cannot block `/ready`.
 const CONNECTIONS_MAX: usize = 128;
 /// Answers that are put together at one time; more wait.
-const ANSWERS_MAX: usize = 2;
+const CONCURRENT_RENDERS_MAX: usize = 2;
 /// Requests in flight on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 4;
 /// The largest request head.
@@ -42,32 +42,32 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub struct AdminServer {
     /// The source of the pages.
-    pub node: Arc<dyn Answers>,
+    pub source: Arc<dyn AdminSource>,
     /// The port's certificates; `None` for plain text.
     pub tls: Option<Arc<Credentials>>,
     /// Whether clients off loopback may read the config and the status.
     pub trusts_remote_clients: bool,
     /// Counts connections that do not speak the port's protocol.
-    pub strangers: Counter,
+    pub protocol_mismatches: Counter,
 }
 
 impl AdminServer {
     /// Answers requests until dropped.
     pub async fn serve(self, listener: TcpListener) {
         let mut by_age = VecDeque::<AbortHandle>::new();
-        let at_work = Arc::new(Semaphore::new(ANSWERS_MAX));
+        let permits = Arc::new(Semaphore::new(CONCURRENT_RENDERS_MAX));
         // They end with this.
         let mut connections = JoinSet::new();
         loop {
             while connections.try_join_next().is_some() {}
             match listener.accept().await {
                 Ok((stream, client)) => {
-                    let strangers = self.strangers.clone();
+                    let protocol_mismatches = self.protocol_mismatches.clone();
                     let stream = match &self.tls {
-                        Some(tls) => tls.accept(stream, move || _ = strangers.inc()),
+                        Some(tls) => tls.accept(stream, move || _ = protocol_mismatches.inc()),
                         None => ServerStream::plain(stream),
                     };
-                    let (server, at_work) = (self.clone(), Arc::clone(&at_work));
+                    let (server, permits) = (self.clone(), Arc::clone(&permits));
                     by_age.retain(|connection| !connection.is_finished());
                     if by_age.len() == CONNECTIONS_MAX
                         && let Some(oldest) = by_age.pop_front()
@@ -75,11 +75,11 @@ impl AdminServer {
                         oldest.abort();
                     }
                     by_age.push_back(connections.spawn(async move {
-                        server.serve_connection(stream, client.ip(), at_work).await;
+                        server.serve_connection(stream, client.ip(), permits).await;
                     }));
                 }
-                Err(fault) => {
-                    tracing::warn!(%fault, "cannot accept on the admin address");
+                Err(error) => {
+                    tracing::warn!(fault = %error, "cannot accept on the admin address");
                     tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
@@ -94,9 +94,9 @@ impl AdminServer {
         &self,
         stream: ServerStream,
         client: IpAddr,
-        at_work: Arc<Semaphore>,
+        permits: Arc<Semaphore>,
     ) {
-        let (node, is_trusted) = (Arc::clone(&self.node), self.trusts(client));
+        let (source, is_trusted) = (Arc::clone(&self.source), self.trusts(client));
         let service = service_fn(move |request: Request<_>| {
             let header = |name: &str| request.headers().get(name)?.to_str().ok();
             let query = Query {
@@ -105,7 +105,7 @@ impl AdminServer {
                 exposition: Exposition::negotiate(header),
                 is_trusted,
             };
-            answer(query, Arc::clone(&node), Arc::clone(&at_work))
+            handle_request(query, Arc::clone(&source), Arc::clone(&permits))
         });
         let mut builder = Builder::new(TokioExecutor::new());
         builder
@@ -123,34 +123,34 @@ impl AdminServer {
         if let Ok(Err(error)) = tokio::time::timeout(CONNECTION_TIMEOUT, connection).await
             && error.downcast_ref().is_some_and(hyper::Error::is_parse)
         {
-            self.strangers.inc();
+            self.protocol_mismatches.inc();
         }
     }
 }
 
 /// A large config takes a while to write out: not on a thread that gossip waits for.
-async fn answer(
+async fn handle_request(
     query: Query,
-    node: Arc<dyn Answers>,
-    at_work: Arc<Semaphore>,
-) -> Result<Response<Full<Bytes>>, AnswerLost> {
+    source: Arc<dyn AdminSource>,
+    permits: Arc<Semaphore>,
+) -> Result<Response<Full<Bytes>>, HandlerError> {
     // A load balancer's check must not queue behind large scrapes.
     let permit = match query.path.as_str() {
         "/ready" => None,
-        _ => Some(at_work.acquire_owned().await.map_err(|_| AnswerLost)?),
+        _ => Some(permits.acquire_owned().await.map_err(|_| HandlerError)?),
     };
     // The work goes on when nobody waits for it any more, and counts as long.
-    let answering = tokio::task::spawn_blocking(move || {
+    let rendering = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        respond(&query, &*node)
+        respond(&query, &*source)
     });
-    answering.await.map_err(|_| AnswerLost)
+    rendering.await.map_err(|_| HandlerError)
 }
 
 /// Writing the answer ended in a panic; the connection is closed.
 #[derive(Debug, thiserror::Error)]
 #[error("the answer was lost")]
-struct AnswerLost;
+struct HandlerError;
 
 #[cfg(test)]
 mod tests {
@@ -163,21 +163,21 @@ mod tests {
 
     fn server() -> AdminServer {
         AdminServer {
-            node: Arc::new(Up),
+            source: Arc::new(Up),
             tls: None,
             trusts_remote_clients: false,
-            strangers: Counter::default(),
+            protocol_mismatches: Counter::default(),
         }
     }
 
     struct Up;
 
-    impl Answers for Up {
+    impl AdminSource for Up {
         fn metrics(&self) -> String {
             String::new()
         }
         fn readiness(&self) -> Readiness {
-            Readiness::Ready { fault: None }
+            Readiness::Ready { warning: None }
         }
         fn config_dump(&self) -> Value {
             json!({})
@@ -190,7 +190,7 @@ mod tests {
     /// Its metrics take until they have been waited for twice: as they begin, and to let them end.
     struct Slow(Barrier);
 
-    impl Answers for Slow {
+    impl AdminSource for Slow {
         fn metrics(&self) -> String {
             self.0.wait();
             self.0.wait();
@@ -209,27 +209,27 @@ mod tests {
 
     #[tokio::test]
     async fn work_counts_until_it_ends_though_its_caller_left() {
-        let (node, at_work) = (Arc::new(Slow(Barrier::new(2))), Arc::new(Semaphore::new(1)));
+        let (source, permits) = (Arc::new(Slow(Barrier::new(2))), Arc::new(Semaphore::new(1)));
         let query = Query {
             method: http::Method::GET,
             path: "/metrics".into(),
             exposition: Exposition::default(),
             is_trusted: true,
         };
-        let asked = answer(query, node.clone(), at_work.clone());
+        let request = handle_request(query, source.clone(), permits.clone());
         // It is asked once, and given up.
-        assert!(tokio::time::timeout(Duration::ZERO, asked).await.is_err());
-        node.0.wait();
-        let places = at_work.available_permits();
-        node.0.wait();
-        assert_eq!(places, 0);
+        assert!(tokio::time::timeout(Duration::ZERO, request).await.is_err());
+        source.0.wait();
+        let available = permits.available_permits();
+        source.0.wait();
+        assert_eq!(available, 0);
     }
 
     #[tokio::test]
     async fn garbage_closes_its_connection_and_the_next_one_is_served() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, admin) = (listener.local_addr().unwrap(), server());
-        let strangers = admin.strangers.clone();
+        let protocol_mismatches = admin.protocol_mismatches.clone();
         let serving = tokio::spawn(admin.serve(listener));
 
         let mut bad = TcpStream::connect(address).await.unwrap();
@@ -247,7 +247,7 @@ mod tests {
         good.read_to_string(&mut text).await.unwrap();
         assert!(text.starts_with("HTTP/1.1 200 OK"), "{text}");
         // It was counted before its answer ended, and whoever is served is not.
-        assert_eq!(strangers.get(), 1);
+        assert_eq!(protocol_mismatches.get(), 1);
         serving.abort();
     }
 

@@ -7,7 +7,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 ///
 /// Handing the others over wakes a thread, so what is short should just run. A runtime of one thread
 /// alone has nobody to hand them to.
-pub fn aside<T>(work: impl FnOnce() -> T) -> T {
+pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|handle| handle.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
         _ => work(),
@@ -28,21 +28,21 @@ mod tests {
             .worker_threads(1)
             .build()
             .unwrap();
-        let (done, told) = mpsc::channel();
+        let (done, received) = mpsc::channel();
         let working = runtime.spawn(async move {
             tokio::spawn(async move { done.send(7) });
-            aside(|| told.recv_timeout(Duration::from_secs(20)))
+            block_in_place(|| received.recv_timeout(Duration::from_secs(20)))
         });
         assert_eq!(runtime.block_on(working).unwrap(), Ok(7));
     }
 
     #[tokio::test]
     async fn where_nobody_can_take_them_it_just_runs() {
-        assert_eq!(aside(|| 7), 7);
+        assert_eq!(block_in_place(|| 7), 7);
     }
 
     #[test]
     fn no_runtime_is_needed() {
-        assert_eq!(aside(|| 7), 7);
+        assert_eq!(block_in_place(|| 7), 7);
     }
 }

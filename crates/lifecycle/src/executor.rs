@@ -25,7 +25,7 @@ impl Executor {
     /// # Errors
     /// The system has no more threads or file descriptors.
     pub fn start_low_priority(name: &str) -> io::Result<Self> {
-        Self::build(name, crate::yield_to_others)
+        Self::build(name, crate::lower_thread_priority)
     }
 
     fn build(name: &str, on_start: fn()) -> io::Result<Self> {
@@ -42,7 +42,7 @@ impl Executor {
     }
 
     /// Calls `start` on this thread. The tasks and sockets that it creates belong to the executor.
-    pub fn host<T>(&self, start: impl FnOnce() -> T) -> T {
+    pub fn enter<T>(&self, start: impl FnOnce() -> T) -> T {
         let _entered = self.handle.enter();
         start()
     }
@@ -68,7 +68,7 @@ mod tests {
         let executor = Executor::start("test").unwrap();
         let (release, released) = mpsc::channel();
         let block = async move { released.recv_timeout(Duration::from_secs(30)) };
-        let blocked = executor.host(|| tokio::spawn(block));
+        let blocked = executor.enter(|| tokio::spawn(block));
         tokio::spawn(async move { release.send(7) });
         assert_eq!(blocked.await.unwrap(), Ok(7));
     }

@@ -10,8 +10,8 @@ mod shutdown;
 pub mod supervisor;
 mod tasks;
 
-pub use blocking::aside;
+pub use blocking::block_in_place;
 pub use executor::Executor;
-pub use priority::{background, yield_to_others};
+pub use priority::{lower_thread_priority, run_low_priority};
 pub use shutdown::{Shutdown, ShutdownTrigger, ignore_reload_signals, terminate_signal};
-pub use tasks::{TaskFault, Tasks};
+pub use tasks::{TaskFailure, Tasks};

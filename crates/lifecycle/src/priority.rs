@@ -9,35 +9,33 @@ use std::thread;
 const NICENESS: i32 = 5;
 
 /// From now on this thread yields to all others. It cannot take that back without special rights.
-pub fn yield_to_others() {
+pub fn lower_thread_priority() {
     // On Linux this is the calling thread alone. Where it is refused, all are equal, as before.
-    if let Err(fault) = rustix::process::setpriority_process(None, NICENESS) {
-        tracing::debug!(%fault, "background work runs as everything else does");
+    if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
+        tracing::debug!(fault = %error, "background work runs as everything else does");
     }
 }
 
 /// Does `work` on a thread of its own that yields to all others; on this one, if the system has no
 /// more threads. Blocks until it is done.
-pub fn background<T: Send>(work: impl FnOnce() -> T + Send) -> T {
-    let waiting = Mutex::new(Some(work));
+pub fn run_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    let slot = Mutex::new(Some(work));
     let run = || {
-        let work = waiting
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let work = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
         work.expect("it is run once")()
     };
-    let yielding = || {
-        yield_to_others();
+    let run_niced = || {
+        lower_thread_priority();
         run()
     };
-    let ended = thread::scope(
-        |scope| match thread::Builder::new().spawn_scoped(scope, yielding) {
-            Ok(thread) => thread.join(),
-            Err(_) => Ok(run()),
-        },
-    );
-    ended.unwrap_or_else(|panic| resume_unwind(panic))
+    let joined =
+        thread::scope(
+            |scope| match thread::Builder::new().spawn_scoped(scope, run_niced) {
+                Ok(thread) => thread.join(),
+                Err(_) => Ok(run()),
+            },
+        );
+    joined.unwrap_or_else(|panic| resume_unwind(panic))
 }
 
 #[cfg(test)]
@@ -49,7 +47,7 @@ mod tests {
     #[test]
     fn the_work_yields_and_its_caller_does_not() {
         let before = getpriority_process(None).unwrap();
-        let during = background(|| getpriority_process(None).unwrap());
+        let during = run_low_priority(|| getpriority_process(None).unwrap());
         assert_eq!(during, before.max(NICENESS));
         assert_eq!(getpriority_process(None).unwrap(), before);
     }
@@ -57,6 +55,6 @@ mod tests {
     #[test]
     #[should_panic(expected = "on purpose")]
     fn a_panic_is_the_callers() {
-        background(|| panic!("on purpose"));
+        run_low_priority(|| panic!("on purpose"));
     }
 }

@@ -28,10 +28,10 @@ pub async fn feed_watchdog() {
     let Some(timeout) = sd_notify::watchdog_enabled() else {
         return;
     };
-    let pause = (timeout / 4).max(Duration::from_millis(1));
+    let interval = (timeout / 4).max(Duration::from_millis(1));
     loop {
         send(NotifyState::Watchdog);
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(interval).await;
     }
 }
 

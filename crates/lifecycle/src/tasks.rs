@@ -12,11 +12,11 @@ use tokio::task::{AbortHandle, JoinHandle};
 
 /// A task that ended although it should have run on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TaskFault {
+pub struct TaskFailure {
     /// The task's name.
     pub task: &'static str,
     /// What it said: a panic message, or that it returned.
-    pub fault: String,
+    pub error: String,
 }
 
 /// A set of named tasks that should run until [`Tasks::stop`].
@@ -28,7 +28,7 @@ pub struct Tasks {
 #[derive(Debug, Default)]
 struct Inner {
     running: Vec<Running>,
-    faults: watch::Sender<Vec<TaskFault>>,
+    failures: watch::Sender<Vec<TaskFailure>>,
     stopping: bool,
 }
 
@@ -51,38 +51,40 @@ impl Tasks {
         let joined = tokio::spawn(task);
         let work = joined.abort_handle();
         let watcher = tokio::spawn(async move {
-            let fault = match joined.await {
+            let error = match joined.await {
                 Ok(()) => "it returned".to_owned(),
-                Err(ended) if ended.is_panic() => panic_text(ended.into_panic().as_ref()),
+                Err(join_error) if join_error.is_panic() => {
+                    panic_message(join_error.into_panic().as_ref())
+                }
                 Err(_) => return,
             };
-            tasks.record(TaskFault { task: name, fault });
+            tasks.record(TaskFailure { task: name, error });
         });
         self.lock().running.push(Running { work, watcher });
     }
 
     /// The faults so far, oldest first.
-    pub fn faults(&self) -> Vec<TaskFault> {
-        self.lock().faults.borrow().clone()
+    pub fn failures(&self) -> Vec<TaskFailure> {
+        self.lock().failures.borrow().clone()
     }
 
     /// The faults, whenever there is one more.
-    pub fn faults_watch(&self) -> watch::Receiver<Vec<TaskFault>> {
-        self.lock().faults.subscribe()
+    pub fn watch_failures(&self) -> watch::Receiver<Vec<TaskFailure>> {
+        self.lock().failures.subscribe()
     }
 
     /// Waits for the first fault; for ever if there is none until [`Tasks::stop`].
-    pub async fn ended(&self) -> TaskFault {
-        let mut faults = self.faults_watch();
-        let told = faults.wait_for(|faults| !faults.is_empty()).await;
-        match told.ok().and_then(|faults| faults.first().cloned()) {
-            Some(fault) => fault,
+    pub async fn first_failure(&self) -> TaskFailure {
+        let mut failures = self.watch_failures();
+        let found = failures.wait_for(|errors| !errors.is_empty()).await;
+        match found.ok().and_then(|errors| errors.first().cloned()) {
+            Some(failure) => failure,
             None => std::future::pending().await,
         }
     }
 
     /// From now on the end of a task is no fault.
-    pub fn expect_ends(&self) {
+    pub fn expect_exits(&self) {
         self.lock().stopping = true;
     }
 
@@ -92,7 +94,7 @@ impl Tasks {
     }
 
     /// Ends every task, and waits until all are gone.
-    pub async fn stopped(&self) {
+    pub async fn stop_and_wait(&self) {
         for watcher in self.abort() {
             // Only a runtime that ends cancels a watcher, and then the work is gone as well.
             let _ = watcher.await;
@@ -100,7 +102,7 @@ impl Tasks {
     }
 
     fn abort(&self) -> Vec<JoinHandle<()>> {
-        self.expect_ends();
+        self.expect_exits();
         let running = std::mem::take(&mut self.lock().running);
         let abort = |task: Running| {
             task.work.abort();
@@ -110,11 +112,11 @@ impl Tasks {
     }
 
     /// Takes note that a task ended which somebody else ran, as for those of this set.
-    pub fn record(&self, fault: TaskFault) {
+    pub fn record(&self, failure: TaskFailure) {
         let inner = self.lock();
         if !inner.stopping {
-            tracing::error!(task = fault.task, fault = %fault.fault, "a task of this node ended");
-            inner.faults.send_modify(|faults| faults.push(fault));
+            tracing::error!(task = failure.task, fault = %failure.error, "a task of this node ended");
+            inner.failures.send_modify(|errors| errors.push(failure));
         }
     }
 
@@ -123,7 +125,7 @@ impl Tasks {
     }
 }
 
-fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
+fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic
         .downcast_ref::<&str>()
         .map(|text| (*text).to_owned())
@@ -151,32 +153,32 @@ mod tests {
     async fn a_panic_and_a_return_are_both_faults() {
         let tasks = Tasks::default();
         tasks.spawn("first", async { panic!("out of luck") });
-        until(|| tasks.faults().len() == 1).await;
+        until(|| tasks.failures().len() == 1).await;
         tasks.spawn("second", async {});
-        until(|| tasks.faults().len() == 2).await;
-        assert_eq!(tasks.faults()[0].fault, "it panicked: out of luck");
-        assert_eq!(tasks.faults()[1].task, "second");
+        until(|| tasks.failures().len() == 2).await;
+        assert_eq!(tasks.failures()[0].error, "it panicked: out of luck");
+        assert_eq!(tasks.failures()[1].task, "second");
     }
 
     #[tokio::test]
     async fn the_first_fault_is_waited_for_and_stays() {
         let tasks = Tasks::default();
-        let (end, told) = tokio::sync::oneshot::channel::<()>();
+        let (end, signal) = tokio::sync::oneshot::channel::<()>();
         tasks.spawn("sound", std::future::pending());
         tasks.spawn("doomed", async {
-            let _ = told.await;
+            let _ = signal.await;
             panic!("out of {}", "luck");
         });
         let waiting = tokio::spawn({
             let tasks = tasks.clone();
-            async move { tasks.ended().await }
+            async move { tasks.first_failure().await }
         });
         end.send(()).unwrap();
-        let fault = waiting.await.unwrap();
-        assert_eq!(fault.task, "doomed");
-        assert_eq!(fault.fault, "it panicked: out of luck");
-        tasks.stopped().await;
-        assert_eq!(tasks.ended().await, fault);
+        let failure = waiting.await.unwrap();
+        assert_eq!(failure.task, "doomed");
+        assert_eq!(failure.error, "it panicked: out of luck");
+        tasks.stop_and_wait().await;
+        assert_eq!(tasks.first_failure().await, failure);
     }
 
     #[tokio::test]
@@ -188,9 +190,9 @@ mod tests {
             let _holding = holding;
             std::future::pending::<()>().await;
         });
-        tasks.stopped().await;
+        tasks.stop_and_wait().await;
         assert_eq!(Arc::strong_count(&held), 1);
-        assert_eq!(tasks.faults(), []);
+        assert_eq!(tasks.failures(), []);
     }
 
     #[tokio::test]
@@ -203,6 +205,6 @@ mod tests {
         });
         tasks.stop();
         assert!(ended.await.is_err(), "the sender is dropped with the task");
-        assert_eq!(tasks.faults(), []);
+        assert_eq!(tasks.failures(), []);
     }
 }

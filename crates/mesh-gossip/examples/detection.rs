@@ -15,15 +15,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use mesh_gossip::{
-    Facts, GOSSIP_INTERVAL, GossipConfig, Identity, KeyRing, Liveness, Mesh, NamedAddrs, NodeState,
-    Peers,
+    GOSSIP_INTERVAL, Gossip, GossipConfig, Identity, KeyRing, Liveness, NamedAddrs, NodeMetadata,
+    NodeState, Peers,
 };
 use model::{MeshId, NodeId};
 
 /// The detector has filled its windows of samples by then.
 const SETTLE: Duration = Duration::from_secs(6);
 
-fn facts(id: u64) -> Facts {
+fn metadata(id: u64) -> NodeMetadata {
     let identity = Identity {
         node_id: NodeId(id),
         name: format!("node-{id}").parse().unwrap(),
@@ -41,26 +41,26 @@ fn facts(id: u64) -> Facts {
         version: String::new(),
         roles: Vec::new(),
     };
-    Facts {
+    NodeMetadata {
         identity,
         state: NodeState::default(),
     }
 }
 
-fn start(id: u64, generation: u64, seed: Option<&Mesh>) -> Arc<Mesh> {
-    let mesh = Mesh::start(GossipConfig {
+fn start(id: u64, generation: u64, seed: Option<&Gossip>) -> Arc<Gossip> {
+    let mesh = Gossip::start(GossipConfig {
         generation,
         bind: ([127, 0, 0, 1], 0).into(),
         seeds: seed.iter().map(|mesh| mesh.address().to_string()).collect(),
         keys: KeyRing::development(),
         interval: GOSSIP_INTERVAL,
-        facts: facts(id),
+        metadata: metadata(id),
     });
     Arc::new(mesh.unwrap())
 }
 
 /// Counts whenever a peer that is not `dying` is held for dead.
-async fn watch(mesh: Arc<Mesh>, dying: Arc<AtomicU64>, alarms: Arc<AtomicU64>) {
+async fn count_false_alarms(mesh: Arc<Gossip>, dying: Arc<AtomicU64>, alarms: Arc<AtomicU64>) {
     let mut peers = mesh.peers();
     drop(mesh);
     let mut down: Vec<u64> = Vec::new();
@@ -72,7 +72,7 @@ async fn watch(mesh: Arc<Mesh>, dying: Arc<AtomicU64>, alarms: Arc<AtomicU64>) {
         };
         let seen: Vec<u64> = now
             .iter()
-            .map(|peer| peer.facts.identity.node_id.0)
+            .map(|peer| peer.metadata.identity.node_id.0)
             .collect();
         let seen: Vec<u64> = seen.into_iter().filter(is_down).collect();
         let fresh = seen.iter().filter(|id| !down.contains(id));
@@ -82,7 +82,7 @@ async fn watch(mesh: Arc<Mesh>, dying: Arc<AtomicU64>, alarms: Arc<AtomicU64>) {
     }
 }
 
-async fn until(mesh: &Mesh, holds: impl Fn(&Peers) -> bool) {
+async fn until(mesh: &Gossip, holds: impl Fn(&Peers) -> bool) {
     let mut peers = mesh.peers();
     peers.wait_for(|peers| holds(peers)).await.unwrap();
 }
@@ -94,16 +94,20 @@ async fn main() {
         .map(|text| text.parse::<u64>().unwrap());
     let (nodes, runs) = (arguments.next().unwrap_or(3), arguments.next().unwrap_or(5));
     let (dying, alarms) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-    let mut meshes: BTreeMap<u64, Arc<Mesh>> = BTreeMap::new();
-    let enter = |meshes: &mut BTreeMap<u64, Arc<Mesh>>, id, generation| {
+    let mut meshes: BTreeMap<u64, Arc<Gossip>> = BTreeMap::new();
+    let enter = |meshes: &mut BTreeMap<u64, Arc<Gossip>>, id, generation| {
         let mesh = start(id, generation, meshes.values().next().map(|mesh| &**mesh));
-        tokio::spawn(watch(mesh.clone(), dying.clone(), alarms.clone()));
+        tokio::spawn(count_false_alarms(
+            mesh.clone(),
+            dying.clone(),
+            alarms.clone(),
+        ));
         meshes.insert(id, mesh);
     };
     for id in 1..=nodes {
         enter(&mut meshes, id, 1);
     }
-    let began = Instant::now();
+    let started = Instant::now();
     let mut last = Vec::new();
     for run in 1..=runs {
         for mesh in meshes.values() {
@@ -127,8 +131,8 @@ async fn main() {
             }));
         }
         let mut took = Vec::new();
-        for one in known {
-            took.push(one.await.unwrap());
+        for item in known {
+            took.push(item.await.unwrap());
         }
         took.sort_by(f64::total_cmp);
         last.push(took[took.len() - 1]);
@@ -141,7 +145,7 @@ async fn main() {
         enter(&mut meshes, victim, run + 1);
     }
     last.sort_by(f64::total_cmp);
-    let watched = began.elapsed().as_secs() * nodes * (nodes - 1);
+    let watched = started.elapsed().as_secs() * nodes * (nodes - 1);
     println!(
         "{nodes} nodes, {runs} runs: last {:.2} to {:.2} s, median {:.2} s; {} false alarms in {watched} s of watching each other",
         last[0],

@@ -17,7 +17,7 @@ use model::NodeId;
 use tokio::sync::{Notify, watch};
 
 use crate::health_reports::{LEASE_KEY, Writes};
-use crate::membership::Sighting;
+use crate::membership::NodeSnapshot;
 use crate::transport::socket::{Link, SealedTransport};
 
 /// What all nodes of all meshes say: meshes are told apart by key and by mesh id.
@@ -34,22 +34,22 @@ const PHI_THRESHOLD: f64 = 9.0;
 const SAMPLES: usize = 5;
 
 /// Longer gaps between heartbeats are outages and do not count as samples.
-const GAP_INTERVALS: u32 = 4;
+const MAX_GAP_INTERVALS: u32 = 4;
 
 /// A dead node is remembered so long; half as long it is told to others. With an entry of about 60
 /// bytes for each life, a node that restarts every 5 s fills 7 KiB of the list in that time. Who is away for longer is
 /// found by `acquaintances`.
-const DEAD_MEMORY: Duration = Duration::from_secs(1200);
+const DEAD_NODE_GRACE_PERIOD: Duration = Duration::from_secs(1200);
 
 /// A deleted key is remembered so long; a peer that was away for longer gets everything anew.
-const TOMBSTONE_MEMORY: Duration = Duration::from_secs(600);
+const TOMBSTONE_GRACE_PERIOD: Duration = Duration::from_secs(600);
 
 /// A shutdown that takes longer is cut off.
-const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Who this node is to chitchat.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Life {
+pub(crate) struct LocalNode {
     pub(crate) node: NodeId,
     pub(crate) generation: u64,
     pub(crate) address: SocketAddr,
@@ -60,26 +60,26 @@ pub(crate) struct Life {
 pub(crate) struct Engine {
     handle: ChitchatHandle,
     /// Told when a value changes.
-    news: Arc<Notify>,
+    key_changed: Arc<Notify>,
     /// Changes with the set of the living.
-    living: watch::Receiver<BTreeMap<ChitchatId, NodeState>>,
-    ended: Pin<Box<dyn Future<Output = String> + Send + Sync>>,
+    live_nodes: watch::Receiver<BTreeMap<ChitchatId, NodeState>>,
+    stopped: Pin<Box<dyn Future<Output = String> + Send + Sync>>,
 }
 
 /// What happened in the engine.
 #[derive(Debug)]
 pub(crate) enum Event {
     /// It knows something new.
-    News,
+    Changed,
     /// It stopped by itself, which it should not; with what it said.
-    Ended(String),
+    Stopped(String),
 }
 
 impl Engine {
     /// Starts `life` on `link`, saying `values`.
     pub(crate) async fn start(
         link: &Arc<Link>,
-        life: Life,
+        local: LocalNode,
         values: &BTreeMap<String, String>,
     ) -> Self {
         let values = values
@@ -89,15 +89,15 @@ impl Engine {
             .chain([(LEASE_KEY.to_owned(), "0".to_owned())])
             .collect();
         let transport = SealedTransport(Arc::clone(link));
-        let handle = spawn_chitchat(config(life), values, &transport)
+        let handle = spawn_chitchat(config(local), values, &transport)
             .await
             .expect("the link is open already, and chitchat itself has nothing else to fail at");
-        let news = Arc::new(Notify::new());
-        let living = handle
+        let key_changed = Arc::new(Notify::new());
+        let live_nodes = handle
             .with_chitchat(|chitchat| {
-                let told = Arc::clone(&news);
+                let notify = Arc::clone(&key_changed);
                 chitchat
-                    .subscribe_event("", move |_| told.notify_one())
+                    .subscribe_event("", move |_| notify.notify_one())
                     .forever();
                 chitchat.live_nodes_watcher()
             })
@@ -111,47 +111,47 @@ impl Engine {
         });
         Self {
             handle,
-            news,
-            living,
-            ended,
+            key_changed,
+            live_nodes,
+            stopped: ended,
         }
     }
 
-    /// Waits for something to happen. After [`Event::Ended`] nothing will.
+    /// Waits for something to happen. After [`Event::Stopped`] nothing will.
     pub(crate) async fn event(&mut self) -> Event {
         tokio::select! {
-            () = self.news.notified() => Event::News,
-            Ok(()) = self.living.changed() => Event::News,
-            fault = self.ended.as_mut() => Event::Ended(fault),
+            () = self.key_changed.notified() => Event::Changed,
+            Ok(()) = self.live_nodes.changed() => Event::Changed,
+            error = self.stopped.as_mut() => Event::Stopped(error),
         }
     }
 
     /// Sets `values` in this node's state; those that are unchanged keep their version.
-    pub(crate) async fn say(&self, values: &BTreeMap<String, String>) {
+    pub(crate) async fn set_values(&self, values: &BTreeMap<String, String>) {
         self.handle
             .with_chitchat(|chitchat| {
-                let own = chitchat.self_node_state();
+                let state = chitchat.self_node_state();
                 for (key, value) in values {
-                    own.set(key, value);
+                    state.set(key, value);
                 }
             })
             .await;
     }
 
     /// Writes changed health reports to this node's state.
-    pub(crate) async fn write(&self, writes: &Writes) {
+    pub(crate) async fn write_reports(&self, writes: &Writes) {
         self.handle
             .with_chitchat(|chitchat| apply(writes, chitchat.self_node_state()))
             .await;
     }
 
     /// Shows `look` everything that chitchat knows, this node excepted.
-    pub(crate) async fn look<T>(&self, look: impl FnOnce(Vec<Sighting<'_>>) -> T) -> T {
-        let mut look = Some(look);
+    pub(crate) async fn inspect<T>(&self, look: impl FnOnce(Vec<NodeSnapshot<'_>>) -> T) -> T {
+        let mut visit = Some(look);
         self.handle
             .with_chitchat(|chitchat| {
-                let look = look.take().expect("called once");
-                look(sightings(chitchat))
+                let visit = visit.take().expect("called once");
+                visit(snapshots(chitchat))
             })
             .await
     }
@@ -164,30 +164,30 @@ impl Engine {
 
     /// Ends it.
     pub(crate) async fn stop(self) {
-        let _ = tokio::time::timeout(SHUTDOWN_PATIENCE, self.handle.shutdown()).await;
+        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.handle.shutdown()).await;
     }
 }
 
-pub(crate) fn apply(writes: &Writes, own: &mut NodeState) {
+pub(crate) fn apply(writes: &Writes, state: &mut NodeState) {
     if let Some(lease) = &writes.lease {
-        own.set(LEASE_KEY, lease);
+        state.set(LEASE_KEY, lease);
     }
     for (key, value) in &writes.reports {
         match value {
-            Some(value) => own.set(key, value),
-            None => own.delete(key),
+            Some(value) => state.set(key, value),
+            None => state.delete(key),
         }
     }
 }
 
-fn sightings(chitchat: &Chitchat) -> Vec<Sighting<'_>> {
-    let own = chitchat.self_chitchat_id();
+fn snapshots(chitchat: &Chitchat) -> Vec<NodeSnapshot<'_>> {
+    let local = chitchat.self_chitchat_id();
     let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
     chitchat
         .node_states()
         .iter()
-        .filter(|(id, _)| *id != own)
-        .map(|(id, state)| Sighting {
+        .filter(|(id, _)| *id != local)
+        .map(|(id, state)| NodeSnapshot {
             id,
             state,
             live: live.contains(id),
@@ -195,22 +195,22 @@ fn sightings(chitchat: &Chitchat) -> Vec<Sighting<'_>> {
         .collect()
 }
 
-fn config(life: Life) -> ChitchatConfig {
+fn config(local: LocalNode) -> ChitchatConfig {
     ChitchatConfig {
-        chitchat_id: ChitchatId::new(life.node.to_string(), life.generation, life.address),
+        chitchat_id: ChitchatId::new(local.node.to_string(), local.generation, local.address),
         cluster_id: CLUSTER.to_owned(),
-        gossip_interval: life.interval,
-        listen_addr: life.address,
+        gossip_interval: local.interval,
+        listen_addr: local.address,
         // Seeds are called by `heart`, which knows when it is alone.
         seed_nodes: Vec::new(),
         failure_detector_config: FailureDetectorConfig {
             phi_threshold: PHI_THRESHOLD,
             sampling_window_size: SAMPLES,
-            max_interval: life.interval * GAP_INTERVALS,
-            initial_interval: life.interval,
-            dead_node_grace_period: DEAD_MEMORY,
+            max_interval: local.interval * MAX_GAP_INTERVALS,
+            initial_interval: local.interval,
+            dead_node_grace_period: DEAD_NODE_GRACE_PERIOD,
         },
-        marked_for_deletion_grace_period: TOMBSTONE_MEMORY,
+        marked_for_deletion_grace_period: TOMBSTONE_GRACE_PERIOD,
         catchup_callback: None,
         // This only filters what `living` carries, which is used as a signal alone. Without it,
         // chitchat copies every key of every live node whenever one key changes.
@@ -224,36 +224,36 @@ mod tests {
 
     use super::*;
     use crate::crypto::keys::KeyRing;
-    use crate::metrics::Counters;
+    use crate::metrics::GossipMetrics;
 
     #[tokio::test]
     async fn the_end_of_the_engine_is_noticed_and_another_one_can_take_the_link() {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
-        let (link, _) = Link::new(socket, KeyRing::development(), Counters::default());
+        let (link, _) = Link::new(socket, KeyRing::development(), GossipMetrics::default());
         let interval = Duration::from_millis(50);
-        let mut life = Life {
+        let mut local = LocalNode {
             node: NodeId(1),
             generation: 1,
             address,
             interval,
         };
         let values = BTreeMap::from([("a".to_owned(), "b".to_owned())]);
-        let mut first = Engine::start(&link, life, &values).await;
+        let mut first = Engine::start(&link, local, &values).await;
         // What a panic inside chitchat amounts to.
         first.handle.abort();
         loop {
-            if let Event::Ended(fault) = first.event().await {
-                assert!(!fault.is_empty());
+            if let Event::Stopped(error) = first.event().await {
+                assert!(!error.is_empty());
                 break;
             }
         }
-        life.generation = 2;
-        let mut second = Engine::start(&link, life, &values).await;
-        let news = tokio::time::timeout(interval * 100, second.event())
+        local.generation = 2;
+        let mut second = Engine::start(&link, local, &values).await;
+        let event = tokio::time::timeout(interval * 100, second.event())
             .await
             .unwrap();
-        assert!(matches!(news, Event::News), "{news:?}");
+        assert!(matches!(event, Event::Changed), "{event:?}");
         second.stop().await;
     }
 }

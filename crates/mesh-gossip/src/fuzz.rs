@@ -9,17 +9,17 @@ use tokio::net::UdpSocket;
 
 use crate::crypto::datagram::{BootId, Nonce, seal};
 use crate::crypto::keys::KeyRing;
-use crate::metadata::Facts;
-use crate::metrics::Counters;
-use crate::transport::fragment::{MESSAGE_MAX, cut};
+use crate::metadata::NodeMetadata;
+use crate::metrics::GossipMetrics;
+use crate::transport::fragment::{MESSAGE_MAX, split};
 use crate::transport::socket::{Link, SealedSocket};
 
-type Feed = fn(&[u8]);
+type Target = fn(&[u8]);
 
 /// By name.
-pub const TARGETS: &[(&str, Feed)] = &[
+pub const TARGETS: &[(&str, Target)] = &[
     ("gossip_datagrams", datagrams),
-    ("gossip_facts", facts),
+    ("gossip_facts", metadata),
     ("health_report", report),
 ];
 
@@ -34,7 +34,7 @@ fn datagrams(bytes: &[u8]) {
     let mut sealed = |counter: u64, parts: &[&[u8]]| {
         let boot = BootId([7; 16]);
         seal(
-            ring.sealing(),
+            ring.primary(),
             Nonce { boot, counter },
             parts,
             &mut datagram,
@@ -49,7 +49,7 @@ fn datagrams(bytes: &[u8]) {
             .map(|(counter, piece)| sealed(counter, &[piece]))
             .collect(),
         _ => (1..)
-            .zip(cut(1, &rest[..rest.len().min(MESSAGE_MAX)]))
+            .zip(split(1, &rest[..rest.len().min(MESSAGE_MAX)]))
             .map(|(counter, (header, piece))| sealed(counter, &[&header, piece]))
             .collect(),
     };
@@ -60,16 +60,16 @@ fn datagrams(bytes: &[u8]) {
     runtime.block_on(async {
         let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a port");
         let from = socket.local_addr().expect("it is bound");
-        let (link, _rejected) = Link::new(socket, KeyRing::development(), Counters::default());
+        let (link, _rejected) = Link::new(socket, KeyRing::development(), GossipMetrics::default());
         let mut socket = SealedSocket::new(link);
         for datagram in arriving {
-            socket.arrive(&datagram, from, Instant::now());
+            socket.inject(&datagram, from, Instant::now());
         }
     });
 }
 
 /// Identity and state of a node, a line each.
-fn facts(bytes: &[u8]) {
+fn metadata(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
     };
@@ -77,14 +77,14 @@ fn facts(bytes: &[u8]) {
         Some((identity, state)) => (identity, Some(state)),
         None => (text, None),
     };
-    let Ok(facts) = Facts::decode(identity, state) else {
+    let Ok(metadata) = NodeMetadata::decode(identity, state) else {
         return;
     };
-    if let Ok([(_, identity), (_, state)]) = facts.encode() {
-        let again = Facts::decode(&identity, Some(&state)).expect("it was written so");
+    if let Ok([(_, identity), (_, state)]) = metadata.encode() {
+        let again = NodeMetadata::decode(&identity, Some(&state)).expect("it was written so");
         assert_eq!(
             again.encode().expect("it fitted"),
-            facts.encode().expect("it fitted")
+            metadata.encode().expect("it fitted")
         );
     }
 }

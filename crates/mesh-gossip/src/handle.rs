@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lifecycle::{TaskFault, Tasks};
+use lifecycle::{TaskFailure, Tasks};
 use mesh_health::Reports;
 use model::MeshId;
 use tokio::net::UdpSocket;
@@ -18,11 +18,11 @@ use tokio::sync::watch;
 use crate::crypto::keys::KeyRing;
 use crate::discovery::addresses::{Addresses, SeedError};
 use crate::discovery::seeds::{self, Seeds};
-use crate::driver::{Channels, Heart};
-use crate::engine::Life;
+use crate::driver::{Channels, Driver};
+use crate::engine::LocalNode;
 use crate::health_reports::Published;
-use crate::metadata::{Facts, PublishError};
-use crate::metrics::Counters;
+use crate::metadata::{NodeMetadata, PublishError};
+use crate::metrics::GossipMetrics;
 use crate::peers::Peers;
 use crate::transport::socket::Link;
 
@@ -50,7 +50,7 @@ pub struct GossipConfig {
     /// The time between two rounds; [`GOSSIP_INTERVAL`] except in tests. All nodes have the same.
     pub interval: Duration,
     /// What this node tells about itself at first.
-    pub facts: Facts,
+    pub metadata: NodeMetadata,
 }
 
 /// A mesh cannot be started.
@@ -89,7 +89,7 @@ pub enum StartError {
     Seed(String),
     /// The facts cannot be told.
     #[error(transparent)]
-    Facts(#[from] PublishError),
+    Metadata(#[from] PublishError),
 }
 
 /// A seed answered that it does not know our key, before anybody who does was heard.
@@ -98,96 +98,96 @@ pub enum StartError {
     "{seed} does not know the gossip key of this node; \
      give every node of the mesh the same --gossip-key-file"
 )]
-pub struct WrongKey {
+pub struct WrongKeyError {
     /// The seed as it was given.
     pub seed: String,
 }
 
 /// What this node wants to say.
 #[derive(Debug, Clone)]
-pub(crate) struct Said {
+pub(crate) struct LocalState {
     pub(crate) values: Arc<BTreeMap<String, String>>,
     pub(crate) mesh_id: Option<MeshId>,
 }
 
-/// A running mesh. Dropping it stops it without a word, as a crash does; [`Mesh::leave`] says so.
+/// A running mesh. Dropping it stops it without a word, as a crash does; [`Gossip::leave`] says so.
 #[derive(Debug)]
-pub struct Mesh {
+pub struct Gossip {
     address: SocketAddr,
-    said: watch::Sender<Said>,
+    local_state: watch::Sender<LocalState>,
     reports: watch::Sender<Published>,
     started: Instant,
     leave: watch::Sender<bool>,
     peers: watch::Receiver<Arc<Peers>>,
-    wrong_key: watch::Receiver<Option<WrongKey>>,
+    wrong_key: watch::Receiver<Option<WrongKeyError>>,
     seeds: watch::Receiver<Arc<Seeds>>,
-    counters: Counters,
+    counters: GossipMetrics,
     tasks: Tasks,
 }
 
-impl Drop for Mesh {
+impl Drop for Gossip {
     fn drop(&mut self) {
         self.tasks.stop();
     }
 }
 
-impl Mesh {
+impl Gossip {
     /// Binds and starts to gossip; does not wait for anybody. Must be called within a tokio
     /// runtime.
     pub fn start(config: GossipConfig) -> Result<Self, StartError> {
         if let Some(seed) = config.seeds.iter().find(|seed| !seeds::is_seed(seed)) {
             return Err(StartError::Seed(seed.clone()));
         }
-        let (socket, addresses) = bind(config.bind, config.facts.identity.gossip_addr)?;
+        let (socket, addresses) = bind(config.bind, config.metadata.identity.gossip_addr)?;
         let address = addresses.advertised;
 
         let mut values = BTreeMap::new();
-        say_facts(&mut values, &config.facts, address)?;
-        let mesh_id = config.facts.identity.mesh_id;
-        let (said, heard_said) = watch::channel(Said {
+        insert_metadata(&mut values, &config.metadata, address)?;
+        let mesh_id = config.metadata.identity.mesh_id;
+        let (local_state, local_state_rx) = watch::channel(LocalState {
             values: Arc::new(values),
             mesh_id,
         });
         let reports = watch::Sender::new(Published::default());
-        let (leave, heard_leave) = watch::channel(false);
-        let (peers, seen_peers) = watch::channel(Arc::default());
-        let (wrong_key, seen_wrong_key) = watch::channel(None);
+        let (leave, leave_rx) = watch::channel(false);
+        let (peers, peers_rx) = watch::channel(Arc::default());
+        let (wrong_key, wrong_key_rx) = watch::channel(None);
         let (fixed, names) = seeds::split(&config.seeds);
         let first = Seeds::new(fixed.clone(), addresses, &Seeds::default());
         let (resolved, seeds) = watch::channel(Arc::new(first));
-        let counters = Counters::default();
+        let counters = GossipMetrics::default();
         let (link, rejected) = Link::new(socket, config.keys, counters.clone());
 
-        let life = Life {
-            node: config.facts.identity.node_id,
+        let local = LocalNode {
+            node: config.metadata.identity.node_id,
             generation: config.generation,
             address,
             interval: config.interval,
         };
         let channels = Channels {
-            said: heard_said,
+            local_state: local_state_rx,
             reports: reports.subscribe(),
-            leave: heard_leave,
+            leave: leave_rx,
             rejected,
             seeds: seeds.clone(),
             peers,
             wrong_key,
         };
         let tasks = Tasks::default();
-        let heart = Heart::new(link, life, counters.clone(), channels);
-        tasks.spawn("gossip heart", heart.run());
+        let driver = Driver::new(link, local, counters.clone(), channels);
+        tasks.spawn("gossip heart", driver.run());
         if !names.is_empty() {
             let resolver = seeds::keep_resolved(fixed, names, addresses, resolved);
             tasks.spawn("seed resolver", resolver);
         }
         Ok(Self {
             address,
-            said,
+            local_state,
             reports,
             started: Instant::now(),
             leave,
-            peers: seen_peers,
-            wrong_key: seen_wrong_key,
+            peers: peers_rx,
+            wrong_key: wrong_key_rx,
             seeds,
             counters,
             tasks,
@@ -210,13 +210,13 @@ impl Mesh {
     ///
     /// # Errors
     /// The facts are too large; what was told before stands.
-    pub fn publish(&self, facts: impl FnOnce() -> Facts) -> Result<(), PublishError> {
+    pub fn publish(&self, metadata: impl FnOnce() -> NodeMetadata) -> Result<(), PublishError> {
         let mut outcome = Ok(());
-        self.say(|said, mesh_id| {
-            let facts = facts();
-            outcome = say_facts(said, &facts, self.address);
+        self.update_state(|values, mesh_id| {
+            let metadata = metadata();
+            outcome = insert_metadata(values, &metadata, self.address);
             if outcome.is_ok() {
-                *mesh_id = facts.identity.mesh_id;
+                *mesh_id = metadata.identity.mesh_id;
             }
         });
         outcome
@@ -241,34 +241,34 @@ impl Mesh {
 
     /// Waits for a seed to say that it does not know our key while nobody who does was heard yet;
     /// for ever when that does not happen.
-    pub async fn wrong_key(&self) -> WrongKey {
+    pub async fn wrong_key(&self) -> WrongKeyError {
         let mut wrong_key = self.wrong_key.clone();
-        let told = wrong_key
+        let error = wrong_key
             .wait_for(Option::is_some)
             .await
             .ok()
-            .and_then(|told| told.clone());
-        match told {
-            Some(told) => told,
+            .and_then(|error| error.clone());
+        match error {
+            Some(error) => error,
             None => std::future::pending().await,
         }
     }
 
     /// Waits for a task of this mesh to end that should have run on: nobody is seen any more then,
-    /// or no seed is resolved again. For ever when that does not happen before [`Mesh::leave`].
-    pub async fn ended(&self) -> TaskFault {
-        self.tasks.ended().await
+    /// or no seed is resolved again. For ever when that does not happen before [`Gossip::leave`].
+    pub async fn ended(&self) -> TaskFailure {
+        self.tasks.first_failure().await
     }
 
     /// What this mesh counts.
-    pub fn counters(&self) -> &Counters {
+    pub fn counters(&self) -> &GossipMetrics {
         &self.counters
     }
 
     /// Tells the others that this node leaves, and stops; takes about an interval. Later calls of
     /// any method change nothing.
     pub async fn leave(&self) {
-        self.tasks.expect_ends();
+        self.tasks.expect_exits();
         self.leave.send_replace(true);
         // The heart drops its ends of the channels when it has stopped.
         let mut peers = self.peers.clone();
@@ -276,13 +276,16 @@ impl Mesh {
         self.tasks.stop();
     }
 
-    fn say(&self, change: impl FnOnce(&mut BTreeMap<String, String>, &mut Option<MeshId>)) {
-        self.said.send_if_modified(|said| {
-            let (mut values, mut mesh_id) = ((*said.values).clone(), said.mesh_id);
+    fn update_state(
+        &self,
+        change: impl FnOnce(&mut BTreeMap<String, String>, &mut Option<MeshId>),
+    ) {
+        self.local_state.send_if_modified(|state| {
+            let (mut values, mut mesh_id) = ((*state.values).clone(), state.mesh_id);
             change(&mut values, &mut mesh_id);
-            let changed = values != *said.values || mesh_id != said.mesh_id;
+            let changed = values != *state.values || mesh_id != state.mesh_id;
             if changed {
-                *said = Said {
+                *state = LocalState {
                     values: Arc::new(values),
                     mesh_id,
                 };
@@ -292,14 +295,18 @@ impl Mesh {
     }
 }
 
-fn say_facts(
+fn insert_metadata(
     values: &mut BTreeMap<String, String>,
-    facts: &Facts,
+    metadata: &NodeMetadata,
     address: SocketAddr,
 ) -> Result<(), PublishError> {
-    let mut facts = facts.clone();
-    facts.identity.gossip_addr = Some(address);
-    values.extend(facts.encode()?.map(|(key, value)| (key.to_owned(), value)));
+    let mut metadata = metadata.clone();
+    metadata.identity.gossip_addr = Some(address);
+    values.extend(
+        metadata
+            .encode()?
+            .map(|(key, value)| (key.to_owned(), value)),
+    );
     Ok(())
 }
 

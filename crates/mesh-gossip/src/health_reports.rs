@@ -18,10 +18,10 @@ const HEALTH_PREFIX: &str = "health/";
 pub(crate) const LEASE_KEY: &str = "report-lease";
 
 /// The time between two renewals of the lease.
-const RENEW_EVERY: Duration = Duration::from_secs(REPORT_LEASE.as_secs() / 3);
+const RENEW_INTERVAL: Duration = Duration::from_secs(REPORT_LEASE.as_secs() / 3);
 
 /// For peers without a lease, all reports are sent again after this many renewals.
-const RESEND_RENEWALS: u64 = REPORT_FRESH.as_secs() / 3 / RENEW_EVERY.as_secs();
+const RESEND_RENEWALS: u64 = REPORT_FRESH.as_secs() / 3 / RENEW_INTERVAL.as_secs();
 
 /// This node's reports as they were last published.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub(crate) struct Published {
 
 impl Published {
     pub(crate) fn new(reports: Reports, uptime: Duration) -> Self {
-        let renewal = uptime.as_secs() / RENEW_EVERY.as_secs();
+        let renewal = uptime.as_secs() / RENEW_INTERVAL.as_secs();
         Self { reports, renewal }
     }
 }

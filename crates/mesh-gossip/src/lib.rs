@@ -18,13 +18,13 @@ mod metrics;
 mod peers;
 mod transport;
 
-pub use crypto::keys::{KEYS_MAX, KeyError, KeyFault, KeyRing};
+pub use crypto::keys::{KEYS_MAX, KeyError, KeyParseError, KeyRing};
 pub use discovery::addresses::SeedError;
 pub use driver::{HEARD_WITHIN_INTERVALS, SEED_CALLS_MAX};
-pub use handle::{GOSSIP_INTERVAL, GossipConfig, Mesh, StartError, WrongKey};
+pub use handle::{GOSSIP_INTERVAL, Gossip, GossipConfig, StartError, WrongKeyError};
 pub use metadata::{
-    FACT_BYTES_MAX, Facts, Identity, LISTENERS_MAX, ListenerFact, NamedAddrs, NodeState, Promised,
-    PublishError, REFUSED_MAX, RefusedResource, Warning,
+    BootstrapMember, Identity, LISTENERS_MAX, ListenerInfo, METADATA_BYTES_MAX, NamedAddrs,
+    NodeMetadata, NodeState, PublishError, REFUSED_MAX, RefusedResource, Warning,
 };
-pub use metrics::{Counters, DropReason};
+pub use metrics::{DropReason, GossipMetrics};
 pub use peers::{Liveness, Peer, Peers};

@@ -10,7 +10,7 @@ use chitchat::{ChitchatId, NodeState};
 use model::{MeshId, NodeId};
 
 use crate::health_reports::Inbox;
-use crate::metadata::{Facts, IDENTITY_KEY, STATE_KEY};
+use crate::metadata::{IDENTITY_KEY, NodeMetadata, STATE_KEY};
 use crate::peers::{Liveness, Peer, Peers};
 
 /// The gossip key by which a node says that it leaves.
@@ -18,15 +18,15 @@ pub(crate) const LEFT_KEY: &str = "left";
 
 /// A second process with our id must be alive for so many intervals to be believed: news of our own
 /// last life still travel when we start.
-const TWIN_INTERVALS: u32 = 30;
+const DUPLICATE_ID_INTERVALS: u32 = 30;
 
 /// A node of which we only heard, and whose heart we never heard beat, is down after so many
 /// intervals: one that is alive shows it sooner.
-const HEARSAY_INTERVALS: u32 = 8;
+const UNCONFIRMED_INTERVALS: u32 = 8;
 
 /// One node as chitchat knows it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Sighting<'a> {
+pub(crate) struct NodeSnapshot<'a> {
     pub(crate) id: &'a ChitchatId,
     pub(crate) state: &'a NodeState,
     /// Whether chitchat's detector holds it for alive.
@@ -35,7 +35,7 @@ pub(crate) struct Sighting<'a> {
 
 /// When and how sightings are judged.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Moment {
+pub(crate) struct UpdateContext {
     pub(crate) now: Instant,
     pub(crate) wall: SystemTime,
     /// Whether this node itself was late lately, so that silence says nothing about others.
@@ -46,17 +46,17 @@ pub(crate) struct Moment {
 
 /// Every life of every node that chitchat knows.
 #[derive(Debug)]
-pub(crate) struct Roster {
-    own: NodeId,
+pub(crate) struct Membership {
+    local: NodeId,
     interval: Duration,
-    lives: BTreeMap<ChitchatId, Life>,
-    /// Reports decoded since [`Roster::take_decoded`].
+    incarnations: BTreeMap<ChitchatId, Incarnation>,
+    /// Reports decoded since [`Membership::take_decoded`].
     decoded: u64,
 }
 
 /// One life of one node: an id with a generation.
 #[derive(Debug)]
-struct Life {
+struct Incarnation {
     first_seen: Instant,
     /// Since when it is alive without a break.
     live_since: Option<Instant>,
@@ -67,19 +67,19 @@ struct Life {
     /// The version of its values that was read last. `None`: none yet.
     version: Option<(u64, u64)>,
     left: bool,
-    facts: Option<Facts>,
+    metadata: Option<NodeMetadata>,
     reports: Inbox,
     /// The peer made of it last; made anew only when something changed.
-    shown: Option<Arc<Peer>>,
+    published: Option<Arc<Peer>>,
 }
 
-impl Roster {
+impl Membership {
     /// A roster of `own`'s peers, who gossip every `interval`.
-    pub(crate) fn new(own: NodeId, interval: Duration) -> Self {
+    pub(crate) fn new(local: NodeId, interval: Duration) -> Self {
         Self {
-            own,
+            local,
             interval,
-            lives: BTreeMap::new(),
+            incarnations: BTreeMap::new(),
             decoded: 0,
         }
     }
@@ -92,37 +92,38 @@ impl Roster {
     /// Takes all that chitchat knows now; the peers that it amounts to.
     pub(crate) fn update<'a>(
         &mut self,
-        sightings: impl IntoIterator<Item = Sighting<'a>>,
-        moment: Moment,
+        snapshots: impl IntoIterator<Item = NodeSnapshot<'a>>,
+        context: UpdateContext,
     ) -> Peers {
         let mut known = BTreeSet::new();
         let mut peers = Peers::default();
         let mut chosen: BTreeMap<NodeId, Candidate> = BTreeMap::new();
-        for sighting in sightings {
-            let Ok(node) = sighting.id.node_id.parse::<NodeId>() else {
+        for snapshot in snapshots {
+            let Ok(node) = snapshot.id.node_id.parse::<NodeId>() else {
                 continue;
             };
-            known.insert(sighting.id);
-            if !self.lives.contains_key(sighting.id) {
-                self.lives
-                    .insert(sighting.id.clone(), Life::new(moment.now));
+            known.insert(snapshot.id);
+            if !self.incarnations.contains_key(snapshot.id) {
+                self.incarnations
+                    .insert(snapshot.id.clone(), Incarnation::new(context.now));
             }
-            let Some(life) = self.lives.get_mut(sighting.id) else {
+            let Some(incarnation) = self.incarnations.get_mut(snapshot.id) else {
                 continue;
             };
-            self.decoded += life.read(node, sighting.state, moment.now);
-            let Some(liveness) = life.judge(sighting.live, self.interval, moment) else {
+            self.decoded += incarnation.read(node, snapshot.state, context.now);
+            let Some(liveness) = incarnation.update_liveness(snapshot.live, self.interval, context)
+            else {
                 continue;
             };
-            if node == self.own {
-                let believed = self.interval * TWIN_INTERVALS;
-                if life
+            if node == self.local {
+                let threshold = self.interval * DUPLICATE_ID_INTERVALS;
+                if incarnation
                     .live_since
-                    .is_some_and(|since| moment.now - since >= believed)
+                    .is_some_and(|since| context.now - since >= threshold)
                 {
-                    peers.twin = Some(sighting.id.gossip_advertise_addr);
+                    peers.duplicate_id = Some(snapshot.id.gossip_advertise_addr);
                 }
-            } else if let Some(candidate) = life.candidate(sighting.id, liveness, moment)
+            } else if let Some(candidate) = incarnation.candidate(snapshot.id, liveness, context)
                 && chosen
                     .get(&node)
                     .is_none_or(|other| candidate.outranks(other))
@@ -132,7 +133,7 @@ impl Roster {
         }
         let chosen = chosen.into_iter();
         peers.by_id = chosen.map(|(node, one)| (node, one.peer)).collect();
-        self.lives.retain(|id, _| known.contains(id));
+        self.incarnations.retain(|id, _| known.contains(id));
         peers
     }
 }
@@ -148,9 +149,13 @@ impl Candidate {
     /// The incarnation that is alive stands for the node, or else the latest. The order that this
     /// node witnessed comes before the generation, which goes back if the peer's clock does.
     fn outranks(&self, other: &Self) -> bool {
-        let rank = |one: &Self, rival: &Self| {
-            let is_alive = one.peer.liveness == Liveness::Alive;
-            (is_alive, one.follows(rival), one.peer.generation)
+        let rank = |candidate: &Self, competitor: &Self| {
+            let is_alive = candidate.peer.liveness == Liveness::Alive;
+            (
+                is_alive,
+                candidate.follows(competitor),
+                candidate.peer.generation,
+            )
         };
         rank(self, other) > rank(other, self)
     }
@@ -158,11 +163,11 @@ impl Candidate {
     /// Whether this one first came alive after `other` had ended.
     fn follows(&self, other: &Self) -> bool {
         let times = self.first_alive.zip(other.ended);
-        times.is_some_and(|(began, ended)| began > ended)
+        times.is_some_and(|(started, ended)| started > ended)
     }
 }
 
-impl Life {
+impl Incarnation {
     fn new(now: Instant) -> Self {
         Self {
             first_seen: now,
@@ -171,9 +176,9 @@ impl Life {
             ended: None,
             version: None,
             left: false,
-            facts: None,
+            metadata: None,
             reports: Inbox::default(),
-            shown: None,
+            published: None,
         }
     }
 
@@ -187,83 +192,96 @@ impl Life {
         self.version = version;
         self.left = state.contains_key(LEFT_KEY);
         if let Some(identity) = state.get(IDENTITY_KEY) {
-            match Facts::decode(identity, state.get(STATE_KEY)) {
-                Ok(facts) if facts.identity.node_id == node => self.facts = Some(facts),
-                Ok(facts) => {
-                    let claims = facts.identity.node_id;
+            match NodeMetadata::decode(identity, state.get(STATE_KEY)) {
+                Ok(metadata) if metadata.identity.node_id == node => self.metadata = Some(metadata),
+                Ok(metadata) => {
+                    let claims = metadata.identity.node_id;
                     tracing::warn!(%node, %claims, "a peer's facts name another node");
                 }
                 Err(error) => tracing::warn!(%node, %error, "a peer's facts cannot be read"),
             }
         }
         let decoded = self.reports.read(node, state, now);
-        self.shown = self.shown.take().map(|peer| Arc::new(self.peer(&peer)));
+        self.published = self.published.take().map(|peer| Arc::new(self.peer(&peer)));
         decoded
     }
 
     /// `None`: not known well enough to be shown.
-    fn judge(&mut self, live: bool, interval: Duration, moment: Moment) -> Option<Liveness> {
+    fn update_liveness(
+        &mut self,
+        live: bool,
+        interval: Duration,
+        context: UpdateContext,
+    ) -> Option<Liveness> {
         let was_live = self.live_since.is_some();
-        if !self.left && (live || (moment.frozen && was_live)) {
-            self.live_since.get_or_insert(moment.now);
-            self.first_alive.get_or_insert(moment.now);
+        if !self.left && (live || (context.frozen && was_live)) {
+            self.live_since.get_or_insert(context.now);
+            self.first_alive.get_or_insert(context.now);
             return Some(Liveness::Alive);
         }
         if self.live_since.take().is_some() {
-            self.ended = Some(moment.now);
+            self.ended = Some(context.now);
         }
         if self.left {
-            self.ended.get_or_insert(moment.now);
+            self.ended.get_or_insert(context.now);
             return Some(Liveness::Left);
         }
-        let hearsay = moment.now - self.first_seen < interval * HEARSAY_INTERVALS;
-        (was_live || self.shown.is_some() || !hearsay).then_some(Liveness::Down)
+        let unconfirmed = context.now - self.first_seen < interval * UNCONFIRMED_INTERVALS;
+        (was_live || self.published.is_some() || !unconfirmed).then_some(Liveness::Down)
     }
 
     fn candidate(
         &mut self,
         id: &ChitchatId,
         liveness: Liveness,
-        moment: Moment,
+        context: UpdateContext,
     ) -> Option<Candidate> {
         Some(Candidate {
-            peer: Arc::clone(self.show(id.generation_id, liveness, moment)?),
+            peer: Arc::clone(self.publish(id.generation_id, liveness, context)?),
             first_alive: self.first_alive,
             ended: self.ended,
         })
     }
 
     /// The peer that this life is, unless its facts are not known yet.
-    fn show(&mut self, generation: u64, liveness: Liveness, moment: Moment) -> Option<&Arc<Peer>> {
-        let facts = self.facts.as_ref()?;
-        let foreign = match (facts.identity.mesh_id, moment.mesh_id) {
+    fn publish(
+        &mut self,
+        generation: u64,
+        liveness: Liveness,
+        context: UpdateContext,
+    ) -> Option<&Arc<Peer>> {
+        let metadata = self.metadata.as_ref()?;
+        let foreign = match (metadata.identity.mesh_id, context.mesh_id) {
             (Some(theirs), Some(ours)) => theirs != ours,
             _ => false,
         };
         let same = |peer: &Arc<Peer>| peer.liveness == liveness && peer.foreign == foreign;
-        if !self.shown.as_ref().is_some_and(same) {
-            let since = match &self.shown {
+        if !self.published.as_ref().is_some_and(same) {
+            let since = match &self.published {
                 Some(peer) if peer.liveness == liveness => peer.since,
-                _ => moment.wall,
+                _ => context.wall,
             };
             let peer = Peer {
-                facts: facts.clone(),
+                metadata: metadata.clone(),
                 generation,
                 liveness,
                 since,
                 foreign,
                 reports: self.reports.reports(),
             };
-            self.shown = Some(Arc::new(peer));
+            self.published = Some(Arc::new(peer));
         }
-        self.shown.as_ref()
+        self.published.as_ref()
     }
 
     /// `peer` with what was read last.
     fn peer(&self, peer: &Peer) -> Peer {
-        let facts = self.facts.clone().unwrap_or_else(|| peer.facts.clone());
+        let metadata = self
+            .metadata
+            .clone()
+            .unwrap_or_else(|| peer.metadata.clone());
         Peer {
-            facts,
+            metadata,
             reports: self.reports.reports(),
             ..peer.clone()
         }

@@ -18,7 +18,7 @@ pub(crate) const STATE_KEY: &str = "state";
 
 /// The longest value under one of the two keys: a value must fit one gossip message with room to
 /// spare.
-pub const FACT_BYTES_MAX: usize = 24 * 1024;
+pub const METADATA_BYTES_MAX: usize = 24 * 1024;
 
 /// So many refused resources are told; `refused_count` tells how many there are.
 pub const REFUSED_MAX: usize = 16;
@@ -28,17 +28,17 @@ const WARNINGS_MAX: usize = 16;
 
 /// How builds without [`NodeState::warnings`] begin what they told among the refused resources and is
 /// none. Kinds of resources begin with a capital.
-const WARNINGS_OF_BEFORE: [&str; 2] = ["name ", "endpoint "];
+const LEGACY_WARNING_PREFIXES: [&str; 2] = ["name ", "endpoint "];
 
 /// So many listeners are told; `listener_count` tells how many there are.
 pub const LISTENERS_MAX: usize = 64;
 
 /// A fault's text is cut after so many characters.
-const FAULT_CHARS_MAX: usize = 240;
+const ERROR_CHARS_MAX: usize = 240;
 
 /// Everything that a node tells the mesh about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Facts {
+pub struct NodeMetadata {
     /// Who and where it is; changes seldom.
     pub identity: Identity,
     /// What it is doing; changes often.
@@ -57,7 +57,7 @@ pub struct Identity {
     pub mesh_id: Option<MeshId>,
     /// The first members to which it has durably promised itself.
     #[serde(default)]
-    pub promise: Option<Vec<Promised>>,
+    pub promise: Option<Vec<BootstrapMember>>,
     /// The size of the mesh that it was told to form.
     #[serde(default)]
     pub bootstrap_expect: Option<u32>,
@@ -129,7 +129,7 @@ fn advertised(name: Option<&HostPort>, ip: Option<SocketAddr>) -> Option<HostPor
 
 /// One member of a mesh that is being formed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Promised {
+pub struct BootstrapMember {
     /// Its id.
     pub node_id: NodeId,
     /// Its Raft address.
@@ -149,7 +149,7 @@ pub struct NodeState {
     /// What else is wrong and holds back no resource; the first few.
     pub warnings: Vec<Warning>,
     /// Its listeners; the first [`LISTENERS_MAX`].
-    pub listeners: Vec<ListenerFact>,
+    pub listeners: Vec<ListenerInfo>,
     /// How many listeners there are.
     pub listener_count: usize,
     /// Why its store stopped, or what else of it ended. `None` when all works.
@@ -184,7 +184,7 @@ pub struct Warning {
 
 /// One listener of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ListenerFact {
+pub struct ListenerInfo {
     /// The Listener resource as people call it.
     pub name: String,
     /// The bound address.
@@ -199,25 +199,25 @@ pub struct ListenerFact {
 /// The facts cannot be told.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PublishError {
-    /// The identity passes [`FACT_BYTES_MAX`].
+    /// The identity passes [`METADATA_BYTES_MAX`].
     #[error(
-        "this node's name, zone and labels are {0} bytes as gossip, more than {FACT_BYTES_MAX}; \
+        "this node's name, zone and labels are {0} bytes as gossip, more than {METADATA_BYTES_MAX}; \
          use fewer or shorter labels"
     )]
     TooLarge(usize),
 }
 
-impl Facts {
+impl NodeMetadata {
     /// The gossip values by key. Lists and texts of the state are cut to their limits, so only an
     /// identity can be too large.
     pub(crate) fn encode(&self) -> Result<[(&'static str, String); 2], PublishError> {
         let identity = to_json(&self.identity);
-        if identity.len() > FACT_BYTES_MAX {
+        if identity.len() > METADATA_BYTES_MAX {
             return Err(PublishError::TooLarge(identity.len()));
         }
-        let mut state = self.state.shortened();
+        let mut state = self.state.truncated();
         let mut text = to_json(&state);
-        while text.len() > FACT_BYTES_MAX
+        while text.len() > METADATA_BYTES_MAX
             && !(state.listeners.is_empty()
                 && state.refused.is_empty()
                 && state.warnings.is_empty())
@@ -235,7 +235,7 @@ impl Facts {
         let state: Option<NodeState> = state.map(serde_json::from_str).transpose()?;
         Ok(Self {
             identity: serde_json::from_str(identity)?,
-            state: state.unwrap_or_default().with_warnings_apart(),
+            state: state.unwrap_or_default().split_legacy_warnings(),
         })
     }
 }
@@ -243,16 +243,16 @@ impl Facts {
 impl NodeState {
     /// As this build would have told it: an older one counts warnings as refused resources, and would
     /// pass for a node that is behind until it is upgraded.
-    fn with_warnings_apart(mut self) -> Self {
-        let is_warning = |one: &mut RefusedResource| {
-            let mut words = WARNINGS_OF_BEFORE.iter();
-            words.any(|word| one.resource.starts_with(word))
+    fn split_legacy_warnings(mut self) -> Self {
+        let is_warning = |refused: &mut RefusedResource| {
+            let mut prefixes = LEGACY_WARNING_PREFIXES.iter();
+            prefixes.any(|prefix| refused.resource.starts_with(prefix))
         };
-        let apart = self.refused.extract_if(.., is_warning);
+        let legacy = self.refused.extract_if(.., is_warning);
         let before = self.warnings.len();
-        self.warnings.extend(apart.map(|one| Warning {
-            about: one.resource,
-            fault: one.fault,
+        self.warnings.extend(legacy.map(|item| Warning {
+            about: item.resource,
+            fault: item.fault,
         }));
         let moved = self.warnings.len() - before;
         self.refused_count = self.refused_count.saturating_sub(moved);
@@ -260,7 +260,7 @@ impl NodeState {
     }
 
     /// With its lists and texts cut, and the lists' true lengths beside them.
-    fn shortened(&self) -> Self {
+    fn truncated(&self) -> Self {
         let mut state = self.clone();
         state.refused_count = state.refused_count.max(state.refused.len());
         state.refused.truncate(REFUSED_MAX);
@@ -268,24 +268,24 @@ impl NodeState {
         state.listener_count = state.listener_count.max(state.listeners.len());
         // The others judge this node by what is left of the list, as it judges itself by all of it.
         if state.listeners.len() > LISTENERS_MAX {
-            state.listeners.sort_by_key(|one| one.fault.is_none());
+            state.listeners.sort_by_key(|item| item.fault.is_none());
         }
         state.listeners.truncate(LISTENERS_MAX);
         let refused = state
             .refused
             .iter_mut()
-            .flat_map(|one| [&mut one.resource, &mut one.fault]);
+            .flat_map(|item| [&mut item.resource, &mut item.fault]);
         let warnings = state
             .warnings
             .iter_mut()
-            .flat_map(|one| [&mut one.about, &mut one.fault]);
+            .flat_map(|item| [&mut item.about, &mut item.fault]);
         let listeners = state
             .listeners
             .iter_mut()
             .filter_map(|listener| listener.fault.as_mut());
         let texts = refused.chain(warnings).chain(listeners);
         for text in texts.chain(state.store_fault.as_mut()) {
-            cut(text);
+            truncate_text(text);
         }
         state
     }
@@ -295,8 +295,8 @@ fn to_json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("plain structs with text keys are JSON")
 }
 
-fn cut(text: &mut String) {
-    if let Some((at, _)) = text.char_indices().nth(FAULT_CHARS_MAX) {
+fn truncate_text(text: &mut String) {
+    if let Some((at, _)) = text.char_indices().nth(ERROR_CHARS_MAX) {
         text.truncate(at);
         text.push('…');
     }
@@ -307,48 +307,54 @@ pub(crate) mod tests {
     use super::*;
 
     /// Facts of a node for tests.
-    pub(crate) fn facts(id: u64, name: &str) -> Facts {
+    pub(crate) fn metadata(id: u64, name: &str) -> NodeMetadata {
         let identity = format!(r#"{{"node_id":"{id:x}","name":"{name}"}}"#);
-        Facts::decode(&identity, None).unwrap()
+        NodeMetadata::decode(&identity, None).unwrap()
     }
 
     #[test]
     fn facts_survive_and_unknown_fields_are_skipped() {
-        let mut facts = facts(7, "a");
-        facts.identity.mesh_id = Some(MeshId(9));
-        facts.identity.labels.insert("rack".into(), "r1".into());
-        facts.state.config_revision = ConfigRevision(12);
-        let [(_, identity), (_, state)] = facts.encode().unwrap();
-        assert_eq!(Facts::decode(&identity, Some(&state)).unwrap(), facts);
+        let mut metadata = metadata(7, "a");
+        metadata.identity.mesh_id = Some(MeshId(9));
+        metadata.identity.labels.insert("rack".into(), "r1".into());
+        metadata.state.config_revision = ConfigRevision(12);
+        let [(_, identity), (_, state)] = metadata.encode().unwrap();
+        assert_eq!(
+            NodeMetadata::decode(&identity, Some(&state)).unwrap(),
+            metadata
+        );
         let later = identity.replacen('{', r#"{"later":[1],"#, 1);
-        assert_eq!(Facts::decode(&later, Some(&state)).unwrap(), facts);
+        assert_eq!(
+            NodeMetadata::decode(&later, Some(&state)).unwrap(),
+            metadata
+        );
         assert!(
-            Facts::decode("{}", None).is_err(),
+            NodeMetadata::decode("{}", None).is_err(),
             "an id and a name are needed"
         );
-        assert!(Facts::decode(&identity, Some("[")).is_err());
+        assert!(NodeMetadata::decode(&identity, Some("[")).is_err());
     }
 
     #[test]
     fn a_state_is_cut_to_fit_and_counted() {
-        let mut facts = facts(7, "a");
+        let mut metadata = metadata(7, "a");
         let refused = RefusedResource {
             resource: "Cluster x".into(),
             fault: "é".repeat(9000),
         };
-        facts.state.refused = vec![refused; 500];
-        let listener = ListenerFact {
+        metadata.state.refused = vec![refused; 500];
+        let listener = ListenerInfo {
             name: "n".repeat(200),
             bind: ([127, 0, 0, 1], 80).into(),
             state: "failed".into(),
             fault: Some("é".repeat(9000)),
         };
-        facts.state.listeners = vec![listener; 500];
-        let [_, (_, state)] = facts.encode().unwrap();
-        assert!(state.len() <= FACT_BYTES_MAX);
+        metadata.state.listeners = vec![listener; 500];
+        let [_, (_, state)] = metadata.encode().unwrap();
+        assert!(state.len() <= METADATA_BYTES_MAX);
         let read: NodeState = serde_json::from_str(&state).unwrap();
         assert_eq!((read.refused_count, read.listener_count), (500, 500));
-        assert_eq!(read.refused[0].fault.chars().count(), FAULT_CHARS_MAX + 1);
+        assert_eq!(read.refused[0].fault.chars().count(), ERROR_CHARS_MAX + 1);
         assert!(!read.listeners.is_empty());
     }
 
@@ -357,7 +363,7 @@ pub(crate) mod tests {
         let identity = r#"{"node_id":"7","name":"a"}"#;
         let read = |refused: &str, count: usize| {
             let state = format!(r#"{{"refused":[{refused}],"refused_count":{count}}}"#);
-            Facts::decode(identity, Some(&state)).unwrap().state
+            NodeMetadata::decode(identity, Some(&state)).unwrap().state
         };
         let name = r#"{"resource":"name web.test:80","fault":"timed out"}"#;
         let endpoint = r#"{"resource":"endpoint shop/1","fault":"no address"}"#;
@@ -375,29 +381,29 @@ pub(crate) mod tests {
 
     #[test]
     fn a_listener_that_failed_is_told_however_many_work() {
-        let listener = |fault: Option<&str>| ListenerFact {
+        let listener = |error: Option<&str>| ListenerInfo {
             name: "n".into(),
             bind: ([127, 0, 0, 1], 80).into(),
             state: "any".into(),
-            fault: fault.map(str::to_owned),
+            fault: error.map(str::to_owned),
         };
-        let mut facts = facts(7, "a");
-        facts.state.listeners = vec![listener(None); LISTENERS_MAX];
-        facts.state.listeners.push(listener(Some("in use")));
-        let told = facts.state.shortened().listeners;
-        assert_eq!(told.len(), LISTENERS_MAX);
-        assert!(told.iter().any(|one| one.fault.is_some()));
+        let mut metadata = metadata(7, "a");
+        metadata.state.listeners = vec![listener(None); LISTENERS_MAX];
+        metadata.state.listeners.push(listener(Some("in use")));
+        let published = metadata.state.truncated().listeners;
+        assert_eq!(published.len(), LISTENERS_MAX);
+        assert!(published.iter().any(|item| item.fault.is_some()));
     }
 
     #[test]
     fn an_identity_is_refused_rather_than_cut() {
-        let mut facts = facts(7, "a");
-        facts
+        let mut metadata = metadata(7, "a");
+        metadata
             .identity
             .labels
-            .insert("big".into(), "x".repeat(FACT_BYTES_MAX));
+            .insert("big".into(), "x".repeat(METADATA_BYTES_MAX));
         assert!(
-            matches!(facts.encode(), Err(PublishError::TooLarge(bytes)) if bytes > FACT_BYTES_MAX)
+            matches!(metadata.encode(), Err(PublishError::TooLarge(bytes)) if bytes > METADATA_BYTES_MAX)
         );
     }
 }

@@ -40,7 +40,7 @@ pub enum DropReason {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Dropped {
+struct DropLabel {
     reason: DropReason,
 }
 
@@ -51,7 +51,7 @@ struct PeersLabel {
 
 /// The counters of one [`Mesh`](crate::Mesh); clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct Counters {
+pub struct GossipMetrics {
     pub(crate) received: Counter,
     pub(crate) received_bytes: Counter,
     pub(crate) sent: Counter,
@@ -61,11 +61,11 @@ pub struct Counters {
     pub(crate) freezes: Counter,
     pub(crate) reports_written: Counter,
     pub(crate) reports_decoded: Counter,
-    dropped: Family<Dropped, Counter>,
+    dropped: Family<DropLabel, Counter>,
     peers: Family<PeersLabel, Gauge>,
 }
 
-impl Counters {
+impl GossipMetrics {
     /// Adds the metrics to `registry`, below `skein_gossip_`.
     pub fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("skein_gossip");
@@ -131,16 +131,16 @@ impl Counters {
 
     /// What went no further so far, for `reason`.
     pub fn dropped(&self, reason: DropReason) -> u64 {
-        self.dropped.get_or_create(&Dropped { reason }).get()
+        self.dropped.get_or_create(&DropLabel { reason }).get()
     }
 
     pub(crate) fn count_dropped(&self, reason: DropReason, times: usize) {
         self.dropped
-            .get_or_create(&Dropped { reason })
+            .get_or_create(&DropLabel { reason })
             .inc_by(times as u64);
     }
 
-    pub(crate) fn show_peers(&self, peers: &Peers) {
+    pub(crate) fn record_peers(&self, peers: &Peers) {
         for liveness in [Liveness::Alive, Liveness::Down, Liveness::Left] {
             let count = peers
                 .iter()

@@ -11,7 +11,7 @@ use mesh_health::PeerReports;
 use model::NodeId;
 use prometheus_client::encoding::EncodeLabelValue;
 
-use crate::Facts;
+use crate::NodeMetadata;
 
 /// What gossip holds of a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
@@ -28,7 +28,7 @@ pub enum Liveness {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Peer {
     /// What it tells about itself; for one that is not alive, what it told last.
-    pub facts: Facts,
+    pub metadata: NodeMetadata,
     /// Which of its lives this is: grows with every start.
     pub generation: u64,
     /// What gossip holds of it.
@@ -47,7 +47,7 @@ pub struct Peers {
     pub(crate) by_id: BTreeMap<NodeId, Arc<Peer>>,
     /// The gossip address of another live process that claims this node's id: somebody copied a
     /// data directory, and two voters with one id can break the store.
-    pub twin: Option<SocketAddr>,
+    pub duplicate_id: Option<SocketAddr>,
 }
 
 impl Peers {
@@ -70,20 +70,20 @@ impl Peers {
     /// The ids of [`Peers::alive`]: with this node's own id, among whom probes are shared out.
     pub fn alive_ids(&self) -> BTreeSet<NodeId> {
         self.alive()
-            .map(|peer| peer.facts.identity.node_id)
+            .map(|peer| peer.metadata.identity.node_id)
             .collect()
     }
 
     /// The health reports of [`Peers::alive`].
     pub fn reports(&self) -> BTreeMap<NodeId, PeerReports> {
         self.alive()
-            .map(|peer| (peer.facts.identity.node_id, peer.reports.clone()))
+            .map(|peer| (peer.metadata.identity.node_id, peer.reports.clone()))
             .collect()
     }
 
     /// Whether nothing changed between the two.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
-        self.twin == other.twin
+        self.duplicate_id == other.duplicate_id
             && self.by_id.len() == other.by_id.len()
             && self
                 .by_id

@@ -14,17 +14,17 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use mesh_gossip::{
-    DropReason, Facts, GOSSIP_INTERVAL, GossipConfig, HEARD_WITHIN_INTERVALS, Identity, KeyRing,
-    Liveness, Mesh, NamedAddrs, NodeState, Peer, Peers, SeedError, StartError,
+    DropReason, GOSSIP_INTERVAL, Gossip, GossipConfig, HEARD_WITHIN_INTERVALS, Identity, KeyRing,
+    Liveness, NamedAddrs, NodeMetadata, NodeState, Peer, Peers, SeedError, StartError,
 };
 use mesh_health::{Report, Reports, Verdict};
 use model::{ConfigRevision, MeshId, NodeId};
 use tokio::net::UdpSocket;
 
-const QUICK: Duration = Duration::from_millis(100);
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_INTERVAL: Duration = Duration::from_millis(100);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn facts(id: u64, name: &str) -> Facts {
+fn metadata(id: u64, name: &str) -> NodeMetadata {
     let identity = Identity {
         node_id: NodeId(id),
         name: name.parse().unwrap(),
@@ -42,13 +42,13 @@ fn facts(id: u64, name: &str) -> Facts {
         version: "0.1.0".to_owned(),
         roles: vec!["store".to_owned()],
     };
-    Facts {
+    NodeMetadata {
         identity,
         state: NodeState::default(),
     }
 }
 
-fn config(id: u64, seeds: &[&Mesh]) -> GossipConfig {
+fn config(id: u64, seeds: &[&Gossip]) -> GossipConfig {
     GossipConfig {
         generation: 1,
         bind: ([127, 0, 0, 1], 0).into(),
@@ -57,19 +57,19 @@ fn config(id: u64, seeds: &[&Mesh]) -> GossipConfig {
             .map(|mesh| mesh.address().to_string())
             .collect(),
         keys: KeyRing::development(),
-        interval: QUICK,
-        facts: facts(id, &format!("node-{id}")),
+        interval: TEST_INTERVAL,
+        metadata: metadata(id, &format!("node-{id}")),
     }
 }
 
-fn start(id: u64, seeds: &[&Mesh]) -> Mesh {
-    Mesh::start(config(id, seeds)).unwrap()
+fn start(id: u64, seeds: &[&Gossip]) -> Gossip {
+    Gossip::start(config(id, seeds)).unwrap()
 }
 
 /// Waits until `holds`; the peers at that moment.
-async fn until(mesh: &Mesh, what: &str, holds: impl Fn(&Peers) -> bool) -> Arc<Peers> {
+async fn until(mesh: &Gossip, what: &str, holds: impl Fn(&Peers) -> bool) -> Arc<Peers> {
     let mut peers = mesh.peers();
-    let found = tokio::time::timeout(PATIENCE, peers.wait_for(|peers| holds(peers))).await;
+    let found = tokio::time::timeout(TIMEOUT, peers.wait_for(|peers| holds(peers))).await;
     match found {
         Ok(found) => Arc::clone(&found.unwrap()),
         Err(_) => panic!("{what}: did not happen: {:#?}", mesh.peers().borrow()),
@@ -77,7 +77,7 @@ async fn until(mesh: &Mesh, what: &str, holds: impl Fn(&Peers) -> bool) -> Arc<P
 }
 
 async fn until_count(what: &str, count: impl Fn() -> u64, least: u64) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while count() < least {
         assert!(
             Instant::now() < deadline,
@@ -95,7 +95,7 @@ fn is(peers: &Peers, id: u64, liveness: Liveness) -> bool {
 }
 
 /// `count` meshes that all know each other.
-async fn converged(count: u64) -> Vec<Mesh> {
+async fn converged(count: u64) -> Vec<Gossip> {
     let mut meshes = vec![start(1, &[])];
     for id in 2..=count {
         let next = start(id, &[&meshes[0]]);
@@ -114,18 +114,27 @@ async fn converged(count: u64) -> Vec<Mesh> {
 async fn three_nodes_find_each_other_and_tell_their_facts() {
     let meshes = converged(3).await;
     let peers = until(&meshes[2], "facts", |peers| peers.peer(NodeId(2)).is_some()).await;
-    let told: &Peer = peers.peer(NodeId(2)).unwrap();
-    assert_eq!(told.facts.identity.name.as_str(), "node-2");
-    assert_eq!(told.facts.identity.labels["rack"], "1");
-    assert_eq!(told.facts.identity.gossip_addr, Some(meshes[1].address()));
-    assert!(!told.foreign);
+    let peer: &Peer = peers.peer(NodeId(2)).unwrap();
+    assert_eq!(peer.metadata.identity.name.as_str(), "node-2");
+    assert_eq!(peer.metadata.identity.labels["rack"], "1");
+    assert_eq!(
+        peer.metadata.identity.gossip_addr,
+        Some(meshes[1].address())
+    );
+    assert!(!peer.foreign);
 
-    let mut news = facts(2, "node-2");
-    news.state.config_revision = ConfigRevision(5);
-    meshes[1].publish(|| news.clone()).unwrap();
+    let mut updated = metadata(2, "node-2");
+    updated.state.config_revision = ConfigRevision(5);
+    meshes[1].publish(|| updated.clone()).unwrap();
     for mesh in [&meshes[0], &meshes[2]] {
         until(mesh, "the new revision", |peers| {
-            peers.peer(NodeId(2)).unwrap().facts.state.config_revision == ConfigRevision(5)
+            peers
+                .peer(NodeId(2))
+                .unwrap()
+                .metadata
+                .state
+                .config_revision
+                == ConfigRevision(5)
         })
         .await;
     }
@@ -133,13 +142,13 @@ async fn three_nodes_find_each_other_and_tell_their_facts() {
 
 #[tokio::test]
 async fn a_node_that_dies_is_down_within_five_seconds() {
-    let interval = |id, seeds: &[&Mesh]| GossipConfig {
+    let interval = |id, seeds: &[&Gossip]| GossipConfig {
         interval: GOSSIP_INTERVAL,
         ..config(id, seeds)
     };
-    let a = Mesh::start(interval(1, &[])).unwrap();
-    let b = Mesh::start(interval(2, &[&a])).unwrap();
-    let c = Mesh::start(interval(3, &[&a])).unwrap();
+    let a = Gossip::start(interval(1, &[])).unwrap();
+    let b = Gossip::start(interval(2, &[&a])).unwrap();
+    let c = Gossip::start(interval(3, &[&a])).unwrap();
     for mesh in [&a, &b, &c] {
         until(mesh, "convergence", |peers| peers.alive().count() == 2).await;
     }
@@ -148,7 +157,13 @@ async fn a_node_that_dies_is_down_within_five_seconds() {
         let peers = until(mesh, "down", |peers| is(peers, 3, Liveness::Down)).await;
         assert_eq!(peers.alive().count(), 1, "the others are not blamed");
         assert_eq!(
-            peers.peer(NodeId(3)).unwrap().facts.identity.name.as_str(),
+            peers
+                .peer(NodeId(3))
+                .unwrap()
+                .metadata
+                .identity
+                .name
+                .as_str(),
             "node-3"
         );
     }
@@ -157,41 +172,41 @@ async fn a_node_that_dies_is_down_within_five_seconds() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_publishes_last_tells_what_is_newest() {
     let meshes = converged(2).await;
-    let teller: Arc<[Mesh]> = meshes.into();
+    let nodes: Arc<[Gossip]> = meshes.into();
     let newest = Arc::new(AtomicU64::new(1));
-    let facts = |revision: u64| {
-        let mut facts = facts(2, "node-2");
-        facts.state.config_revision = ConfigRevision(revision);
-        facts
+    let metadata = |revision: u64| {
+        let mut metadata = metadata(2, "node-2");
+        metadata.state.config_revision = ConfigRevision(revision);
+        metadata
     };
     let (gathers, gathering) = mpsc::channel();
     let (overtakes, overtaken) = mpsc::channel();
     let slow = std::thread::spawn({
-        let (teller, newest) = (teller.clone(), newest.clone());
+        let (nodes, newest) = (nodes.clone(), newest.clone());
         move || {
             let gather = || {
                 let revision = newest.load(Ordering::SeqCst);
                 gathers.send(()).unwrap();
                 let other = overtaken.recv_timeout(Duration::from_millis(300));
                 assert!(other.is_err(), "the other was let through");
-                facts(revision)
+                metadata(revision)
             };
-            teller[1].publish(gather).unwrap();
+            nodes[1].publish(gather).unwrap();
         }
     });
-    gathering.recv_timeout(PATIENCE).unwrap();
+    gathering.recv_timeout(TIMEOUT).unwrap();
     newest.store(2, Ordering::SeqCst);
     let gather = || {
         // Nobody listens any more when all is well.
         let _ = overtakes.send(());
-        facts(newest.load(Ordering::SeqCst))
+        metadata(newest.load(Ordering::SeqCst))
     };
-    teller[1].publish(gather).unwrap();
+    nodes[1].publish(gather).unwrap();
     slow.join().unwrap();
-    until(&teller[0], "the newest", |peers| {
+    until(&nodes[0], "the newest", |peers| {
         let told = peers
             .peer(NodeId(2))
-            .map(|peer| peer.facts.state.config_revision);
+            .map(|peer| peer.metadata.state.config_revision);
         told == Some(ConfigRevision(2))
     })
     .await;
@@ -222,16 +237,18 @@ async fn a_node_that_was_late_itself_does_not_blame_the_others() {
             .build()
             .unwrap();
         runtime.block_on(async move {
-            let late = Mesh::start(seed).unwrap();
+            let late = Gossip::start(seed).unwrap();
             until(&late, "the punctual node", |peers| {
                 is(peers, 1, Liveness::Alive)
             })
             .await;
             // Far longer than the detector's patience.
-            std::thread::sleep(QUICK * 20);
+            std::thread::sleep(TEST_INTERVAL * 20);
             let mut peers = late.peers();
             let blamed = peers.wait_for(|peers| is(peers, 1, Liveness::Down));
-            let blamed = tokio::time::timeout(QUICK * 15, blamed).await.is_ok();
+            let blamed = tokio::time::timeout(TEST_INTERVAL * 15, blamed)
+                .await
+                .is_ok();
             let text = {
                 let mut registry = prometheus_client::registry::Registry::default();
                 late.counters().register(&mut registry);
@@ -276,7 +293,7 @@ async fn a_restarted_node_and_its_replacement_are_told_apart() {
         bind: address,
         ..config(4, &[&meshes[0]])
     };
-    replacement.facts = facts(4, "node-3");
+    replacement.metadata = metadata(4, "node-3");
     let _replacement = start_when_free(replacement).await;
     for mesh in &meshes {
         let peers = until(mesh, "the replacement", |peers| {
@@ -284,17 +301,23 @@ async fn a_restarted_node_and_its_replacement_are_told_apart() {
         })
         .await;
         assert_eq!(
-            peers.peer(NodeId(4)).unwrap().facts.identity.name.as_str(),
+            peers
+                .peer(NodeId(4))
+                .unwrap()
+                .metadata
+                .identity
+                .name
+                .as_str(),
             "node-3"
         );
     }
 }
 
 /// The heart of a dropped mesh ends a moment later, and its port with it.
-async fn start_when_free(config: GossipConfig) -> Mesh {
-    let deadline = Instant::now() + PATIENCE;
+async fn start_when_free(config: GossipConfig) -> Gossip {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        match Mesh::start(config.clone()) {
+        match Gossip::start(config.clone()) {
             Ok(mesh) => return mesh,
             Err(StartError::Bind { .. }) if Instant::now() < deadline => {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -307,17 +330,17 @@ async fn start_when_free(config: GossipConfig) -> Mesh {
 #[tokio::test]
 async fn a_wrong_key_is_told_to_the_stranger_and_only_counted_by_the_mesh() {
     let meshes = converged(2).await;
-    let mut stranger = config(9, &[&meshes[0]]);
-    stranger.keys = KeyRing::parse(&"5a".repeat(32)).unwrap();
-    let stranger = Mesh::start(stranger).unwrap();
-    let told = tokio::time::timeout(PATIENCE, stranger.wrong_key())
+    let mut outsider = config(9, &[&meshes[0]]);
+    outsider.keys = KeyRing::parse(&"5a".repeat(32)).unwrap();
+    let outsider = Gossip::start(outsider).unwrap();
+    let error = tokio::time::timeout(TIMEOUT, outsider.wrong_key())
         .await
         .unwrap();
-    assert_eq!(told.seed, meshes[0].address().to_string());
-    assert!(told.to_string().contains("--gossip-key-file"), "{told}");
+    assert_eq!(error.seed, meshes[0].address().to_string());
+    assert!(error.to_string().contains("--gossip-key-file"), "{error}");
     assert!(meshes[0].counters().dropped(DropReason::UnknownKey) > 0);
     assert!(meshes[0].peers().borrow().peer(NodeId(9)).is_none());
-    assert_eq!(stranger.peers().borrow().iter().count(), 0);
+    assert_eq!(outsider.peers().borrow().iter().count(), 0);
     assert!(
         is(&meshes[0].peers().borrow(), 2, Liveness::Alive),
         "the mesh goes on"
@@ -328,12 +351,12 @@ async fn a_wrong_key_is_told_to_the_stranger_and_only_counted_by_the_mesh() {
 async fn keys_rotate_without_a_gap() {
     let (old, new) = ("0a".repeat(32), "0b".repeat(32));
     let ring = |lines: &[&str]| KeyRing::parse(&lines.join("\n")).unwrap();
-    let a = Mesh::start(GossipConfig {
+    let a = Gossip::start(GossipConfig {
         keys: ring(&[&old, &new]),
         ..config(1, &[])
     })
     .unwrap();
-    let b = Mesh::start(GossipConfig {
+    let b = Gossip::start(GossipConfig {
         keys: ring(&[&new, &old]),
         ..config(2, &[&a])
     })
@@ -350,7 +373,7 @@ async fn garbage_truncated_and_replayed_datagrams_are_dropped_and_counted() {
     let tapped = tap.local_addr().unwrap();
     let mut b = config(2, &[]);
     b.seeds = vec![tapped.to_string()];
-    let _b = Mesh::start(b).unwrap();
+    let _b = Gossip::start(b).unwrap();
     let mut buffer = [0; 2048];
     let (length, _) = tap.recv_from(&mut buffer).await.unwrap();
     let seen = &buffer[..length];
@@ -391,11 +414,11 @@ async fn garbage_truncated_and_replayed_datagrams_are_dropped_and_counted() {
 #[tokio::test]
 async fn strangers_are_answered_briefly_and_not_endlessly() {
     let a = start(1, &[]);
-    let stranger = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let outsider = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let mut datagram = vec![1, 1, 9, 9, 9, 9];
     datagram.extend([3; 60]);
     for _ in 0..200 {
-        stranger.send_to(&datagram, a.address()).await.unwrap();
+        outsider.send_to(&datagram, a.address()).await.unwrap();
     }
     until_count(
         "unknown keys",
@@ -403,14 +426,14 @@ async fn strangers_are_answered_briefly_and_not_endlessly() {
         150,
     )
     .await;
-    let mut answers = 0;
+    let mut responses = 0;
     let mut buffer = [0; 2048];
-    while let Ok((length, _)) = stranger.try_recv_from(&mut buffer) {
+    while let Ok((length, _)) = outsider.try_recv_from(&mut buffer) {
         assert!(length < datagram.len(), "no amplification");
         assert_eq!(buffer[2..26], datagram[6..30], "the nonce is echoed");
-        answers += 1;
+        responses += 1;
     }
-    assert!((1..100).contains(&answers), "{answers} answers");
+    assert!((1..100).contains(&responses), "{responses} answers");
 }
 
 #[tokio::test]
@@ -459,8 +482,8 @@ async fn reports_travel_and_more_than_a_message_of_them_too() {
 async fn another_mesh_is_shown_as_foreign() {
     let a = start(1, &[]);
     let mut other = config(2, &[&a]);
-    other.facts.identity.mesh_id = Some(MeshId(78));
-    let _other = Mesh::start(other).unwrap();
+    other.metadata.identity.mesh_id = Some(MeshId(78));
+    let _other = Gossip::start(other).unwrap();
     let peers = until(&a, "the foreign peer", |peers| {
         is(peers, 2, Liveness::Alive)
     })
@@ -484,9 +507,9 @@ async fn a_node_may_be_among_its_own_seeds_and_seeds_may_come_later() {
         bind.to_string(),
         later.to_string(),
     ];
-    let a = Mesh::start(a).unwrap();
+    let a = Gossip::start(a).unwrap();
     until_count("calls to nobody", || a.counters().sent(), 1).await;
-    let b = Mesh::start(GossipConfig {
+    let b = Gossip::start(GossipConfig {
         bind: later,
         ..config(2, &[])
     })
@@ -497,12 +520,12 @@ async fn a_node_may_be_among_its_own_seeds_and_seeds_may_come_later() {
 }
 
 /// Two nodes that have each other's company, and among their seeds one that is dead.
-async fn survivors(dead: SocketAddr, interval: Duration) -> [Mesh; 2] {
-    let survivor = |id, seeds: &[&Mesh]| {
+async fn survivors(dead: SocketAddr, interval: Duration) -> [Gossip; 2] {
+    let survivor = |id, seeds: &[&Gossip]| {
         let mut survivor = config(id, seeds);
         survivor.interval = interval;
         survivor.seeds.push(dead.to_string());
-        Mesh::start(survivor).unwrap()
+        Gossip::start(survivor).unwrap()
     };
     let b = survivor(2, &[]);
     let c = survivor(3, &[&b]);
@@ -517,12 +540,12 @@ async fn every_node_calls_a_silent_seed_at_every_interval() {
     // Now and then would not do: so many calls must fit into our patience.
     const CALLS: usize = 30;
     let seed = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let survivors = survivors(seed.local_addr().unwrap(), QUICK).await;
+    let survivors = survivors(seed.local_addr().unwrap(), TEST_INTERVAL).await;
     let mut buffer = [0; 2048];
     // What was said before they had company.
     while seed.try_recv_from(&mut buffer).is_ok() {}
     let mut calls: BTreeMap<SocketAddr, usize> = BTreeMap::new();
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     while !survivors
         .iter()
         .all(|mesh| calls.get(&mesh.address()) >= Some(&CALLS))
@@ -539,7 +562,7 @@ async fn who_starts_without_seeds_where_a_seed_died_sees_the_mesh_within_the_pro
     let dead = free.local_addr().unwrap();
     drop(free);
     let _survivors = survivors(dead, GOSSIP_INTERVAL).await;
-    let wiped = Mesh::start(GossipConfig {
+    let wiped = Gossip::start(GossipConfig {
         bind: dead,
         interval: GOSSIP_INTERVAL,
         ..config(1, &[])
@@ -556,34 +579,34 @@ async fn who_starts_without_seeds_where_a_seed_died_sees_the_mesh_within_the_pro
 #[tokio::test]
 async fn a_heart_that_stops_is_named_and_the_mesh_can_still_be_left() {
     // No clock ticks at this rate, at which the heart panics.
-    let mesh = Mesh::start(GossipConfig {
+    let mesh = Gossip::start(GossipConfig {
         interval: Duration::ZERO,
         ..config(1, &[])
     })
     .unwrap();
-    let fault = tokio::time::timeout(PATIENCE, mesh.ended()).await.unwrap();
-    assert_eq!(fault.task, "gossip heart");
-    assert!(fault.fault.contains("must be non-zero"), "{fault:?}");
-    tokio::time::timeout(PATIENCE, mesh.leave()).await.unwrap();
+    let error = tokio::time::timeout(TIMEOUT, mesh.ended()).await.unwrap();
+    assert_eq!(error.task, "gossip heart");
+    assert!(error.error.contains("must be non-zero"), "{error:?}");
+    tokio::time::timeout(TIMEOUT, mesh.leave()).await.unwrap();
 }
 
 #[tokio::test]
 async fn leaving_is_no_fault() {
     let mut seeded = config(1, &[]);
     seeded.seeds = vec!["localhost:9".to_owned()];
-    let mesh = Mesh::start(seeded).unwrap();
+    let mesh = Gossip::start(seeded).unwrap();
     tokio::select! {
-        fault = mesh.ended() => panic!("{fault:?}"),
+        error = mesh.ended() => panic!("{error:?}"),
         () = mesh.leave() => {}
     }
-    let fault = tokio::time::timeout(QUICK, mesh.ended()).await;
-    assert!(fault.is_err(), "{fault:?}");
+    let error = tokio::time::timeout(TEST_INTERVAL, mesh.ended()).await;
+    assert!(error.is_err(), "{error:?}");
 }
 
 #[tokio::test]
 async fn what_cannot_start_says_why() {
     let a = start(1, &[]);
-    let taken = Mesh::start(GossipConfig {
+    let taken = Gossip::start(GossipConfig {
         bind: a.address(),
         ..config(2, &[])
     })
@@ -593,23 +616,26 @@ async fn what_cannot_start_says_why() {
         taken.to_string().contains(&a.address().to_string()),
         "{taken}"
     );
-    let any = Mesh::start(GossipConfig {
+    let any = Gossip::start(GossipConfig {
         bind: ([0, 0, 0, 0], 0).into(),
         ..config(2, &[])
     });
     assert!(matches!(any, Err(StartError::Unspecified(_))));
-    let seed = Mesh::start(GossipConfig {
+    let seed = Gossip::start(GossipConfig {
         seeds: vec!["nonsense".into()],
         ..config(2, &[])
     });
     assert!(matches!(seed, Err(StartError::Seed(seed)) if seed == "nonsense"));
     let mut labels = config(2, &[]);
     labels
-        .facts
+        .metadata
         .identity
         .labels
         .insert("big".into(), "x".repeat(70_000));
-    assert!(matches!(Mesh::start(labels), Err(StartError::Facts(_))));
+    assert!(matches!(
+        Gossip::start(labels),
+        Err(StartError::Metadata(_))
+    ));
 }
 
 #[tokio::test]
@@ -641,37 +667,37 @@ async fn metrics_are_registered_and_move() {
 }
 
 /// Listens on `bind` and advertises `127.0.0.<id + 1>`, which is not the source of its replies.
-fn wildcard(id: u8, bind: &str, seeds: &[&Mesh]) -> GossipConfig {
+fn wildcard(id: u8, bind: &str, seeds: &[&Gossip]) -> GossipConfig {
     let mut config = config(id.into(), seeds);
     config.bind = bind.parse().unwrap();
-    config.facts.identity.gossip_addr = Some(([127, 0, 0, id + 1], 0).into());
+    config.metadata.identity.gossip_addr = Some(([127, 0, 0, id + 1], 0).into());
     config
 }
 
 #[tokio::test]
 async fn nodes_on_wildcard_addresses_are_reached_at_the_advertised_ones() {
-    let a = Mesh::start(wildcard(1, "0.0.0.0:0", &[])).unwrap();
+    let a = Gossip::start(wildcard(1, "0.0.0.0:0", &[])).unwrap();
     assert_eq!(a.address().ip().to_string(), "127.0.0.2");
     assert_ne!(a.address().port(), 0);
-    let b = Mesh::start(wildcard(2, "[::]:0", &[&a])).unwrap();
+    let b = Gossip::start(wildcard(2, "[::]:0", &[&a])).unwrap();
     let c = start(3, &[&b]);
     for mesh in [&a, &b, &c] {
         until(mesh, "convergence", |peers| peers.alive().count() == 2).await;
     }
     let peers = c.peers().borrow().clone();
-    let addresses = peers.iter().map(|peer| peer.facts.identity.gossip_addr);
+    let addresses = peers.iter().map(|peer| peer.metadata.identity.gossip_addr);
     assert!(addresses.eq([Some(a.address()), Some(b.address())]));
-    let mixed = Mesh::start(wildcard(4, "[::1]:0", &[]));
+    let mixed = Gossip::start(wildcard(4, "[::1]:0", &[]));
     assert!(matches!(mixed, Err(StartError::IpVersion { .. })));
 }
 
 #[tokio::test]
 async fn a_wrong_key_is_reported_when_the_seed_replies_from_another_address() {
-    let seed = Mesh::start(wildcard(1, "0.0.0.0:0", &[])).unwrap();
-    let mut stranger = config(9, &[&seed]);
-    stranger.keys = KeyRing::parse(&"5a".repeat(32)).unwrap();
-    let stranger = Mesh::start(stranger).unwrap();
-    let wrong = tokio::time::timeout(PATIENCE, stranger.wrong_key()).await;
+    let seed = Gossip::start(wildcard(1, "0.0.0.0:0", &[])).unwrap();
+    let mut outsider = config(9, &[&seed]);
+    outsider.keys = KeyRing::parse(&"5a".repeat(32)).unwrap();
+    let outsider = Gossip::start(outsider).unwrap();
+    let wrong = tokio::time::timeout(TIMEOUT, outsider.wrong_key()).await;
     assert_eq!(wrong.unwrap().seed, seed.address().to_string());
 }
 
@@ -680,7 +706,7 @@ async fn an_unreachable_seed_is_reported_and_the_others_are_called() {
     let a = start(1, &[]);
     let mut config = config(2, &[&a]);
     config.seeds.push("[::1]:1".to_owned());
-    let b = Mesh::start(config).unwrap();
+    let b = Gossip::start(config).unwrap();
     let unreachable = b.unreachable_seeds();
     assert!(matches!(&unreachable[..], [SeedError::IpVersion { seed, .. }] if seed == "[::1]:1"));
     until(&b, "the other seed", |peers| is(peers, 1, Liveness::Alive)).await;
@@ -692,7 +718,7 @@ async fn a_node_that_restarts_with_its_clock_set_back_and_dies_is_down() {
     let a = start(1, &[]);
     let incarnation = |generation| {
         let config = config(2, &[&a]);
-        Mesh::start(GossipConfig {
+        Gossip::start(GossipConfig {
             generation,
             ..config
         })

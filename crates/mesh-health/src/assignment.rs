@@ -38,7 +38,7 @@ impl Assignment {
     }
 
     /// Leaves an endpoint to this node alone: what is there is not what others see.
-    pub fn keep_own(&mut self, node: NodeId, endpoint: EndpointKey) {
+    pub fn assign_locally(&mut self, node: NodeId, endpoint: EndpointKey) {
         let endpoints = self.clusters.entry(endpoint.cluster).or_default();
         endpoints.insert(endpoint.address, vec![node]);
     }
@@ -102,10 +102,10 @@ fn choose(endpoint: &EndpointKey, live: &BTreeSet<NodeId>) -> Vec<NodeId> {
     let seed = hash(endpoint);
     let mut best: Vec<(u64, NodeId)> = Vec::with_capacity(PROBERS + 1);
     for &node in live {
-        let weighed = (mix(seed ^ mix(node.0)), node);
-        let at = best.partition_point(|other| *other > weighed);
-        if at < PROBERS {
-            best.insert(at, weighed);
+        let weighted = (mix(seed ^ mix(node.0)), node);
+        let index = best.partition_point(|other| *other > weighted);
+        if index < PROBERS {
+            best.insert(index, weighted);
             best.truncate(PROBERS);
         }
     }

@@ -19,9 +19,9 @@ use crate::{Assignment, EndpointKey, Health, HealthView, PeerReports, Reports, V
 /// (2 of 3, 2 of 2, 1 of 1), and unknown when none has one.
 #[derive(Debug)]
 pub struct Merger {
-    own: NodeId,
+    local_id: NodeId,
     assignment: Assignment,
-    own_reports: Reports,
+    local_reports: Reports,
     peers: BTreeMap<NodeId, PeerReports>,
     /// The peers whose lease had run out at the last merge.
     lapsed: BTreeSet<NodeId>,
@@ -43,11 +43,11 @@ pub struct Probed {
 
 impl Merger {
     /// A merger for node `own`, without any endpoint.
-    pub fn new(own: NodeId) -> Self {
+    pub fn new(local_id: NodeId) -> Self {
         Self {
-            own,
+            local_id,
             assignment: Assignment::default(),
-            own_reports: Reports::default(),
+            local_reports: Reports::default(),
             peers: BTreeMap::new(),
             lapsed: BTreeSet::new(),
             expiries: BTreeSet::new(),
@@ -76,17 +76,17 @@ impl Merger {
                 cluster: Arc::clone(cluster),
                 address: endpoint.address,
             };
-            self.assignment.keep_own(self.own, key);
+            self.assignment.assign_locally(self.local_id, key);
         }
         self.dirty.insert(Arc::clone(cluster));
     }
 
     /// Replaces this node's own reports, which are always fresh.
-    pub fn set_own(&mut self, reports: &Reports) {
-        let changes = reports.changed_since(&self.own_reports);
+    pub fn set_local_reports(&mut self, reports: &Reports) {
+        let changes = reports.changed_since(&self.local_reports);
         self.dirty
             .extend(changes.map(|change| Arc::clone(change.cluster)));
-        self.own_reports = reports.clone();
+        self.local_reports = reports.clone();
     }
 
     /// Replaces the reports of all live peers.
@@ -94,17 +94,17 @@ impl Merger {
         let mut previous = std::mem::take(&mut self.peers);
         let none = PeerReports::default();
         for (&node, now) in &peers {
-            let before = previous.remove(&node).unwrap_or_default();
-            if before.renewed.is_some() == now.renewed.is_some() {
-                self.follow(node, &before, now);
+            let old = previous.remove(&node).unwrap_or_default();
+            if old.renewed.is_some() == now.renewed.is_some() {
+                self.update_peer(node, &old, now);
             } else {
                 // Even its unchanged reports now expire by another rule.
-                self.follow(node, &before, &none);
-                self.follow(node, &none, now);
+                self.update_peer(node, &old, &none);
+                self.update_peer(node, &none, now);
             }
         }
         for (node, before) in previous {
-            self.follow(node, &before, &none);
+            self.update_peer(node, &before, &none);
         }
         self.peers = peers;
     }
@@ -117,13 +117,14 @@ impl Merger {
         let merged = dirty.len();
         let mut changed = false;
         for cluster in dirty {
-            let judged = Some(self.judge(&cluster, now)).filter(|judged| !judged.is_empty());
-            if judged.as_ref() == self.view.clusters.get(&cluster) {
+            let health =
+                Some(self.merge_cluster(&cluster, now)).filter(|judged| !judged.is_empty());
+            if health.as_ref() == self.view.clusters.get(&cluster) {
                 continue;
             }
             changed = true;
-            match judged {
-                Some(judged) => self.view.clusters.insert(cluster, judged),
+            match health {
+                Some(health) => self.view.clusters.insert(cluster, health),
                 None => self.view.clusters.remove(&cluster),
             }
         }
@@ -131,7 +132,7 @@ impl Merger {
         merged
     }
 
-    fn follow(&mut self, node: NodeId, before: &PeerReports, now: &PeerReports) {
+    fn update_peer(&mut self, node: NodeId, before: &PeerReports, now: &PeerReports) {
         for change in now.clusters.changed_since(&before.clusters) {
             let cluster = || Arc::clone(change.cluster);
             if let Some(report) = change.before.filter(|_| before.renewed.is_none()) {
@@ -162,16 +163,18 @@ impl Merger {
         }
     }
 
-    fn judge(&self, cluster: &str, now: Instant) -> BTreeMap<SocketAddr, Health> {
-        let own = self.own_reports.get(cluster);
+    fn merge_cluster(&self, cluster: &str, now: Instant) -> BTreeMap<SocketAddr, Health> {
+        let local = self.local_reports.get(cluster);
         let endpoints = self
             .assignment
             .clusters()
             .get(cluster)
             .into_iter()
             .flatten();
-        let judged = endpoints.filter_map(|(address, probers)| {
-            let direct = own.and_then(|report| report.verdicts.get(address)).copied();
+        let merged = endpoints.filter_map(|(address, probers)| {
+            let direct = local
+                .and_then(|report| report.verdicts.get(address))
+                .copied();
             let opinions = probers
                 .iter()
                 .filter_map(|node| self.peers.get(node)?.fresh(cluster, now))
@@ -179,7 +182,7 @@ impl Merger {
             let verdict = direct.or_else(|| majority(opinions))?;
             Some((*address, Health::from(verdict)))
         });
-        judged.collect()
+        merged.collect()
     }
 }
 
@@ -193,14 +196,14 @@ impl From<Verdict> for Health {
 }
 
 fn majority(opinions: impl Iterator<Item = Verdict>) -> Option<Verdict> {
-    let (mut all, mut against) = (0, 0);
+    let (mut total, mut unhealthy) = (0, 0);
     for opinion in opinions {
-        all += 1;
-        against += usize::from(opinion == Verdict::Unhealthy);
+        total += 1;
+        unhealthy += usize::from(opinion == Verdict::Unhealthy);
     }
-    match all {
+    match total {
         0 => None,
-        _ if against * 2 > all => Some(Verdict::Unhealthy),
+        _ if unhealthy * 2 > total => Some(Verdict::Unhealthy),
         _ => Some(Verdict::Healthy),
     }
 }

@@ -95,8 +95,8 @@ impl Report {
         if text.len() > REPORT_BYTES_MAX {
             return Err(ReportError::TooLong(text.len()));
         }
-        let mut words = text.split(' ');
-        let mut header = || words.next().unwrap_or_default();
+        let mut tokens = text.split(' ');
+        let mut header = || tokens.next().unwrap_or_default();
         let format = header();
         if format != FORMAT {
             return Err(ReportError::Format(excerpt(format)));
@@ -108,11 +108,11 @@ impl Report {
             return Err(ReportError::Header(excerpt(seconds)));
         }
         let mut verdicts = BTreeMap::new();
-        for word in words {
+        for token in tokens {
             let (address, verdict) =
-                verdict(word).ok_or_else(|| ReportError::Verdict(excerpt(word)))?;
+                verdict(token).ok_or_else(|| ReportError::Verdict(excerpt(token)))?;
             if verdicts.insert(address, verdict).is_some() {
-                return Err(ReportError::Verdict(excerpt(word)));
+                return Err(ReportError::Verdict(excerpt(token)));
             }
         }
         Ok(Self {
@@ -124,14 +124,14 @@ impl Report {
 }
 
 /// Digits only: the standard library would also take a leading `+`.
-fn number(word: &str) -> Result<u64, ReportError> {
-    let digits = word.bytes().all(|byte| byte.is_ascii_digit());
-    let parsed = if digits { word.parse().ok() } else { None };
-    parsed.ok_or_else(|| ReportError::Header(excerpt(word)))
+fn number(token: &str) -> Result<u64, ReportError> {
+    let digits = token.bytes().all(|byte| byte.is_ascii_digit());
+    let parsed = if digits { token.parse().ok() } else { None };
+    parsed.ok_or_else(|| ReportError::Header(excerpt(token)))
 }
 
-fn verdict(word: &str) -> Option<(SocketAddr, Verdict)> {
-    let (verdict, address) = match word.split_at_checked(1)? {
+fn verdict(token: &str) -> Option<(SocketAddr, Verdict)> {
+    let (verdict, address) = match token.split_at_checked(1)? {
         ("+", address) => (Verdict::Healthy, address),
         ("-", address) => (Verdict::Unhealthy, address),
         _ => return None,

@@ -32,7 +32,7 @@ pub struct Threshold {
     healthy_after: NonZeroU32,
     verdict: Option<Verdict>,
     /// Observations in a row that speak against the verdict.
-    against: u32,
+    streak: u32,
 }
 
 impl Threshold {
@@ -44,7 +44,7 @@ impl Threshold {
             unhealthy_after: at_least_one(unhealthy_after),
             healthy_after: at_least_one(healthy_after),
             verdict,
-            against: 0,
+            streak: 0,
         }
     }
 
@@ -55,21 +55,21 @@ impl Threshold {
 
     /// Counts one observation; the new verdict if it changed.
     pub fn observe(&mut self, observation: Observation) -> Option<Verdict> {
-        let (towards, needed) = match (observation, self.verdict) {
+        let (target, needed) = match (observation, self.verdict) {
             (Observation::Success, None) => (Verdict::Healthy, NonZeroU32::MIN),
             (Observation::Success, _) => (Verdict::Healthy, self.healthy_after),
             (Observation::Failure, _) => (Verdict::Unhealthy, self.unhealthy_after),
         };
-        if self.verdict == Some(towards) {
-            self.against = 0;
+        if self.verdict == Some(target) {
+            self.streak = 0;
             return None;
         }
-        self.against = self.against.saturating_add(1);
-        if self.against < needed.get() {
+        self.streak = self.streak.saturating_add(1);
+        if self.streak < needed.get() {
             return None;
         }
-        self.against = 0;
-        self.verdict = Some(towards);
+        self.streak = 0;
+        self.verdict = Some(target);
         self.verdict
     }
 }

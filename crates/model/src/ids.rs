@@ -114,12 +114,12 @@ impl FromStr for NodeName {
     type Err = ParseNameError;
 
     fn from_str(text: &str) -> Result<Self, ParseNameError> {
-        let fits = (1..=63).contains(&text.len())
+        let is_valid = (1..=63).contains(&text.len())
             && text
                 .bytes()
                 .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
             && text.as_bytes()[0].is_ascii_alphanumeric();
-        if fits {
+        if is_valid {
             Ok(Self(text.into()))
         } else {
             Err(ParseNameError(text.to_owned()))

@@ -24,21 +24,21 @@ impl Version {
     /// The first one: what is said of no version is its.
     pub const FIRST: Self = Self { major: 0, minor: 1 };
     /// That of this build.
-    pub const THIS: Self = Self {
+    pub const CURRENT: Self = Self {
         major: number(env!("CARGO_PKG_VERSION_MAJOR")),
         minor: number(env!("CARGO_PKG_VERSION_MINOR")),
     };
 
     /// The minor version before this one, if there is one.
-    pub fn before(self) -> Option<Self> {
+    pub fn previous(self) -> Option<Self> {
         let minor = self.minor.checked_sub(1)?;
         Some(Self { minor, ..self }).filter(|before| *before >= Self::FIRST)
     }
 
     /// Whether a node of this version can be in a mesh that agreed on `mesh`: it knows all that the
     /// mesh may write, and the nodes at `mesh` are at most one minor version behind it.
-    pub fn fits(self, mesh: Self) -> bool {
-        self == mesh || self.before() == Some(mesh)
+    pub fn is_compatible_with(self, cluster: Self) -> bool {
+        self == cluster || self.previous() == Some(cluster)
     }
 }
 
@@ -60,12 +60,12 @@ impl FromStr for Version {
 
     /// Reads `1.2`; what follows a further point (`1.2.3-rc.1`) does not count.
     fn from_str(text: &str) -> Result<Self, ParseVersionError> {
-        let fault = || ParseVersionError(text.to_owned());
+        let error = || ParseVersionError(text.to_owned());
         let mut parts = text.splitn(3, '.');
         let mut next = || {
-            let part = parts.next().ok_or_else(fault)?;
+            let part = parts.next().ok_or_else(error)?;
             let digits = !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-            part.parse().ok().filter(|_| digits).ok_or_else(fault)
+            part.parse().ok().filter(|_| digits).ok_or_else(error)
         };
         Ok(Self {
             major: next()?,
@@ -96,21 +96,24 @@ mod tests {
 
     #[test]
     fn only_neighbours_are_together() {
-        assert!(version("0.2").fits(version("0.1")));
-        assert!(version("0.2").fits(version("0.2")));
+        assert!(version("0.2").is_compatible_with(version("0.1")));
+        assert!(version("0.2").is_compatible_with(version("0.2")));
         assert!(
-            !version("0.2").fits(version("0.3")),
+            !version("0.2").is_compatible_with(version("0.3")),
             "it lacks what the mesh writes"
         );
-        assert!(!version("0.3").fits(version("0.1")), "it skips one");
-        assert!(!version("1.0").fits(version("0.9")));
-        assert_eq!(version("1.0").before(), None);
-        assert_eq!(Version::FIRST.before(), None);
+        assert!(
+            !version("0.3").is_compatible_with(version("0.1")),
+            "it skips one"
+        );
+        assert!(!version("1.0").is_compatible_with(version("0.9")));
+        assert_eq!(version("1.0").previous(), None);
+        assert_eq!(Version::FIRST.previous(), None);
     }
 
     #[test]
     fn this_build_is_the_packages_version() {
-        assert_eq!(version(env!("CARGO_PKG_VERSION")), Version::THIS);
-        assert!(Version::FIRST <= Version::THIS);
+        assert_eq!(version(env!("CARGO_PKG_VERSION")), Version::CURRENT);
+        assert!(Version::FIRST <= Version::CURRENT);
     }
 }

@@ -14,24 +14,24 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use chrono::DateTime;
 use model::NodeName;
-use store_disk::{Archive, UnfinishedFile};
-use store_raft::{Outgoing, Store};
+use store_disk::{Archive, PartialFile};
+use store_raft::{PendingArchive, Store};
 
 use crate::options::SnapshotSchedule;
 use crate::runtime::parts::Parts;
 
 /// Where there would be less room afterwards, nothing is written: the store may need it.
-const ROOM_LEFT: u64 = 256 << 20;
+const RESERVED_BYTES: u64 = 256 << 20;
 /// The pause after a failure, unless the next snapshot is due before.
-const RETRY: Duration = Duration::from_secs(300);
+const RETRY_DELAY: Duration = Duration::from_secs(300);
 /// The clock is looked at so often: it may be set meanwhile.
-const LOOK_EVERY: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
-const ENDING: &str = ".skein";
+const EXTENSION: &str = ".skein";
 
 /// How the snapshots went.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct BackupStats {
     /// When the last one was saved, in seconds since the Unix epoch; 0 for none in this life.
     pub(crate) saved_unix: AtomicI64,
     pub(crate) failures: AtomicI64,
@@ -45,7 +45,7 @@ pub(crate) async fn save(parts: Arc<Parts>) {
     let store = parts.opened().await;
     // What is on its way to this node when it starts is worth waiting for.
     store.caught_up().await;
-    let shelf = Shelf {
+    let backup_dir = BackupDir {
         dir: schedule.dir.clone(),
         name: parts.options.name.clone(),
     };
@@ -53,12 +53,12 @@ pub(crate) async fn save(parts: Arc<Parts>) {
     let mut last: Option<Instant> = None;
     loop {
         let since = last.map(|last| last.elapsed());
-        let pause = shelf.pause(&schedule, SystemTime::now(), (since, failed));
-        if !pause.is_zero() {
-            tokio::time::sleep(pause.min(LOOK_EVERY)).await;
+        let delay = backup_dir.time_until_due(&schedule, SystemTime::now(), (since, failed));
+        if !delay.is_zero() {
+            tokio::time::sleep(delay.min(POLL_INTERVAL)).await;
             continue;
         }
-        let saved = attempt(&store, shelf.clone(), schedule.keep).await;
+        let saved = attempt(&store, backup_dir.clone(), schedule.keep).await;
         failed = saved.is_err().then(SystemTime::now);
         match saved {
             Ok((path, bytes)) => {
@@ -68,20 +68,20 @@ pub(crate) async fn save(parts: Arc<Parts>) {
                 parts.snapshots.saved_unix.store(now, Ordering::Relaxed);
                 tracing::info!(path = %path.display(), bytes, "saved a snapshot");
             }
-            Err(fault) => {
+            Err(error) => {
                 parts.snapshots.failures.fetch_add(1, Ordering::Relaxed);
-                let dir = shelf.dir.display();
-                tracing::error!(%fault, %dir, "no snapshot was saved; the store goes on: see to room and permissions there");
+                let dir = backup_dir.dir.display();
+                tracing::error!(fault = %error, %dir, "no snapshot was saved; the store goes on: see to room and permissions there");
             }
         }
     }
 }
 
-async fn attempt(store: &Store, shelf: Shelf, keep: usize) -> io::Result<(PathBuf, u64)> {
+async fn attempt(store: &Store, backup_dir: BackupDir, keep: usize) -> io::Result<(PathBuf, u64)> {
     let outgoing = store.archive().await;
     let work = move || {
-        let path = shelf.write(&outgoing, SystemTime::now())?;
-        shelf.tidy(keep)?;
+        let path = backup_dir.write(&outgoing, SystemTime::now())?;
+        backup_dir.prune(keep)?;
         Ok((path, outgoing.bytes()))
     };
     let done = tokio::task::spawn_blocking(work).await;
@@ -90,46 +90,46 @@ async fn attempt(store: &Store, shelf: Shelf, keep: usize) -> io::Result<(PathBu
 
 /// One node's files in a folder that others may use, too.
 #[derive(Debug, Clone)]
-struct Shelf {
+struct BackupDir {
     dir: PathBuf,
     name: NodeName,
 }
 
-impl Shelf {
+impl BackupDir {
     /// How long until the next one is due. So long ago one was saved in this life, by a clock that nobody sets; the
     /// files' times may be of another one, as on a network drive.
-    fn pause(
+    fn time_until_due(
         &self,
         schedule: &SnapshotSchedule,
         now: SystemTime,
         (saved, failed): (Option<Duration>, Option<SystemTime>),
     ) -> Duration {
         // A time in the future is of a clock that was wrong, then or now.
-        let since = |then: SystemTime| now.duration_since(then).unwrap_or(schedule.every);
-        let retry = RETRY.min(schedule.every);
+        let since = |then: SystemTime| now.duration_since(then).unwrap_or(schedule.interval);
+        let retry = RETRY_DELAY.min(schedule.interval);
         if let Some(failed) = failed {
             return retry.saturating_sub(since(failed));
         }
         if let Some(saved) = saved {
-            return schedule.every.saturating_sub(saved);
+            return schedule.interval.saturating_sub(saved);
         }
         // A folder that cannot be read shows when it is written.
         let newest = self.files().ok().and_then(|mut files| files.pop());
         let saved = newest.and_then(|path| fs::metadata(path).ok()?.modified().ok());
         saved.map_or(Duration::ZERO, |saved| {
-            schedule.every.saturating_sub(since(saved))
+            schedule.interval.saturating_sub(since(saved))
         })
     }
 
     /// Saves a snapshot, whole and checked, or nothing. Blocks.
-    fn write(&self, outgoing: &Outgoing, now: SystemTime) -> io::Result<PathBuf> {
+    fn write(&self, outgoing: &PendingArchive, now: SystemTime) -> io::Result<PathBuf> {
         let mut builder = fs::DirBuilder::new();
         builder.recursive(true).mode(0o700).create(&self.dir)?;
         self.remove_leftovers()?;
-        check_room(&self.dir, outgoing.bytes())?;
-        let stamp = stamp(seconds(now));
-        let path = self.dir.join(format!("{}-{stamp}{ENDING}", self.name));
-        let file = outgoing.write(UnfinishedFile::begin(&path)?)?;
+        check_free_space(&self.dir, outgoing.bytes())?;
+        let stamp = timestamp(seconds(now));
+        let path = self.dir.join(format!("{}-{stamp}{EXTENSION}", self.name));
+        let file = outgoing.write(PartialFile::create(&path)?)?;
         file.sync()?;
         // What the disk kept, and not what was meant to be written.
         Archive::open(file.path()).map_err(|error| io::Error::other(error.to_string()))?;
@@ -146,7 +146,7 @@ impl Shelf {
             let stem = name
                 .and_then(|name| name.strip_prefix('.')?.strip_suffix(".part"))
                 .and_then(|stem| Some(stem.rsplit_once('.')?.0));
-            if stem.is_some_and(|stem| self.is_mine(stem.as_ref())) {
+            if stem.is_some_and(|stem| self.is_own_file(stem.as_ref())) {
                 fs::remove_file(path)?;
             }
         }
@@ -154,7 +154,7 @@ impl Shelf {
     }
 
     /// Removes all but the newest `keep`.
-    fn tidy(&self, keep: usize) -> io::Result<()> {
+    fn prune(&self, keep: usize) -> io::Result<()> {
         let files = self.files()?;
         let surplus = files.len().saturating_sub(keep);
         files[..surplus].iter().try_for_each(fs::remove_file)
@@ -165,7 +165,7 @@ impl Shelf {
         let mut files = Vec::new();
         for entry in fs::read_dir(&self.dir)? {
             let path = entry?.path();
-            if path.file_name().is_some_and(|name| self.is_mine(name)) {
+            if path.file_name().is_some_and(|name| self.is_own_file(name)) {
                 files.push(path);
             }
         }
@@ -173,10 +173,10 @@ impl Shelf {
         Ok(files)
     }
 
-    fn is_mine(&self, file: &std::ffi::OsStr) -> bool {
+    fn is_own_file(&self, file: &std::ffi::OsStr) -> bool {
         let stamp = file.to_str().and_then(|file| {
             let rest = file.strip_prefix(self.name.as_str())?;
-            rest.strip_prefix('-')?.strip_suffix(ENDING)
+            rest.strip_prefix('-')?.strip_suffix(EXTENSION)
         });
         let digit_or = |at: usize, byte: u8| match at {
             8 => byte == b'T',
@@ -190,17 +190,17 @@ impl Shelf {
     }
 }
 
-fn check_room(dir: &Path, bytes: u64) -> io::Result<()> {
+fn check_free_space(dir: &Path, bytes: u64) -> io::Result<()> {
     let disk = rustix::fs::statvfs(dir)?;
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-    if free >= bytes.saturating_add(ROOM_LEFT) {
+    if free >= bytes.saturating_add(RESERVED_BYTES) {
         return Ok(());
     }
     let text = format!(
         "{} MiB are free, the snapshot needs {}, and {} are left to the store",
         free >> 20,
         bytes.div_ceil(1 << 20),
-        ROOM_LEFT >> 20
+        RESERVED_BYTES >> 20
     );
     Err(io::Error::new(io::ErrorKind::StorageFull, text))
 }
@@ -212,7 +212,7 @@ fn seconds(time: SystemTime) -> u64 {
 }
 
 /// A time as `20261121T170500Z`, which orders as times do.
-fn stamp(unix: u64) -> String {
+fn timestamp(unix: u64) -> String {
     let time = i64::try_from(unix)
         .ok()
         .and_then(DateTime::from_timestamp_secs);
@@ -228,16 +228,16 @@ mod tests {
 
     use super::*;
 
-    fn shelf(dir: &Path) -> Shelf {
-        Shelf {
+    fn backup_dir(dir: &Path) -> BackupDir {
+        BackupDir {
             dir: dir.to_owned(),
             name: "n1".parse().unwrap(),
         }
     }
 
-    fn outgoing() -> Outgoing {
+    fn outgoing() -> PendingArchive {
         let image = Image::default();
-        Outgoing::of(image, 1, None, NodeId(1), SystemTime::now())
+        PendingArchive::new(image, 1, None, NodeId(1), SystemTime::now())
     }
 
     fn at(unix: u64) -> SystemTime {
@@ -246,21 +246,21 @@ mod tests {
 
     #[test]
     fn stamps_are_dates() {
-        assert_eq!(stamp(0), "19700101T000000Z");
-        assert_eq!(stamp(951_782_399), "20000228T235959Z");
-        assert_eq!(stamp(951_782_400), "20000229T000000Z");
-        assert_eq!(stamp(1_709_251_199), "20240229T235959Z");
-        assert_eq!(stamp(1_735_689_599), "20241231T235959Z");
-        assert_eq!(stamp(4_107_542_400), "21000301T000000Z");
+        assert_eq!(timestamp(0), "19700101T000000Z");
+        assert_eq!(timestamp(951_782_399), "20000228T235959Z");
+        assert_eq!(timestamp(951_782_400), "20000229T000000Z");
+        assert_eq!(timestamp(1_709_251_199), "20240229T235959Z");
+        assert_eq!(timestamp(1_735_689_599), "20241231T235959Z");
+        assert_eq!(timestamp(4_107_542_400), "21000301T000000Z");
     }
 
     #[test]
     fn the_newest_stay_and_what_is_anothers_too() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("made");
-        let shelf = shelf(&dir);
+        let backups = backup_dir(&dir);
         for day in 0..5 {
-            let path = shelf.write(&outgoing(), at(day * 86_400)).unwrap();
+            let path = backups.write(&outgoing(), at(day * 86_400)).unwrap();
             assert!(Archive::open(&path).is_ok());
         }
         let others = [
@@ -274,11 +274,14 @@ mod tests {
         }
         let leftover = dir.join(".n1-19700101T000000Z.skein.77.part");
         fs::write(&leftover, "x").unwrap();
-        shelf.write(&outgoing(), at(4 * 86_400)).unwrap();
+        backups.write(&outgoing(), at(4 * 86_400)).unwrap();
         assert!(!leftover.exists());
-        shelf.tidy(2).unwrap();
-        let left = shelf.files().unwrap();
-        let names: Vec<_> = left.iter().map(|path| path.file_name().unwrap()).collect();
+        backups.prune(2).unwrap();
+        let remaining = backups.files().unwrap();
+        let names: Vec<_> = remaining
+            .iter()
+            .map(|path| path.file_name().unwrap())
+            .collect();
         assert_eq!(
             names,
             ["n1-19700104T000000Z.skein", "n1-19700105T000000Z.skein"]
@@ -289,39 +292,54 @@ mod tests {
     #[test]
     fn one_is_due_so_long_after_the_last_one() {
         let temp = tempfile::tempdir().unwrap();
-        let shelf = shelf(temp.path());
+        let backups = backup_dir(temp.path());
         let schedule = SnapshotSchedule {
             dir: temp.path().to_owned(),
-            every: Duration::from_secs(3_600),
+            interval: Duration::from_secs(3_600),
             keep: 3,
         };
         let now = SystemTime::now();
         let never = (None, None);
-        assert_eq!(shelf.pause(&schedule, now, never), Duration::ZERO);
+        assert_eq!(
+            backups.time_until_due(&schedule, now, never),
+            Duration::ZERO
+        );
         // Also by an earlier life of the node.
-        shelf.write(&outgoing(), now).unwrap();
-        let pause = shelf.pause(&schedule, now + Duration::from_secs(600), never);
+        backups.write(&outgoing(), now).unwrap();
+        let delay = backups.time_until_due(&schedule, now + Duration::from_secs(600), never);
         assert!(
-            pause > Duration::from_secs(2_900) && pause <= schedule.every,
-            "{pause:?}"
+            delay > Duration::from_secs(2_900) && delay <= schedule.interval,
+            "{delay:?}"
         );
         let later = now + Duration::from_secs(3_700);
-        assert_eq!(shelf.pause(&schedule, later, never), Duration::ZERO);
+        assert_eq!(
+            backups.time_until_due(&schedule, later, never),
+            Duration::ZERO
+        );
         // A failure is not tried again at once.
-        assert_eq!(shelf.pause(&schedule, later, (None, Some(later))), RETRY);
+        assert_eq!(
+            backups.time_until_due(&schedule, later, (None, Some(later))),
+            RETRY_DELAY
+        );
         // To a clock behind that of the files, the newest is always of tomorrow.
         let before = now - Duration::from_secs(60);
-        assert_eq!(shelf.pause(&schedule, before, never), Duration::ZERO);
+        assert_eq!(
+            backups.time_until_due(&schedule, before, never),
+            Duration::ZERO
+        );
         let saved = (Some(Duration::from_secs(600)), None);
-        assert_eq!(shelf.pause(&schedule, before, saved).as_secs(), 3_000);
+        assert_eq!(
+            backups.time_until_due(&schedule, before, saved).as_secs(),
+            3_000
+        );
     }
 
     #[test]
     fn the_stores_room_is_left_alone() {
         let temp = tempfile::tempdir().unwrap();
-        let error = check_room(temp.path(), u64::MAX).unwrap_err();
+        let error = check_free_space(temp.path(), u64::MAX).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::StorageFull);
         assert!(error.to_string().contains("left to the store"), "{error}");
-        check_room(temp.path(), 0).unwrap();
+        check_free_space(temp.path(), 0).unwrap();
     }
 }

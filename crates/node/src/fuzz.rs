@@ -2,16 +2,16 @@
 //!
 //! Owns these claims; a claim that does not hold panics. Not part of the product.
 
-use crate::last_known_good::changes::{self, first_line, line_of};
-use crate::last_known_good::{DiskCopy, FILE, HEADER, LastKnownGood, framed};
-use crate::secrets::data_keys::reads_again;
+use crate::last_known_good::changes::{self, first_line, frame_line};
+use crate::last_known_good::{ConfigWriter, FILE, HEADER, LastKnownGood, framed};
+use crate::secrets::data_keys::check_round_trip;
 
 type Feed = fn(&[u8]);
 
 /// By name.
 pub const TARGETS: &[(&str, Feed)] = &[
     ("last_known_good", last_known_good),
-    ("data_keys", reads_again),
+    ("data_keys", check_round_trip),
 ];
 
 /// The whole config, and after a byte of zero the lines of changes. Unless the first byte is odd, all of it
@@ -22,12 +22,12 @@ fn last_known_good(bytes: &[u8]) {
     };
     let split = script.iter().position(|&byte| byte == 0);
     let (whole, lines) = script.split_at(split.unwrap_or(script.len()));
-    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-    let folder = folder.expect("a folder");
+    let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+    let dir = dir.expect("a folder");
     let lines = lines.get(1..).unwrap_or_default();
     let (file, changed) = if flags.is_multiple_of(2) {
         let (file, sum) = framed(HEADER, whole);
-        let lines = lines.split(|&byte| byte == b'\n').flat_map(line_of);
+        let lines = lines.split(|&byte| byte == b'\n').flat_map(frame_line);
         (
             file,
             first_line(sum)
@@ -40,14 +40,14 @@ fn last_known_good(bytes: &[u8]) {
         (whole.to_vec(), lines.to_vec())
     };
     for (name, bytes) in [(FILE, file), (changes::FILE, changed)] {
-        std::fs::write(folder.path().join(name), bytes).expect("written");
+        std::fs::write(dir.path().join(name), bytes).expect("written");
     }
-    let Ok(Some(found)) = LastKnownGood::load(folder.path()) else {
+    let Ok(Some(found)) = LastKnownGood::load(dir.path()) else {
         return;
     };
-    let copy = DiskCopy::new(folder.path().to_owned());
-    copy.fold().expect("made one");
-    let again = LastKnownGood::load(folder.path()).expect("it was written so");
+    let copy = ConfigWriter::new(dir.path().to_owned());
+    copy.compact().expect("made one");
+    let again = LastKnownGood::load(dir.path()).expect("it was written so");
     assert_eq!(again, Some(found));
 }
 

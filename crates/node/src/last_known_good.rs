@@ -16,7 +16,7 @@ use proxy_config::ConfigSet;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use changes::{Changes, Step};
+use changes::{Journal, JournalEntry};
 
 /// The file's name in the data directory.
 pub(crate) const FILE: &str = "last-known-good.json";
@@ -24,7 +24,7 @@ pub(crate) const FILE: &str = "last-known-good.json";
 pub(crate) const HEADER: &str = "skein last-known-good 1 ";
 /// All is written whole again when the changes are larger than the whole file and than this. So each
 /// byte is written about twice, and a start reads at most twice as much as there is.
-const CHANGES_BYTES_MIN: usize = 64 << 10;
+const JOURNAL_BYTES_MIN: usize = 64 << 10;
 
 /// A config as resources, and where it comes from.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,28 +50,28 @@ pub(crate) enum LoadError {
     },
     /// Its content is not what was written.
     #[error(
-        "{path} is damaged ({fault}); this node does without it until the store tells it the \
+        "{path} is damaged ({error}); this node does without it until the store tells it the \
          same again"
     )]
-    Damaged {
+    Corrupt {
         /// The file.
         path: PathBuf,
         /// What is wrong.
-        fault: String,
+        error: String,
     },
 }
 
 impl LastKnownGood {
     /// What `data_dir` holds; `None` on a node that never ran a config.
     pub(crate) fn load(data_dir: &Path) -> Result<Option<Self>, LoadError> {
-        let found = read(data_dir.join(FILE), HEADER)?;
-        Ok(found.map(|(whole, sum)| changes::replay(data_dir, sum, whole)))
+        let loaded = read(data_dir.join(FILE), HEADER)?;
+        Ok(loaded.map(|(base, checksum)| changes::replay(data_dir, checksum, base)))
     }
 }
 
 /// The copy in a data directory, kept up to date at the cost of what changes.
 #[derive(Debug)]
-pub(crate) struct DiskCopy {
+pub(crate) struct ConfigWriter {
     data_dir: PathBuf,
     /// `None`: it is not known to be what this process wrote, so it is written whole next.
     written: Mutex<Option<Written>>,
@@ -82,10 +82,10 @@ struct Written {
     resources: ConfigSet,
     /// The size of the whole file.
     bytes: usize,
-    changes: Changes,
+    journal: Journal,
 }
 
-impl DiskCopy {
+impl ConfigWriter {
     pub(crate) fn new(data_dir: PathBuf) -> Self {
         Self {
             data_dir,
@@ -100,56 +100,56 @@ impl DiskCopy {
         resources: &ConfigSet,
         (mesh_id, config_revision): (Option<MeshId>, ConfigRevision),
     ) -> std::io::Result<()> {
-        let text = |one: &proxy_config::Resource| {
-            String::from_utf8_lossy(&one.canonical_json()).into_owned()
+        let text = |item: &proxy_config::Resource| {
+            String::from_utf8_lossy(&item.canonical_json()).into_owned()
         };
-        let mut known = self.written.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(mut written) = known.take() {
+        let mut guard = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(mut written) = guard.take() {
             let changed = resources.changed_since(&written.resources);
             let changed =
-                changed.map(|id| (id.key(), resources.resource(&id).map(|one| text(one))));
-            let step = Step {
+                changed.map(|id| (id.key(), resources.resource(&id).map(|item| text(item))));
+            let entry = JournalEntry {
                 mesh_id,
                 config_revision,
                 changed: changed.collect(),
             };
-            let line = step.line()?;
-            if written.changes.bytes + line.len() <= written.bytes.max(CHANGES_BYTES_MIN) {
-                written.changes.add(&line)?;
+            let line = entry.line()?;
+            if written.journal.bytes + line.len() <= written.bytes.max(JOURNAL_BYTES_MIN) {
+                written.journal.append(&line)?;
                 written.resources = resources.clone();
-                *known = Some(written);
+                *guard = Some(written);
                 return Ok(());
             }
         }
-        let all = resources.resources().map(|one| (one.key(), text(one)));
+        let all = resources.resources().map(|item| (item.key(), text(item)));
         let mut all: Vec<_> = all.collect();
         // As changes leave them: the same config is the same file, however it came about.
         all.sort_unstable();
-        let whole = LastKnownGood {
+        let base = LastKnownGood {
             mesh_id,
             config_revision,
             resources: all,
         };
-        let (sum, bytes) = write(&self.data_dir.join(FILE), HEADER, &whole)?;
-        *known = Some(Written {
+        let (sum, bytes) = write(&self.data_dir.join(FILE), HEADER, &base)?;
+        *guard = Some(Written {
             resources: resources.clone(),
             bytes,
-            changes: Changes::begin(&self.data_dir, sum)?,
+            journal: Journal::create(&self.data_dir, sum)?,
         });
         Ok(())
     }
 
     /// Puts the changes into the whole file as well, which is all that an older version reads.
-    pub(crate) fn fold(&self) -> std::io::Result<()> {
-        let mut known = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn compact(&self) -> std::io::Result<()> {
+        let mut guard = self.written.lock().unwrap_or_else(PoisonError::into_inner);
         let path = self.data_dir.join(FILE);
         // One that cannot be read was told of at the start.
-        let Ok(Some((whole, sum))) = read::<LastKnownGood>(path.clone(), HEADER) else {
+        let Ok(Some((base, sum))) = read::<LastKnownGood>(path.clone(), HEADER) else {
             return Ok(());
         };
-        let newest = changes::replay(&self.data_dir, sum, whole.clone());
-        if newest != whole {
-            *known = None;
+        let newest = changes::replay(&self.data_dir, sum, base.clone());
+        if newest != base {
+            *guard = None;
             write(&path, HEADER, &newest)?;
         }
         Ok(())
@@ -173,12 +173,12 @@ pub(crate) fn save<T: Serialize>(path: &Path, header: &str, content: &T) -> std:
 fn read<T: DeserializeOwned>(path: PathBuf, header: &str) -> Result<Option<(T, u32)>, LoadError> {
     let bytes = match std::fs::read(&path) {
         Ok(bytes) => bytes,
-        Err(fault) if fault.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(LoadError::Read { path, source }),
     };
     match decode(&bytes, header) {
         Ok(found) => Ok(Some(found)),
-        Err(fault) => Err(LoadError::Damaged { path, fault }),
+        Err(error) => Err(LoadError::Corrupt { path, error }),
     }
 }
 
@@ -196,19 +196,19 @@ pub(crate) fn framed(header: &str, body: &[u8]) -> (Vec<u8>, u32) {
     ([header.as_bytes(), body].concat(), sum)
 }
 
-fn decode<T: DeserializeOwned>(bytes: &[u8], first_words: &str) -> Result<(T, u32), String> {
+fn decode<T: DeserializeOwned>(bytes: &[u8], prefix: &str) -> Result<(T, u32), String> {
     let end = bytes
         .iter()
         .position(|&byte| byte == b'\n')
         .ok_or("it has no header line")?;
     let (header, body) = (&bytes[..end], &bytes[end + 1..]);
-    let told = header
-        .strip_prefix(first_words.as_bytes())
+    let stored = header
+        .strip_prefix(prefix.as_bytes())
         .ok_or("its format is unknown")?;
     let sum = crc32fast::hash(body);
-    if told != format!("{sum:08x}").as_bytes() {
+    if stored != format!("{sum:08x}").as_bytes() {
         return Err("its checksum does not match".to_owned());
     }
-    let content = serde_json::from_slice(body).map_err(|fault| fault.to_string())?;
+    let content = serde_json::from_slice(body).map_err(|error| error.to_string())?;
     Ok((content, sum))
 }

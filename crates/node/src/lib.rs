@@ -23,5 +23,5 @@ pub use options::addresses::{AddressFlags, Addresses, PortAddresses, PortFlags};
 pub use options::{NodeOptions, OptionsError, SnapshotSchedule, TlsFiles};
 pub use runtime::{RunError, run};
 pub use secrets::data_keys::{DataKeyError, DataKeyFile};
-pub use secrets::seal::{check_secret, doubt_secret};
+pub use secrets::seal::{secret_warning, validate_secret};
 pub use store_server::{HistoryLimits, Limits, PasswordError, hash_password};

@@ -10,9 +10,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use model::{HostPort, NodeName};
-use store_raft::{COMPARE_EVERY, Timings};
+use store_raft::{CORRUPTION_CHECK_INTERVAL, Timings};
 use store_server::{LEASE_TTL_MIN, Limits, QUOTA_BYTES, REQUEST_BYTES, TXN_OPS};
-use tls::{Files, Named};
+use tls::PemSource;
 
 use crate::options::addresses::Addresses;
 
@@ -20,7 +20,7 @@ use crate::options::addresses::Addresses;
 /// wait for.
 const DRAIN_TIME: Duration = Duration::from_secs(8);
 /// The largest founding set: more voters cost every write and gain nothing.
-const EXPECT_MAX: usize = 9;
+const BOOTSTRAP_EXPECT_MAX: usize = 9;
 /// As many threads of the control runtime as serve the store of a large mesh; a task that another thread
 /// is woken for costs more than one that waits its turn, so there are few.
 const CONTROL_THREADS_DEFAULT_MAX: usize = 4;
@@ -61,13 +61,13 @@ pub struct NodeOptions {
     /// Whom to ask for the names of endpoints; none: whom the system asks.
     pub dns_servers: Vec<SocketAddr>,
     /// How often the members compare their states while this one leads; `None`: never.
-    pub compare_every: Option<Duration>,
+    pub corruption_check_interval: Option<Duration>,
     /// How long it serves on when it stops, while it says at `/ready` that it is not: for load balancers to notice.
     pub drain_delay: Duration,
     /// How long requests under way get then.
     pub drain_time: Duration,
     /// Bytes of each file of the log, 4 KiB to 1 GiB. A small one makes snapshots and purges frequent.
-    pub log_file_bytes: Option<u64>,
+    pub wal_segment_bytes: Option<u64>,
     /// Raft's heartbeat interval and election timeout.
     pub timings: Timings,
     /// The store's limits.
@@ -88,7 +88,7 @@ pub struct SnapshotSchedule {
     /// The folder; made if it is missing.
     pub dir: PathBuf,
     /// The time between two.
-    pub every: Duration,
+    pub interval: Duration,
     /// How many of this node's are kept: the newest.
     pub keep: usize,
 }
@@ -132,13 +132,13 @@ const ADMIN_TLS: TlsFlags = TlsFlags {
 
 impl TlsFiles {
     /// Whether any of them is given.
-    pub(crate) fn are_given(&self) -> bool {
+    pub(crate) fn is_configured(&self) -> bool {
         self.cert.is_some() || self.key.is_some() || self.trusted_ca.is_some()
     }
 
-    fn check(&self, flags: TlsFlags) -> Result<(), OptionsError> {
+    fn validate(&self, flags: TlsFlags) -> Result<(), OptionsError> {
         let missing = match (&self.cert, &self.key) {
-            (None, _) if self.are_given() => Some(flags.cert),
+            (None, _) if self.is_configured() => Some(flags.cert),
             (Some(_), None) => Some(flags.key),
             _ => None,
         };
@@ -148,19 +148,19 @@ impl TlsFiles {
             self.trusted_ca.as_ref().map(|_| flags.trusted_ca),
         ];
         match (missing, given.into_iter().flatten().next()) {
-            (Some(missing), Some(given)) => Err(OptionsError::HalfTls { given, missing }),
+            (Some(missing), Some(given)) => Err(OptionsError::IncompleteTls { given, missing }),
             _ => Ok(()),
         }
     }
 
-    fn files(&self, flags: TlsFlags) -> Option<Files> {
+    fn files(&self, flags: TlsFlags) -> Option<tls::TlsFiles> {
         let named = |setting, path: &Option<PathBuf>| {
             let path = path.as_ref()?;
-            Some(Named::new(setting, path))
+            Some(PemSource::new(setting, path))
         };
-        let own = named(flags.cert, &self.cert).zip(named(flags.key, &self.key));
-        own.map(|own| Files {
-            own: Some(own),
+        let identity = named(flags.cert, &self.cert).zip(named(flags.key, &self.key));
+        identity.map(|identity| tls::TlsFiles {
+            identity: Some(identity),
             trusted_ca: named(flags.trusted_ca, &self.trusted_ca),
         })
     }
@@ -191,7 +191,7 @@ pub enum OptionsError {
         "--{flag} {address} is not on loopback and speaks plain text; {remedy}use a loopback \
          address, or give --insecure if the network is trusted"
     )]
-    Plain {
+    Plaintext {
         /// The flag.
         flag: &'static str,
         /// Its value.
@@ -201,7 +201,7 @@ pub enum OptionsError {
     },
     /// A certificate without its key, or the like.
     #[error("{given} needs {missing}, too; give both, or none")]
-    HalfTls {
+    IncompleteTls {
         /// The setting that is given.
         given: &'static str,
         /// The one that is missing.
@@ -214,8 +214,8 @@ pub enum OptionsError {
     )]
     NoGossipKey(HostPort),
     /// No or too many founding nodes.
-    #[error("--bootstrap-expect {0}: give 1 to {EXPECT_MAX}; 3 or 5 are usual")]
-    Expect(usize),
+    #[error("--bootstrap-expect {0}: give 1 to {BOOTSTRAP_EXPECT_MAX}; 3 or 5 are usual")]
+    BootstrapExpect(usize),
     /// Several founding nodes cannot find each other.
     #[error(
         "--bootstrap-expect {0} needs --join: the gossip address of at least one of the other \
@@ -249,13 +249,13 @@ pub enum OptionsError {
     LeaseTtl(i64),
     /// Snapshots without end, or none at all.
     #[error("--snapshot-every must be at least 1s, and --snapshot-keep at least 1")]
-    Schedule,
+    SnapshotSchedule,
     /// Snapshots that would be lost together with what they are of.
     #[error(
         "--snapshot-dir {0} is within the data directory, and would be lost together with it; give a \
          folder elsewhere, best on another disk"
     )]
-    SnapshotsInside(PathBuf),
+    SnapshotDirInDataDir(PathBuf),
     /// A store without room.
     #[error("--quota {0}B: give at least {least}MiB, or 0B for the default", least = QUOTA_BYTES.start() >> 20)]
     Quota(u64),
@@ -279,10 +279,10 @@ impl NodeOptions {
             control_threads: (cores() / 2).clamp(1, CONTROL_THREADS_DEFAULT_MAX),
             proxy_ip: Ipv4Addr::UNSPECIFIED.into(),
             dns_servers: Vec::new(),
-            compare_every: Some(COMPARE_EVERY),
+            corruption_check_interval: Some(CORRUPTION_CHECK_INTERVAL),
             drain_delay: Duration::ZERO,
             drain_time: DRAIN_TIME,
-            log_file_bytes: None,
+            wal_segment_bytes: None,
             timings: Timings::default(),
             limits: Limits::default(),
             client_tls: TlsFiles::default(),
@@ -293,7 +293,7 @@ impl NodeOptions {
     }
 
     /// Checks the rules that hold among the settings.
-    pub fn check(&self) -> Result<(), OptionsError> {
+    pub fn validate(&self) -> Result<(), OptionsError> {
         for (port, addresses) in self.addresses.by_name() {
             if addresses.advertise.host().is_wildcard() {
                 let address = addresses.advertise.clone();
@@ -304,24 +304,24 @@ impl NodeOptions {
             return Err(OptionsError::SeveralGossipAddresses);
         }
         if !self.insecure {
-            self.check_plain()?;
+            self.validate_plaintext()?;
             if let (Some(address), None) = (self.addresses.gossip.exposed(), &self.gossip_key_file)
             {
                 return Err(OptionsError::NoGossipKey(address.clone()));
             }
         }
-        self.admin_tls.check(ADMIN_TLS)?;
-        self.client_tls.check(CLIENT_TLS)?;
-        self.peer_tls.check(PEER_TLS)?;
+        self.admin_tls.validate(ADMIN_TLS)?;
+        self.client_tls.validate(CLIENT_TLS)?;
+        self.peer_tls.validate(PEER_TLS)?;
         if self.peer_tls.cert.is_some() && self.peer_tls.trusted_ca.is_none() {
             // Between nodes both sides are checked.
-            return Err(OptionsError::HalfTls {
+            return Err(OptionsError::IncompleteTls {
                 given: PEER_TLS.cert,
                 missing: PEER_TLS.trusted_ca,
             });
         }
-        if !(1..=EXPECT_MAX).contains(&self.bootstrap_expect) {
-            return Err(OptionsError::Expect(self.bootstrap_expect));
+        if !(1..=BOOTSTRAP_EXPECT_MAX).contains(&self.bootstrap_expect) {
+            return Err(OptionsError::BootstrapExpect(self.bootstrap_expect));
         }
         if self.bootstrap_expect > 1 && self.join.is_empty() {
             return Err(OptionsError::ExpectWithoutJoin(self.bootstrap_expect));
@@ -333,28 +333,28 @@ impl NodeOptions {
             return Err(OptionsError::ControlThreads(self.control_threads));
         }
         if let Some(schedule) = &self.snapshots {
-            if schedule.every < Duration::from_secs(1) || schedule.keep == 0 {
-                return Err(OptionsError::Schedule);
+            if schedule.interval < Duration::from_secs(1) || schedule.keep == 0 {
+                return Err(OptionsError::SnapshotSchedule);
             }
             if schedule.dir.starts_with(&self.data_dir) {
-                return Err(OptionsError::SnapshotsInside(schedule.dir.clone()));
+                return Err(OptionsError::SnapshotDirInDataDir(schedule.dir.clone()));
             }
         }
-        self.check_limits()
+        self.validate_limits()
     }
 
     /// The files of the client port, if it speaks TLS.
-    pub(crate) fn client_files(&self) -> Option<Files> {
+    pub(crate) fn client_files(&self) -> Option<tls::TlsFiles> {
         self.client_tls.files(CLIENT_TLS)
     }
 
     /// The files of the peer port, if it speaks TLS.
-    pub(crate) fn peer_files(&self) -> Option<Files> {
+    pub(crate) fn peer_files(&self) -> Option<tls::TlsFiles> {
         self.peer_tls.files(PEER_TLS)
     }
 
     /// The files of the admin port, if it speaks TLS.
-    pub(crate) fn admin_files(&self) -> Option<Files> {
+    pub(crate) fn admin_files(&self) -> Option<tls::TlsFiles> {
         self.admin_tls.files(ADMIN_TLS)
     }
 
@@ -363,26 +363,26 @@ impl NodeOptions {
         self.insecure || self.admin_tls.trusted_ca.is_some()
     }
 
-    fn check_plain(&self) -> Result<(), OptionsError> {
-        let remedy = "give --client-cert-file and --client-key-file, ";
-        let of_peer = "give --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, ";
+    fn validate_plaintext(&self) -> Result<(), OptionsError> {
+        let client_remedy = "give --client-cert-file and --client-key-file, ";
+        let peer_remedy = "give --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, ";
         let plain = [
             (
                 "client-addr",
                 &self.addresses.client,
-                remedy,
-                self.client_tls.are_given(),
+                client_remedy,
+                self.client_tls.is_configured(),
             ),
             (
                 "peer-addr",
                 &self.addresses.peer,
-                of_peer,
-                self.peer_tls.are_given(),
+                peer_remedy,
+                self.peer_tls.is_configured(),
             ),
         ];
         for (flag, port, remedy, is_tls) in plain {
             if let Some(address) = port.exposed().filter(|_| !is_tls) {
-                return Err(OptionsError::Plain {
+                return Err(OptionsError::Plaintext {
                     flag,
                     address: address.clone(),
                     remedy,
@@ -392,7 +392,7 @@ impl NodeOptions {
         Ok(())
     }
 
-    fn check_limits(&self) -> Result<(), OptionsError> {
+    fn validate_limits(&self) -> Result<(), OptionsError> {
         let limits = &self.limits;
         if !REQUEST_BYTES.contains(&limits.request_bytes) {
             return Err(OptionsError::RequestBytes(limits.request_bytes));
@@ -406,7 +406,7 @@ impl NodeOptions {
         if !QUOTA_BYTES.contains(&limits.quota_bytes) {
             return Err(OptionsError::Quota(limits.quota_bytes));
         }
-        if limits.watch_progress_every < WATCH_PROGRESS_MIN {
+        if limits.watch_progress_interval < WATCH_PROGRESS_MIN {
             return Err(OptionsError::WatchProgress);
         }
         Ok(())

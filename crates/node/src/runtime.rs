@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use lifecycle::{Executor, Shutdown, ShutdownTrigger, Tasks, supervisor, terminate_signal};
-use mesh_gossip::{GOSSIP_INTERVAL, GossipConfig, KeyError, KeyRing, Mesh, WrongKey};
+use mesh_gossip::{GOSSIP_INTERVAL, Gossip, GossipConfig, KeyError, KeyRing, WrongKeyError};
 use mesh_health::HealthView;
 use proxy_server::ProxyServer;
-use proxy_server::probe::Prober;
+use proxy_server::probe::HealthChecker;
 use store_disk::DataDir;
 use store_raft::{Role, Store, StoreConfig};
 use store_server::StoreServer;
@@ -21,16 +21,16 @@ use telemetry::Registry;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-use crate::api::ports::{self, Ports, Serving};
-use crate::backup::Tally;
-use crate::config::cache::Committed;
+use crate::api::ports::{self, Ports, Servers};
+use crate::backup::BackupStats;
+use crate::config::cache::ConfigCache;
 use crate::config::reconcile;
-use crate::last_known_good::DiskCopy;
+use crate::last_known_good::ConfigWriter;
 use crate::membership::{generation, known_peers, rejoin};
 use crate::net::certificates::Certificates;
 use crate::net::sockets::{AddressError, Sockets};
 use crate::options::NodeOptions;
-use crate::runtime::data_plane::Traffic;
+use crate::runtime::data_plane::DataPlane;
 use crate::runtime::parts::{GossipLiveness, Parts, first_facts};
 use crate::secrets::data_keys;
 use crate::state::store::StoreState;
@@ -67,19 +67,19 @@ pub enum RunError {
     DataDir(#[from] store_disk::OpenError),
     /// What it holds cannot be exchanged.
     #[error("{0}")]
-    Exchange(#[from] store_disk::FreshError),
+    DataDirReplacement(#[from] store_disk::StagingError),
     /// The gossip key cannot be used.
     #[error("{0}")]
     GossipKey(#[from] KeyError),
     /// A certificate, its key or a CA cannot be used.
     #[error("{0}")]
-    Tls(#[from] tls::Fault),
+    Tls(#[from] tls::LoadError),
     /// Gossip cannot start.
     #[error("{0}")]
     Gossip(#[from] mesh_gossip::StartError),
     /// This node would join with a key that the mesh does not know.
     #[error("{0}")]
-    WrongKey(WrongKey),
+    WrongKey(WrongKeyError),
     /// An address cannot be bound.
     #[error("{0}")]
     Address(#[from] AddressError),
@@ -128,7 +128,7 @@ struct Assembled {
     parts: Arc<Parts>,
     sockets: Sockets,
     registry: Registry,
-    prober: Prober,
+    prober: HealthChecker,
 }
 
 fn open_data_dir(options: &NodeOptions) -> Result<DataDir, RunError> {
@@ -147,7 +147,7 @@ async fn assemble(options: NodeOptions, earlier: Option<Earlier>) -> Result<Asse
     let applied_before = earlier.as_ref().map(|it| it.applied);
     let traffic = match earlier {
         Some(earlier) => earlier.traffic,
-        None => Traffic::start(&options, gossip_keys(&options)?).await?,
+        None => DataPlane::start(&options, gossip_keys(&options)?).await?,
     };
     traffic.proxy.metrics().register(&mut registry);
     let started = SystemTime::now();
@@ -162,13 +162,13 @@ async fn assemble(options: NodeOptions, earlier: Option<Earlier>) -> Result<Asse
         seeds: [options.join.clone(), known_peers].concat(),
         keys: traffic.gossip_keys.clone(),
         interval: GOSSIP_INTERVAL,
-        facts,
+        metadata: facts,
     };
     let mesh_executor = Executor::start("mesh")?;
-    let mesh = Arc::new(mesh_executor.host(|| Mesh::start(gossip))?);
+    let mesh = Arc::new(mesh_executor.enter(|| Gossip::start(gossip))?);
     mesh.counters().register(&mut registry);
     certificates.register(&mut registry);
-    let prober = Prober::with_keys(Arc::new(traffic.data_keys.clone()));
+    let prober = HealthChecker::with_keys(Arc::new(traffic.data_keys.clone()));
     prober.register(&mut registry);
     let parts = Arc::new(Parts {
         node_id: data.identity().node_id,
@@ -183,15 +183,15 @@ async fn assemble(options: NodeOptions, earlier: Option<Earlier>) -> Result<Asse
         store: watch::Sender::new(StoreState::Opening),
         mesh,
         proxy: traffic.proxy,
-        committed: Committed::known(traffic.in_force.compiled.checked()),
-        in_force: watch::channel(traffic.in_force).0,
-        disk_copy: DiskCopy::new(options.data_dir.clone()),
+        committed: ConfigCache::starting_from(traffic.active.compiled.checked()),
+        active: watch::channel(traffic.active).0,
+        disk_copy: ConfigWriter::new(options.data_dir.clone()),
         registrations: traffic.registrations,
         names: traffic.names,
         health: watch::channel(Arc::new(HealthView::default())).0,
         standing: watch::channel(None).0,
         board: crate::status::board::StatusBoard::default(),
-        snapshots: Tally::default(),
+        snapshots: BackupStats::default(),
         tasks: Tasks::default(),
         mesh_executor,
         health_executor: Executor::start_low_priority("health")?,
@@ -247,7 +247,7 @@ async fn live(
         if is_last {
             drain(&parts.proxy, parts.options.drain_time).await;
         }
-        parts.tasks.expect_ends();
+        parts.tasks.expect_exits();
         end_ports(&parts, &stop, serving, led).await;
     });
     parts.tasks.stop();
@@ -287,7 +287,7 @@ async fn end_when_asked_again() {
 fn told_to_stop(parts: &Parts, signal: std::io::Result<&'static str>) -> Result<End, RunError> {
     tracing::info!(signal = signal?, "stopping");
     match &*parts.store.borrow() {
-        StoreState::Failed(fault) => Err(RunError::NoStore(Arc::clone(fault))),
+        StoreState::Failed(error) => Err(RunError::NoStore(Arc::clone(error))),
         StoreState::Opening | StoreState::Open(_) => Ok(End::Stopped),
     }
 }
@@ -300,13 +300,13 @@ async fn keep_store(
     shutdown: &Shutdown,
 ) -> Result<End, RunError> {
     let mut config = StoreConfig::new(parts.data.clone());
-    if let Some(bytes) = parts.options.log_file_bytes {
-        config = config.with_log_files_of(bytes);
+    if let Some(bytes) = parts.options.wal_segment_bytes {
+        config = config.with_segment_bytes(bytes);
     }
     config.peer_tls = parts.certificates.dialer();
     config.timings = parts.options.timings;
-    config.compare_every = parts.options.compare_every;
-    let begun = Instant::now();
+    config.corruption_check_interval = parts.options.corruption_check_interval;
+    let start = Instant::now();
     match Store::start(config.clone()).await {
         Ok(store) => {
             parts.store.send_replace(StoreState::Open(store.clone()));
@@ -324,28 +324,28 @@ async fn keep_store(
                 "node started"
             );
             tokio::select! {
-                () = store.ran_out_of_room() => {}
+                () = store.stopped_by_full_disk() => {}
                 () = serve_clients(parts, ports, &store, &server) => {}
             }
-            if parts.applied_before.is_some() && begun.elapsed() < SOON {
+            if parts.applied_before.is_some() && start.elapsed() < SOON {
                 tokio::time::sleep(FULL_AGAIN).await;
             }
         }
-        Err(fault) => {
-            let returns = fault.is_loss() && rejoin::has_others(parts);
+        Err(error) => {
+            let returns = error.is_data_loss() && rejoin::has_peers(parts);
             if !returns && !parts.has_config() {
-                return Err(fault.into());
+                return Err(error.into());
             }
-            tracing::error!(%fault, "the store cannot be opened; traffic goes on");
-            let text = fault.to_string();
+            tracing::error!(fault = %error, "the store cannot be opened; traffic goes on");
+            let text = error.to_string();
             parts
                 .store
                 .send_replace(StoreState::Failed(text.as_str().into()));
             if returns {
-                rejoin::can_begin_anew(parts, &text).await;
+                rejoin::wait_until_possible(parts, &text).await;
                 return Ok(End::Anew);
             }
-            if !fault.is_full_disk() && config.has_room().await {
+            if !error.is_full_disk() && config.has_disk_space().await {
                 // Something else is wrong, and stays so.
                 return std::future::pending().await;
             }
@@ -354,7 +354,7 @@ async fn keep_store(
     tracing::error!(
         "the disk is full, and this node's store waits until there is room; traffic goes on"
     );
-    config.room_made().await;
+    config.wait_for_disk_space().await;
     tracing::info!("the disk has room again");
     let applied = parts.store().map(|store| store.applied());
     Ok(End::Again {
@@ -397,11 +397,11 @@ fn serve_store(parts: &Arc<Parts>, store: &Store, shutdown: &Shutdown) -> StoreS
     tasks.spawn("watch hub", server.watch_task());
     tasks.spawn("autopilot", server.autopilot_task());
     tasks.spawn("lease clock", server.lease_task());
-    let renewing = data_keys::renew(Arc::clone(parts), server.clone());
+    let renewing = data_keys::complete_rotations(Arc::clone(parts), server.clone());
     tasks.spawn("rotation of data keys", renewing);
     let ended = store.clone();
     tasks.spawn("watch over the store", async move {
-        watched.tasks.record(ended.ended().await);
+        watched.tasks.record(ended.task_failed().await);
         std::future::pending().await
     });
     server
@@ -416,7 +416,7 @@ fn gossip_keys(options: &NodeOptions) -> Result<KeyRing, KeyError> {
 }
 
 /// A wrong key stops a node that never was in a mesh; one that was may be right against its seeds.
-async fn wrong_key(parts: &Parts) -> WrongKey {
+async fn wrong_key(parts: &Parts) -> WrongKeyError {
     let wrong = parts.mesh.wrong_key().await;
     if parts.data.mesh().is_none() {
         return wrong;
@@ -446,10 +446,10 @@ async fn hand_over(parts: &Parts) -> bool {
 
 /// Clients first: what they wait for may need the others, be it to hear who leads now, or that an
 /// entry of before is committed. So this node follows until no client waits for it any more.
-async fn end_ports(parts: &Parts, stop: &ShutdownTrigger, mut serving: Serving, led: bool) {
+async fn end_ports(parts: &Parts, stop: &ShutdownTrigger, mut serving: Servers, led: bool) {
     stop.request();
     let writes_end = parts.options.limits.request_deadline;
-    serving.clients_ended(writes_end).await;
+    serving.wait_for_clients(writes_end).await;
     if let Some(store) = parts.store() {
         if led {
             // Other nodes still send a leader what their clients write.
@@ -460,9 +460,9 @@ async fn end_ports(parts: &Parts, stop: &ShutdownTrigger, mut serving: Serving, 
                 tracing::warn!("no other node leads yet");
             }
         }
-        store.hang_up();
+        store.close_streams();
     }
-    serving.end_peers().await;
+    serving.close_peers().await;
 }
 
 /// Traffic drains.

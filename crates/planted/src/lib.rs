@@ -76,10 +76,10 @@ pub const fn is(_: Bug) -> bool {
 pub fn is(bug: Bug) -> bool {
     use std::sync::LazyLock;
 
-    static CHOSEN: LazyLock<Option<Bug>> = LazyLock::new(|| {
+    static SELECTED: LazyLock<Option<Bug>> = LazyLock::new(|| {
         let name = std::env::var(VARIABLE).ok()?;
         let found = Bug::ALL.into_iter().find(|bug| bug.name() == name);
         Some(found.unwrap_or_else(|| panic!("{VARIABLE}={name}: there is no such bug")))
     });
-    *CHOSEN == Some(bug)
+    *SELECTED == Some(bug)
 }

@@ -8,11 +8,11 @@ use proxy_config::compiled::{Balance, Cluster, SlowStart};
 use rand::{Rng, RngExt};
 
 use crate::Eligible;
-use crate::consistent_hash::Table;
-use crate::edf::{ORDINARY, Schedule};
+use crate::consistent_hash::HashTable;
+use crate::edf::{EdfScheduler, ONE_STEP};
 use crate::eligible::Level;
 use crate::hosts::{Host, Hosts};
-use crate::slow_start::{WHOLE, factor};
+use crate::slow_start::{FULL_WEIGHT, factor};
 
 /// Chooses endpoints of one cluster.
 #[derive(Debug)]
@@ -20,10 +20,10 @@ pub struct Balancer {
     balance: Balance,
     slow_start: Option<SlowStart>,
     /// Of its fair share of the requests in flight, an endpoint takes no more than so many percent.
-    bound: Option<u32>,
+    hash_balance_factor: Option<u32>,
     seed: u64,
     /// By the number of the level.
-    schedules: Vec<Schedule>,
+    schedules: Vec<EdfScheduler>,
 }
 
 /// What is known of endpoints right now, by their places in the cluster. A function from the place
@@ -56,7 +56,7 @@ impl<F: Fn(usize) -> u32> Load for F {
 
 /// What a request asks of the choice.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Ask<'a> {
+pub struct PickContext<'a> {
     /// The hash of what the request is known by, for balancers that hash.
     pub key: Option<u64>,
     /// Where earlier tries of it went: chosen only if nothing else is left.
@@ -70,7 +70,7 @@ impl Balancer {
         Self {
             balance: cluster.balance,
             slow_start: cluster.slow_start,
-            bound: cluster.hash_balance_factor,
+            hash_balance_factor: cluster.hash_balance_factor,
             seed,
             schedules: Vec::new(),
         }
@@ -99,44 +99,44 @@ impl Balancer {
         eligible: &Eligible,
         load: &impl Load,
         rng: &mut (impl Rng + ?Sized),
-        ask: Ask<'_>,
+        context: PickContext<'_>,
     ) -> Option<usize> {
-        let key = ask.key.filter(|_| self.balance.is_hashing());
-        let (number, level) = eligible.level(key, ask.avoid, rng)?;
-        let turns = match self.balance {
+        let key = context.key.filter(|_| self.balance.is_hashing());
+        let (number, level) = eligible.level(key, context.avoid, rng)?;
+        let uses_scheduler = match self.balance {
             Balance::RoundRobin => true,
             Balance::LeastRequest => !level.hosts.is_uniform() || self.is_ramping(load),
             _ => false,
         };
-        if turns {
-            return self.take_turn((number, level), load, ask.avoid);
+        if uses_scheduler {
+            return self.pick_scheduled((number, level), load, context.avoid);
         }
         if let Some(table) = &level.table {
             let key = key.unwrap_or_else(|| rng.random());
             let bound = self
-                .bound
-                .map(|percent| Bound::new(percent, &level.hosts, load));
+                .hash_balance_factor
+                .map(|percent| LoadBound::new(percent, &level.hosts, load));
             let is_full = |index| {
                 bound
                     .as_ref()
                     .is_some_and(|bound| bound.is_reached(index, load))
             };
-            return look_up(table, &level.hosts, (key, ask.avoid), is_full);
+            return look_up(table, &level.hosts, (key, context.avoid), is_full);
         }
         let rest;
-        let hosts = if ask.avoid.is_empty() {
+        let hosts = if context.avoid.is_empty() {
             &level.hosts
         } else {
-            rest = level.hosts.without(ask.avoid);
+            rest = level.hosts.without(context.avoid);
             &rest
         };
         match self.balance {
-            Balance::LeastRequest => lesser(hosts, rng, |host| load.active(host.index)),
+            Balance::LeastRequest => best_of_two(hosts, rng, |host| load.active(host.index)),
             Balance::PeakEwma => {
                 let mean = hosts.mean_weight();
-                lesser(hosts, rng, |host| cost(load, host, mean))
+                best_of_two(hosts, rng, |host| cost(load, host, mean))
             }
-            _ => hosts.draw(rng).map(|host| host.index),
+            _ => hosts.pick_random(rng).map(|host| host.index),
         }
     }
 
@@ -145,7 +145,7 @@ impl Balancer {
         window.is_some_and(|window| load.youngest() < window)
     }
 
-    fn take_turn(
+    fn pick_scheduled(
         &mut self,
         (number, level): (usize, &Level),
         load: &impl Load,
@@ -155,17 +155,17 @@ impl Balancer {
         let by_load = self.balance == Balance::LeastRequest;
         let wait = |index: usize| {
             let busy = if by_load { load.active(index) } else { 0 };
-            let steps = (u64::from(busy) + 1) * ORDINARY;
+            let steps = (u64::from(busy) + 1) * ONE_STEP;
             match &ramping {
                 Some(slow_start) => {
                     let factor = u64::from(factor(slow_start, load.age(index)));
-                    steps * u64::from(WHOLE) / factor
+                    steps * u64::from(FULL_WEIGHT) / factor
                 }
                 None => steps,
             }
         };
         while self.schedules.len() <= number {
-            self.schedules.push(Schedule::new(self.seed));
+            self.schedules.push(EdfScheduler::new(self.seed));
         }
         self.schedules[number].next(level.hosts.list(), wait, avoid)
     }
@@ -178,12 +178,12 @@ fn cost(load: &impl Load, host: Host, mean_weight: f64) -> f64 {
 }
 
 /// Of two at random, the one that costs less.
-fn lesser<C: PartialOrd>(
+fn best_of_two<C: PartialOrd>(
     hosts: &Hosts,
     rng: &mut (impl Rng + ?Sized),
     cost: impl Fn(Host) -> C,
 ) -> Option<usize> {
-    let (first, second) = hosts.draw_two(rng)?;
+    let (first, second) = hosts.pick_two(rng)?;
     Some(if cost(second) < cost(first) {
         second.index
     } else {
@@ -192,18 +192,18 @@ fn lesser<C: PartialOrd>(
 }
 
 /// What an endpoint may be busy with at most, for its weight.
-struct Bound<'a> {
+struct LoadBound<'a> {
     /// For all together: somewhat more than there is in flight.
-    places: u64,
+    capacity: u64,
     hosts: &'a Hosts,
 }
 
-impl<'a> Bound<'a> {
+impl<'a> LoadBound<'a> {
     fn new(percent: u32, hosts: &'a Hosts, load: &impl Load) -> Self {
         let busy = |host: &Host| u64::from(load.active(host.index));
         let total: u64 = hosts.list().iter().map(busy).sum();
         Self {
-            places: ((total + 1) * u64::from(percent)).div_ceil(100),
+            capacity: ((total + 1) * u64::from(percent)).div_ceil(100),
             hosts,
         }
     }
@@ -211,7 +211,7 @@ impl<'a> Bound<'a> {
     fn is_reached(&self, index: usize, load: &impl Load) -> bool {
         let share = |weight: u32| {
             let total = u128::from(self.hosts.total_weight().max(1));
-            (u128::from(self.places) * u128::from(weight)).div_ceil(total)
+            (u128::from(self.capacity) * u128::from(weight)).div_ceil(total)
         };
         let weight = self.hosts.weight(index);
         weight.is_some_and(|weight| u128::from(load.active(index)) >= share(weight).max(1))
@@ -219,16 +219,16 @@ impl<'a> Bound<'a> {
 }
 
 fn look_up(
-    table: &Table,
+    table: &HashTable,
     hosts: &Hosts,
     (key, avoid): (u64, &[usize]),
     is_full: impl Fn(usize) -> bool,
 ) -> Option<usize> {
-    let is_choice = avoid.is_empty() || !hosts.has_other_than(avoid);
-    let passes = |owner: u32| is_choice || !avoid.contains(&(owner as usize));
+    let ignores_avoid = avoid.is_empty() || !hosts.has_other_than(avoid);
+    let accepts = |owner: u32| ignores_avoid || !avoid.contains(&(owner as usize));
     let owner = table
-        .find(key, |owner| passes(owner) && !is_full(owner as usize))
+        .find(key, |owner| accepts(owner) && !is_full(owner as usize))
         // Rather too much for one than nothing at all.
-        .or_else(|| table.find(key, passes));
+        .or_else(|| table.find(key, accepts));
     owner.map(|owner| owner as usize)
 }

@@ -14,7 +14,7 @@ use crate::hash::hash;
 const MAGLEV_SLOTS: usize = 65_537;
 /// So that the lightest endpoint has a whole number of points, a ring grows beyond its smallest size
 /// up to this.
-const RING_GROWS_TO: u64 = 65_536;
+const RING_SIZE_LIMIT: u64 = 65_536;
 
 /// An endpoint of a cluster, as tables see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(crate) struct Entry {
 
 /// A filled table. Its answers are places among the cluster's endpoints.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Table {
+pub(crate) enum HashTable {
     /// The points in ascending order, and whose they are.
     Ring {
         points: Box<[u64]>,
@@ -41,30 +41,30 @@ pub(crate) enum Table {
     Maglev { owners: Box<[u32]> },
 }
 
-impl Table {
+impl HashTable {
     /// Consistent hashing as in libketama (Jones, 2007): an endpoint owns points in proportion to
     /// its weight, and a key belongs to the owner of the next point. Names of points and least
     /// number of them are those of Envoy's `RingHashLoadBalancer`. Unlike there, the points of an
     /// endpoint do not depend on who else is eligible, and the number for the lightest one is a
     /// power of two: so no keys move between those that stay, but where an endpoint more or less
     /// doubles or halves that number.
-    pub(crate) fn ring(entries: &[Entry], smallest: u32) -> Self {
+    pub(crate) fn ring(entries: &[Entry], minimum_size: u32) -> Self {
         let total: u64 = entries.iter().map(|entry| u64::from(entry.weight)).sum();
         let lightest = entries.iter().map(|entry| u64::from(entry.weight)).min();
         let lightest = lightest.unwrap_or(1);
-        let smallest = u64::from(smallest);
-        let largest = (2 * smallest).max(RING_GROWS_TO);
-        let base = (smallest * lightest)
+        let minimum_size = u64::from(minimum_size);
+        let maximum_size = (2 * minimum_size).max(RING_SIZE_LIMIT);
+        let base = (minimum_size * lightest)
             .div_ceil(total.max(1))
             .max(1)
             .next_power_of_two();
-        let fits = u128::from(base) * u128::from(total) <= u128::from(largest * lightest);
+        let fits = u128::from(base) * u128::from(total) <= u128::from(maximum_size * lightest);
         let count = |entry: &Entry| {
             let weight = u128::from(entry.weight);
             let points = if fits {
                 (weight * u128::from(base) + u128::from(lightest) / 2) / u128::from(lightest)
             } else {
-                weight * u128::from(largest) / u128::from(total)
+                weight * u128::from(maximum_size) / u128::from(total)
             };
             points.max(1)
         };
@@ -93,15 +93,15 @@ impl Table {
         let mut sorted = entries.to_vec();
         sorted.sort_unstable_by_key(|entry| entry.address);
         let mut slots: Vec<Option<u32>> = vec![None; MAGLEV_SLOTS];
-        claim(&mut slots, &sorted);
+        populate(&mut slots, &sorted);
         if sorted.iter().any(|entry| !entry.eligible) {
-            let away = sorted.iter().filter(|entry| !entry.eligible);
-            let away: HashSet<u32> = away.map(|entry| entry.index).collect();
+            let ineligible = sorted.iter().filter(|entry| !entry.eligible);
+            let ineligible: HashSet<u32> = ineligible.map(|entry| entry.index).collect();
             for slot in &mut slots {
-                *slot = slot.filter(|owner| !away.contains(owner));
+                *slot = slot.filter(|owner| !ineligible.contains(owner));
             }
             sorted.retain(|entry| entry.eligible);
-            claim(&mut slots, &sorted);
+            populate(&mut slots, &sorted);
         }
         Self::Maglev {
             owners: slots.into_iter().flatten().collect(),
@@ -111,7 +111,7 @@ impl Table {
     /// The endpoint that a key of this hash belongs to: a binary search on a ring, an index in
     /// Maglev. If `passes` refuses it, the owner of the next point or slot that it takes, so that
     /// the keys of one spread over the others; `None` if it takes nobody.
-    pub(crate) fn find(&self, key: u64, passes: impl Fn(u32) -> bool) -> Option<u32> {
+    pub(crate) fn find(&self, key: u64, accepts: impl Fn(u32) -> bool) -> Option<u32> {
         let (owners, first) = match self {
             Self::Ring { points, owners } => {
                 let next = points.partition_point(|point| *point < key);
@@ -119,15 +119,15 @@ impl Table {
             }
             Self::Maglev { owners } => (owners, slot(key)),
         };
-        let (before, behind) = owners.split_at_checked(first)?;
-        let mut walk = behind.iter().chain(before).copied();
-        walk.find(|owner| passes(*owner))
+        let (before, after) = owners.split_at_checked(first)?;
+        let mut walk = after.iter().chain(before).copied();
+        walk.find(|owner| accepts(*owner))
     }
 }
 
 /// The endpoints take turns in claiming the next free slot of their own permutation; a lighter one
 /// sits out turns. It ends when no slot is free, or at once if there is nobody.
-fn claim(slots: &mut [Option<u32>], entries: &[Entry]) {
+fn populate(slots: &mut [Option<u32>], entries: &[Entry]) {
     struct Claim {
         next: usize,
         skip: usize,
@@ -136,7 +136,7 @@ fn claim(slots: &mut [Option<u32>], entries: &[Entry]) {
     }
     let heaviest = entries.iter().map(|entry| u64::from(entry.weight)).max();
     let Some(heaviest) = heaviest else { return };
-    let begin = |entry: &Entry| {
+    let new_claim = |entry: &Entry| {
         let name = entry.address.to_string();
         Claim {
             next: slot(hash(name.as_bytes(), 0)),
@@ -144,7 +144,7 @@ fn claim(slots: &mut [Option<u32>], entries: &[Entry]) {
             due: 0,
         }
     };
-    let mut claims: Vec<Claim> = entries.iter().map(begin).collect();
+    let mut claims: Vec<Claim> = entries.iter().map(new_claim).collect();
     let mut free = slots.iter().filter(|slot| slot.is_none()).count();
     let mut round = 0;
     while free > 0 {

@@ -19,7 +19,7 @@ use crate::hosts::Host;
 const STEP: u128 = 1 << 64;
 
 /// How long a host waits, if nothing speaks for a longer wait: one step.
-pub(crate) const ORDINARY: u64 = 1 << 16;
+pub(crate) const ONE_STEP: u64 = 1 << 16;
 
 /// The golden ratio's part behind the point, in 2^-64: its multiples spread evenly over a unit,
 /// however many are taken (Knuth, The Art of Computer Programming, 6.4).
@@ -27,13 +27,13 @@ const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Whose turn it is.
 #[derive(Debug)]
-pub(crate) struct Schedule {
+pub(crate) struct EdfScheduler {
     seed: u64,
     /// Where in its first step the host that joined last began, in 2^-64 of the step.
     phase: u64,
     /// The hosts that the turns are for.
     hosts: Arc<[Host]>,
-    turns: BinaryHeap<Reverse<Turn>>,
+    queue: BinaryHeap<Reverse<QueueEntry>>,
     /// The latest known deadline of each of the cluster's endpoints, by index; 0: none yet.
     deadlines: Vec<u128>,
     /// The virtual time: the deadline that was chosen last.
@@ -41,26 +41,26 @@ pub(crate) struct Schedule {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Turn {
+struct QueueEntry {
     deadline: u128,
     /// The host's place among the eligible ones.
-    place: usize,
+    position: usize,
 }
 
-impl Schedule {
+impl EdfScheduler {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             seed,
             phase: mix(seed),
             hosts: Arc::new([]),
-            turns: BinaryHeap::new(),
+            queue: BinaryHeap::new(),
             deadlines: Vec::new(),
             now: 0,
         }
     }
 
     /// The index of the host whose turn it is, of those not in `avoid` unless all are. `wait` says
-    /// how long the host then waits for its next turn: [`ORDINARY`] for plain round robin.
+    /// how long the host then waits for its next turn: [`ONE_STEP`] for plain round robin.
     pub(crate) fn next(
         &mut self,
         hosts: &Arc<[Host]>,
@@ -68,36 +68,36 @@ impl Schedule {
         avoid: &[usize],
     ) -> Option<usize> {
         if !Arc::ptr_eq(&self.hosts, hosts) {
-            self.follow(hosts);
+            self.set_hosts(hosts);
         }
-        let mut passed_over = Vec::new();
-        while let Some(Reverse(turn)) = self.turns.peek()
-            && avoid.contains(&self.hosts[turn.place].index)
+        let mut skipped = Vec::new();
+        while let Some(Reverse(entry)) = self.queue.peek()
+            && avoid.contains(&self.hosts[entry.position].index)
         {
-            passed_over.extend(self.turns.pop());
+            skipped.extend(self.queue.pop());
         }
-        if self.turns.is_empty() {
-            self.turns.extend(passed_over.drain(..));
+        if self.queue.is_empty() {
+            self.queue.extend(skipped.drain(..));
         }
-        let chosen = self.take_turn(wait);
-        self.turns.extend(passed_over);
+        let chosen = self.pop_earliest(wait);
+        self.queue.extend(skipped);
         chosen
     }
 
-    fn take_turn(&mut self, wait: impl Fn(usize) -> u64) -> Option<usize> {
-        let mut top = self.turns.peek_mut()?;
-        let Reverse(turn) = &mut *top;
-        let host = self.hosts[turn.place];
+    fn pop_earliest(&mut self, wait: impl Fn(usize) -> u64) -> Option<usize> {
+        let mut top = self.queue.peek_mut()?;
+        let Reverse(entry) = &mut *top;
+        let host = self.hosts[entry.position];
         // A host that was passed over may be behind; it gets its turn, but no burst of them.
-        self.now = self.now.max(turn.deadline);
+        self.now = self.now.max(entry.deadline);
         let wait = u128::from(wait(host.index).max(1));
-        turn.deadline = self.now + step(host) * wait / u128::from(ORDINARY);
-        self.deadlines[host.index] = turn.deadline;
+        entry.deadline = self.now + step(host) * wait / u128::from(ONE_STEP);
+        self.deadlines[host.index] = entry.deadline;
         Some(host.index)
     }
 
     /// Goes on with these hosts: those that have a turn ahead keep it, the others join.
-    fn follow(&mut self, hosts: &Arc<[Host]>) {
+    fn set_hosts(&mut self, hosts: &Arc<[Host]>) {
         let endpoints = hosts.iter().map(|host| host.index + 1).max().unwrap_or(0);
         self.deadlines
             .resize(endpoints.max(self.deadlines.len()), 0);
@@ -108,16 +108,16 @@ impl Schedule {
         joining.sort_by_key(|host| (host.weight, mix(self.seed ^ host.index as u64)));
         for host in joining {
             self.phase = self.phase.wrapping_add(GOLDEN);
-            let begin = step(*host) * u128::from(self.phase) / STEP;
-            self.deadlines[host.index] = self.now + 1 + begin;
+            let offset = step(*host) * u128::from(self.phase) / STEP;
+            self.deadlines[host.index] = self.now + 1 + offset;
         }
-        let turns = hosts.iter().enumerate().map(|(place, host)| {
-            Reverse(Turn {
+        let entries = hosts.iter().enumerate().map(|(position, host)| {
+            Reverse(QueueEntry {
                 deadline: self.deadlines[host.index],
-                place,
+                position,
             })
         });
-        self.turns = turns.collect();
+        self.queue = entries.collect();
         self.hosts = Arc::clone(hosts);
     }
 }

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use proxy_config::compiled::{Balance, Cluster, Endpoint};
 use rand::{Rng, RngExt};
 
-use crate::consistent_hash::{Entry, Table};
+use crate::consistent_hash::{Entry, HashTable};
 use crate::hash::hash;
-use crate::health::Fitness;
+use crate::health::Availability;
 use crate::hosts::Hosts;
-use crate::priority::{Census, shares};
+use crate::priority::{HostCounts, shares};
 
 /// The endpoints of one cluster that may be chosen, as of one config and one health view. Cheap to
 /// clone.
@@ -27,9 +27,9 @@ pub struct Eligible {
 pub(crate) struct Level {
     pub(crate) hosts: Hosts,
     /// For balancers that hash.
-    pub(crate) table: Option<Table>,
+    pub(crate) table: Option<HashTable>,
     /// Of 100 requests, those up to this one belong to this level or one before.
-    upto: u32,
+    cumulative_percent: u32,
     panic: bool,
 }
 
@@ -45,22 +45,22 @@ impl Eligible {
     ///
     /// Endpoints that are held back take no part in any of this, unless there are no others: a node
     /// that has just started knows no verdict, and must serve all the same.
-    pub fn new(cluster: &Cluster, fitness: &Fitness, zone: Option<&str>) -> Self {
+    pub fn new(cluster: &Cluster, availability: &Availability, zone: Option<&str>) -> Self {
         let all: Vec<usize> = (0..cluster.endpoints.len()).collect();
-        Self::among(cluster, &all, fitness, zone)
+        Self::from_indices(cluster, &all, availability, zone)
     }
 
     /// As [`Eligible::new`], of the endpoints at these places alone.
-    pub(crate) fn among(
+    pub(crate) fn from_indices(
         cluster: &Cluster,
-        places: &[usize],
-        fitness: &Fitness,
+        indices: &[usize],
+        availability: &Availability,
         zone: Option<&str>,
     ) -> Self {
-        let mut admitted = places.to_vec();
-        admitted.retain(|place| !fitness.is_held(*place));
-        let places = if admitted.is_empty() {
-            places
+        let mut admitted = indices.to_vec();
+        admitted.retain(|place| !availability.is_held(*place));
+        let indices = if admitted.is_empty() {
+            indices
         } else {
             &admitted
         };
@@ -68,31 +68,34 @@ impl Eligible {
             let far = cluster.prefer_zone && zone.is_some() && endpoint.zone.as_deref() != zone;
             (endpoint.priority, far)
         };
-        let endpoints = places.iter().map(|place| &cluster.endpoints[*place]);
+        let endpoints = indices.iter().map(|place| &cluster.endpoints[*place]);
         let mut ranks: Vec<_> = endpoints.map(rank).collect();
         ranks.sort_unstable();
         ranks.dedup();
         let members = |of: &(u32, bool)| {
-            let members = places.iter().copied();
+            let members = indices.iter().copied();
             let members = members.filter(|place| rank(&cluster.endpoints[*place]) == *of);
             members.collect::<Vec<usize>>()
         };
         let levels: Vec<Vec<usize>> = ranks.iter().map(members).collect();
-        let census = levels.iter().map(|members| Census {
-            all: members.len(),
-            healthy: members.iter().filter(|i| fitness.is_fit(**i)).count(),
+        let counts = levels.iter().map(|members| HostCounts {
+            total: members.len(),
+            healthy: members
+                .iter()
+                .filter(|i| availability.is_available(**i))
+                .count(),
         });
-        let census: Vec<Census> = census.collect();
-        let mut upto = 0;
+        let counts: Vec<HostCounts> = counts.collect();
+        let mut cumulative_percent = 0;
         let shared = shares(
-            &census,
+            &counts,
             cluster.overprovisioning_factor,
             cluster.panic_threshold,
         );
         let levels = levels.iter().zip(shared).map(|(members, share)| {
-            upto += share.percent;
-            let chosen = |index: usize| share.panic || fitness.is_fit(index);
-            Level::new(cluster, members, chosen, (upto, share.panic))
+            cumulative_percent += share.percent;
+            let chosen = |index: usize| share.panic || availability.is_available(index);
+            Level::new(cluster, members, chosen, (cumulative_percent, share.panic))
         });
         Self {
             levels: levels.collect(),
@@ -137,8 +140,8 @@ impl Eligible {
         let chosen = match (&*self.levels, key) {
             ([_], _) => 0,
             // Not the key itself, or each level would have a stretch of the ring.
-            (_, Some(key)) => self.at(hash(&key.to_le_bytes(), 0) % 100),
-            (_, None) => self.at(rng.random_range(0..100)),
+            (_, Some(key)) => self.level_at(hash(&key.to_le_bytes(), 0) % 100),
+            (_, None) => self.level_at(rng.random_range(0..100)),
         };
         let level = self.levels.get(chosen)?;
         if level.hosts.has_other_than(avoid) {
@@ -149,9 +152,9 @@ impl Eligible {
         Some(other.unwrap_or((chosen, level)))
     }
 
-    fn at(&self, percent: u64) -> usize {
+    fn level_at(&self, percent: u64) -> usize {
         self.levels
-            .partition_point(|level| u64::from(level.upto) <= percent)
+            .partition_point(|level| u64::from(level.cumulative_percent) <= percent)
     }
 }
 
@@ -164,7 +167,7 @@ impl Level {
     ) -> Self {
         let weight = |index: usize| cluster.endpoints[index].weight.max(1);
         let hosts = members.iter().filter(|index| chosen(**index));
-        let hosts = Hosts::of(hosts.map(|index| (*index, weight(*index))));
+        let hosts = Hosts::new(hosts.map(|index| (*index, weight(*index))));
         let entries = || -> Vec<Entry> {
             let numbered = members.iter().filter_map(|index| {
                 Some(Entry {
@@ -177,8 +180,8 @@ impl Level {
             numbered.collect()
         };
         let table = match cluster.balance {
-            Balance::RingHash => Some(Table::ring(&entries(), cluster.minimum_ring_size)),
-            Balance::Maglev | Balance::IpHash => Some(Table::maglev(&entries())),
+            Balance::RingHash => Some(HashTable::ring(&entries(), cluster.minimum_ring_size)),
+            Balance::Maglev | Balance::IpHash => Some(HashTable::maglev(&entries())),
             Balance::RoundRobin | Balance::Random | Balance::LeastRequest | Balance::PeakEwma => {
                 None
             }
@@ -186,7 +189,7 @@ impl Level {
         Self {
             hosts,
             table,
-            upto,
+            cumulative_percent: upto,
             panic,
         }
     }

@@ -7,26 +7,26 @@ use std::time::{Duration, Instant};
 /// What happened so long ago counts 1/e (linkerd's).
 const DECAY: Duration = Duration::from_secs(10);
 /// What is thought of an endpoint that nobody measured, where nothing better is known (linkerd's).
-const UNMEASURED: Duration = Duration::from_millis(30);
+const DEFAULT_LATENCY: Duration = Duration::from_millis(30);
 /// No estimate falls below this: at zero, requests in flight would not count any more.
 const FLOOR: Duration = Duration::from_micros(100);
 /// A try that got no response head counts as one of at least this time: what refuses at once would
 /// else look like the quickest of all.
-const PENALTY: Duration = Duration::from_secs(1);
+const FAILURE_PENALTY: Duration = Duration::from_secs(1);
 /// So much does the outcome of one request count for the share of those that failed: who was sound is a failing one
 /// after four failures in a row.
-const OUTCOME: f64 = 0.2;
+const FAILURE_ALPHA: f64 = 0.2;
 /// More than any answer takes, in seconds.
-const FAILING: f64 = 1e6;
+const FAILING_SECONDS: f64 = 1e6;
 
 /// The estimate of one endpoint's time to the response head.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Ewma {
     seconds: f64,
-    at: Instant,
+    updated_at: Instant,
     measured: bool,
     /// The share of the last requests that failed.
-    failures: f64,
+    failure_rate: f64,
 }
 
 impl Ewma {
@@ -38,46 +38,46 @@ impl Ewma {
             (sum + other.seconds, count + 1)
         });
         let seconds = if count == 0 {
-            UNMEASURED.as_secs_f64()
+            DEFAULT_LATENCY.as_secs_f64()
         } else {
             sum / f64::from(count)
         };
         Self {
             seconds,
-            at: now,
+            updated_at: now,
             measured: false,
-            failures: 0.0,
+            failure_rate: 0.0,
         }
     }
 
     /// Takes in that an answer began after `took`. What is slower than the estimate becomes it.
     pub fn observe(&mut self, took: Duration, now: Instant) {
-        self.count(took, false, now);
+        self.record(took, false, now);
     }
 
-    fn count(&mut self, took: Duration, failed: bool, now: Instant) {
-        self.failures = self.failures(now);
-        self.failures += OUTCOME * (f64::from(u8::from(failed)) - self.failures);
+    fn record(&mut self, took: Duration, failed: bool, now: Instant) {
+        self.failure_rate = self.failure_rate(now);
+        self.failure_rate += FAILURE_ALPHA * (f64::from(u8::from(failed)) - self.failure_rate);
         let took = took.as_secs_f64();
-        let old = self.weight_of_old(now);
+        let old = self.decay_factor(now);
         self.seconds = if took >= self.seconds || !self.measured {
             took
         } else {
             self.seconds * old + took * (1.0 - old)
         };
-        self.at = now;
+        self.updated_at = now;
         self.measured = true;
     }
 
     /// Takes in that no answer began, and that this was known after `took`.
     pub fn fail(&mut self, took: Duration, now: Instant) {
-        self.count(took.max(PENALTY), true, now);
+        self.record(took.max(FAILURE_PENALTY), true, now);
     }
 
     /// Takes in that an answer began after `took` which is an error. One among many good ones may be the request's
     /// fault, and makes the estimate no better.
     pub fn observe_error(&mut self, took: Duration, now: Instant) {
-        self.count(took.max(Duration::from_secs_f64(self.seconds)), true, now);
+        self.record(took.max(Duration::from_secs_f64(self.seconds)), true, now);
     }
 
     /// The estimate in seconds. It decays while the endpoint is idle, so that one which was slow
@@ -85,21 +85,21 @@ impl Ewma {
     /// is slower than all who do not, until some seconds went by: it would be the least busy of all.
     pub fn seconds(&self, now: Instant, idle: bool) -> f64 {
         let seconds = if idle {
-            self.seconds * self.weight_of_old(now)
+            self.seconds * self.decay_factor(now)
         } else {
             self.seconds
         };
-        let is_failing = self.failures(now) > 0.5;
-        seconds.max(FLOOR.as_secs_f64()) + if is_failing { FAILING } else { 0.0 }
+        let is_failing = self.failure_rate(now) > 0.5;
+        seconds.max(FLOOR.as_secs_f64()) + if is_failing { FAILING_SECONDS } else { 0.0 }
     }
 
     /// The share of failures, which is forgotten like all else.
-    fn failures(&self, now: Instant) -> f64 {
-        self.failures * self.weight_of_old(now)
+    fn failure_rate(&self, now: Instant) -> f64 {
+        self.failure_rate * self.decay_factor(now)
     }
 
-    fn weight_of_old(&self, now: Instant) -> f64 {
-        let elapsed = now.saturating_duration_since(self.at);
+    fn decay_factor(&self, now: Instant) -> f64 {
+        let elapsed = now.saturating_duration_since(self.updated_at);
         (-elapsed.as_secs_f64() / DECAY.as_secs_f64()).exp()
     }
 }
@@ -163,15 +163,15 @@ mod tests {
             near(&ewma, start, false, 50.0);
         }
         ewma.observe_error(MS, start);
-        assert!(ewma.seconds(start, false) > FAILING);
+        assert!(ewma.seconds(start, false) > FAILING_SECONDS);
         near(&ewma, start + DECAY / 4, false, 50.0);
         for _ in 0..20 {
             ewma.observe_error(MS, start);
         }
-        assert!(ewma.seconds(start + DECAY / 2, true) > FAILING);
+        assert!(ewma.seconds(start + DECAY / 2, true) > FAILING_SECONDS);
         // When it is tried again, a good answer is believed.
         ewma.observe(50 * MS, start + DECAY / 2);
-        assert!(ewma.seconds(start + DECAY / 2, true) < FAILING);
+        assert!(ewma.seconds(start + DECAY / 2, true) < FAILING_SECONDS);
     }
 
     #[test]

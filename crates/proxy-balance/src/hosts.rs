@@ -24,12 +24,12 @@ pub(crate) struct Host {
     /// Its weight; at least 1.
     pub(crate) weight: u32,
     /// The sum of the weights up to and with this one.
-    upto: u64,
+    cumulative_weight: u64,
 }
 
 impl Hosts {
     /// The endpoints of these places and weights.
-    pub(crate) fn of(weighted: impl Iterator<Item = (usize, u32)>) -> Self {
+    pub(crate) fn new(weighted: impl Iterator<Item = (usize, u32)>) -> Self {
         let mut total = 0;
         let list: Arc<[Host]> = weighted
             .map(|(index, weight)| {
@@ -38,7 +38,7 @@ impl Hosts {
                 Host {
                     index,
                     weight,
-                    upto: total,
+                    cumulative_weight: total,
                 }
             })
             .collect();
@@ -87,30 +87,31 @@ impl Hosts {
     /// endpoints, which is for retries to bear.
     pub(crate) fn without(&self, avoid: &[usize]) -> Self {
         let kept = self.list.iter().filter(|host| !avoid.contains(&host.index));
-        let rest = Self::of(kept.map(|host| (host.index, host.weight)));
+        let rest = Self::new(kept.map(|host| (host.index, host.weight)));
         if rest.is_empty() { self.clone() } else { rest }
     }
 
     /// One at random, in proportion to the weights.
-    pub(crate) fn draw(&self, rng: &mut (impl Rng + ?Sized)) -> Option<Host> {
+    pub(crate) fn pick_random(&self, rng: &mut (impl Rng + ?Sized)) -> Option<Host> {
         if self.is_empty() {
             return None;
         }
-        let place = if self.uniform {
+        let position = if self.uniform {
             rng.random_range(0..self.list.len())
         } else {
             let draw = rng.random_range(0..self.total);
-            self.list.partition_point(|host| host.upto <= draw)
+            self.list
+                .partition_point(|host| host.cumulative_weight <= draw)
         };
-        Some(self.list[place])
+        Some(self.list[position])
     }
 
     /// Two at random. Where weights are the same, distinct ones, unless there is only one; where
     /// they differ, each in proportion to the weights, so that the two may be one.
-    pub(crate) fn draw_two(&self, rng: &mut (impl Rng + ?Sized)) -> Option<(Host, Host)> {
+    pub(crate) fn pick_two(&self, rng: &mut (impl Rng + ?Sized)) -> Option<(Host, Host)> {
         let count = self.list.len();
         if !self.uniform || count < 2 {
-            return Some((self.draw(rng)?, self.draw(rng)?));
+            return Some((self.pick_random(rng)?, self.pick_random(rng)?));
         }
         let first = rng.random_range(0..count);
         // Drawn from the others: those behind the first one have moved up by a place.

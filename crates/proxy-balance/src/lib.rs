@@ -18,11 +18,11 @@ mod priority;
 mod slow_start;
 mod subsets;
 
-pub use balancer::{Ask, Balancer, Load};
+pub use balancer::{Balancer, Load, PickContext};
 pub use eligible::Eligible;
 pub use ewma::Ewma;
 pub use hash::hash;
-pub use health::Fitness;
-pub use outlier::{Ejection, OutlierKind, Outliers, Tally};
+pub use health::Availability;
+pub use outlier::{Ejection, OutlierKind, Outliers, RequestCounts};
 pub use slow_start::slow_start_share;
-pub use subsets::Groups;
+pub use subsets::EndpointGroups;

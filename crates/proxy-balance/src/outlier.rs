@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use proxy_config::compiled::Outlier;
+use proxy_config::compiled::OutlierDetection;
 use rand::{Rng, RngExt};
 
 /// Why an endpoint is ejected.
@@ -55,7 +55,7 @@ impl OutlierKind {
 
 /// The requests of one endpoint in one interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Tally {
+pub struct RequestCounts {
     /// Those that came to an end.
     pub requests: u64,
     /// Those of them that ended well.
@@ -74,7 +74,7 @@ pub struct Ejection {
 /// The ejected endpoints of one cluster.
 #[derive(Debug, Default)]
 pub struct Outliers {
-    endpoints: BTreeMap<SocketAddr, Standing>,
+    endpoints: BTreeMap<SocketAddr, EndpointState>,
     /// How many are ejected.
     active: usize,
     enforced: [u64; OutlierKind::ALL.len()],
@@ -83,20 +83,20 @@ pub struct Outliers {
 
 /// What is known of one endpoint.
 #[derive(Debug, Default)]
-struct Standing {
+struct EndpointState {
     ejection: Option<Ejection>,
     /// How many ejections it had, less one for each sweep that found it in place: the next one lasts
     /// one more than so many base times.
-    times: u32,
+    multiplier: u32,
 }
 
 impl Outliers {
     /// Goes on with these endpoints. What is known of those that stay, stays.
-    pub fn follow(&mut self, endpoints: impl Iterator<Item = SocketAddr>) {
+    pub fn set_endpoints(&mut self, endpoints: impl Iterator<Item = SocketAddr>) {
         let mut known = std::mem::take(&mut self.endpoints);
         for address in endpoints {
-            let standing = known.remove(&address).unwrap_or_default();
-            self.endpoints.insert(address, standing);
+            let state = known.remove(&address).unwrap_or_default();
+            self.endpoints.insert(address, state);
         }
         self.recount();
     }
@@ -105,16 +105,16 @@ impl Outliers {
     /// already, or as many are as may be.
     pub fn eject(
         &mut self,
-        policy: &Outlier,
+        policy: &OutlierDetection,
         (address, kind): (SocketAddr, OutlierKind),
         now: Instant,
         rng: &mut (impl Rng + ?Sized),
     ) -> bool {
         let (count, active) = (self.endpoints.len(), self.active);
-        let Some(standing) = self.endpoints.get_mut(&address) else {
+        let Some(state) = self.endpoints.get_mut(&address) else {
             return false;
         };
-        if standing.ejection.is_some() {
+        if state.ejection.is_some() {
             return false;
         }
         let percent = usize::from(policy.max_ejection_percent);
@@ -122,8 +122,9 @@ impl Outliers {
             self.overflows += 1;
             return false;
         }
-        let until = now + standing.time(policy) + jitter(policy.max_ejection_time_jitter, rng);
-        standing.ejection = Some(Ejection { kind, until });
+        let until =
+            now + state.next_ejection_time(policy) + jitter(policy.max_ejection_time_jitter, rng);
+        state.ejection = Some(Ejection { kind, until });
         self.active += 1;
         self.enforced[kind.index()] += 1;
         true
@@ -133,36 +134,36 @@ impl Outliers {
     /// too bad. Whether anything changed.
     pub fn sweep(
         &mut self,
-        policy: &Outlier,
-        tallies: &[(SocketAddr, Tally)],
+        policy: &OutlierDetection,
+        counts: &[(SocketAddr, RequestCounts)],
         now: Instant,
         rng: &mut (impl Rng + ?Sized),
     ) -> bool {
         let mut changed = false;
-        for standing in self.endpoints.values_mut() {
-            match standing.ejection {
+        for state in self.endpoints.values_mut() {
+            match state.ejection {
                 Some(ejection) if ejection.until <= now => {
-                    standing.ejection = None;
+                    state.ejection = None;
                     changed = true;
                 }
                 Some(_) => {}
-                None => standing.times = standing.times.saturating_sub(1),
+                None => state.multiplier = state.multiplier.saturating_sub(1),
             }
         }
         self.recount();
         let slow = policy.success_rate.iter().flat_map(|rule| {
             let volume = u64::from(rule.request_volume);
-            let rates = rates(tallies, volume, rule.minimum_hosts);
-            let least = least_rate(&rates, f64::from(rule.stdev_factor) / 1000.0);
-            let too_low = move |(_, rate): &(SocketAddr, f64)| *rate < least;
+            let rates = rates(counts, volume, rule.minimum_hosts);
+            let threshold = success_rate_threshold(&rates, f64::from(rule.stdev_factor) / 1000.0);
+            let too_low = move |(_, rate): &(SocketAddr, f64)| *rate < threshold;
             let chosen = rates.into_iter().filter(too_low);
             chosen.map(|(address, _)| (address, OutlierKind::SuccessRate))
         });
         let failing = policy.failure_percentage.iter().flat_map(|rule| {
             let volume = u64::from(rule.request_volume);
-            let rates = rates(tallies, volume, rule.minimum_hosts);
-            let most = 100.0 - f64::from(rule.threshold);
-            let too_low = move |(_, rate): &(SocketAddr, f64)| *rate <= most;
+            let rates = rates(counts, volume, rule.minimum_hosts);
+            let limit = 100.0 - f64::from(rule.threshold);
+            let too_low = move |(_, rate): &(SocketAddr, f64)| *rate <= limit;
             let chosen = rates.into_iter().filter(too_low);
             chosen.map(|(address, _)| (address, OutlierKind::FailurePercentage))
         });
@@ -174,8 +175,8 @@ impl Outliers {
 
     /// Ends an ejection early, for an endpoint that recovered as others saw. Whether it was ejected.
     pub fn release(&mut self, address: SocketAddr) -> bool {
-        let standing = self.endpoints.get_mut(&address);
-        let released = standing.is_some_and(|standing| standing.ejection.take().is_some());
+        let state = self.endpoints.get_mut(&address);
+        let released = state.is_some_and(|state| state.ejection.take().is_some());
         self.recount();
         released
     }
@@ -188,7 +189,7 @@ impl Outliers {
     /// All ejections that are under way.
     pub fn ejections(&self) -> impl Iterator<Item = (SocketAddr, Ejection)> + '_ {
         let ejected =
-            |(address, standing): (&SocketAddr, &Standing)| Some((*address, standing.ejection?));
+            |(address, state): (&SocketAddr, &EndpointState)| Some((*address, state.ejection?));
         self.endpoints.iter().filter_map(ejected)
     }
 
@@ -203,36 +204,42 @@ impl Outliers {
     }
 
     fn recount(&mut self) {
-        let ejected = |standing: &&Standing| standing.ejection.is_some();
+        let ejected = |state: &&EndpointState| state.ejection.is_some();
         self.active = self.endpoints.values().filter(ejected).count();
     }
 }
 
-impl Standing {
+impl EndpointState {
     /// How long the next ejection lasts; counts it.
-    fn time(&mut self, policy: &Outlier) -> Duration {
-        let wanted = policy.base_ejection_time.saturating_mul(self.times + 1);
+    fn next_ejection_time(&mut self, policy: &OutlierDetection) -> Duration {
+        let wanted = policy
+            .base_ejection_time
+            .saturating_mul(self.multiplier + 1);
         if wanted <= policy.max_ejection_time {
-            self.times += 1;
+            self.multiplier += 1;
         }
         wanted.min(policy.max_ejection_time)
     }
 }
 
-fn jitter(most: Duration, rng: &mut (impl Rng + ?Sized)) -> Duration {
-    if most.is_zero() {
-        return most;
+fn jitter(max: Duration, rng: &mut (impl Rng + ?Sized)) -> Duration {
+    if max.is_zero() {
+        return max;
     }
-    most.mul_f64(rng.random_range(0.0..1.0))
+    max.mul_f64(rng.random_range(0.0..1.0))
 }
 
 /// The share of successes, in percent, of those with so many requests; of nobody, if there are too
 /// few of them.
-fn rates(tallies: &[(SocketAddr, Tally)], volume: u64, hosts: u32) -> Vec<(SocketAddr, f64)> {
-    let enough = tallies
+fn rates(
+    counts: &[(SocketAddr, RequestCounts)],
+    volume: u64,
+    hosts: u32,
+) -> Vec<(SocketAddr, f64)> {
+    let enough = counts
         .iter()
         .filter(|(_, tally)| tally.requests >= volume.max(1));
-    let rate = |tally: &Tally| tally.successes as f64 * 100.0 / tally.requests as f64;
+    let rate = |tally: &RequestCounts| tally.successes as f64 * 100.0 / tally.requests as f64;
     let rates: Vec<_> = enough
         .map(|(address, tally)| (*address, rate(tally)))
         .collect();
@@ -243,7 +250,7 @@ fn rates(tallies: &[(SocketAddr, Tally)], volume: u64, hosts: u32) -> Vec<(Socke
 }
 
 /// The mean, less so many standard deviations.
-fn least_rate(rates: &[(SocketAddr, f64)], deviations: f64) -> f64 {
+fn success_rate_threshold(rates: &[(SocketAddr, f64)], deviations: f64) -> f64 {
     let count = rates.len().max(1) as f64;
     let mean = rates.iter().map(|(_, rate)| rate).sum::<f64>() / count;
     let variance = rates

@@ -6,8 +6,8 @@
 
 /// The endpoints of one level, counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Census {
-    pub(crate) all: usize,
+pub(crate) struct HostCounts {
+    pub(crate) total: usize,
     pub(crate) healthy: usize,
 }
 
@@ -23,24 +23,25 @@ pub(crate) struct Share {
 /// The share of each level. A level bears min(100, `overprovisioning` × healthy / all) percent, so
 /// with 140 it overflows when less than 72 percent of it are healthy. Below `threshold` percent of
 /// healthy ones a level panics, unless the levels together bear all traffic.
-pub(crate) fn shares(census: &[Census], overprovisioning: u32, threshold: u8) -> Vec<Share> {
-    let bears = |level: &Census| {
-        let percent = level.healthy * overprovisioning as usize / level.all.max(1);
+pub(crate) fn shares(counts: &[HostCounts], overprovisioning: u32, threshold: u8) -> Vec<Share> {
+    let capacity = |level: &HostCounts| {
+        let percent = level.healthy * overprovisioning as usize / level.total.max(1);
         percent.min(100) as u32
     };
-    let bears: Vec<u32> = census.iter().map(bears).collect();
-    let sum = bears.iter().sum::<u32>();
-    let panics =
-        |level: &Census| sum < 100 && level.healthy * 100 < level.all * usize::from(threshold);
-    let panics: Vec<bool> = census.iter().map(panics).collect();
+    let capacities: Vec<u32> = counts.iter().map(capacity).collect();
+    let sum = capacities.iter().sum::<u32>();
+    let panics = |level: &HostCounts| {
+        sum < 100 && level.healthy * 100 < level.total * usize::from(threshold)
+    };
+    let panics: Vec<bool> = counts.iter().map(panics).collect();
     // Where nobody is healthy, or all levels panic, each gets what its size is.
     let by_size = sum == 0 || panics.iter().all(|panic| *panic);
-    let all: usize = census.iter().map(|level| level.all).sum();
-    let wanted = census.iter().zip(&bears).map(|(level, bears)| {
+    let all: usize = counts.iter().map(|level| level.total).sum();
+    let wanted = counts.iter().zip(&capacities).map(|(level, capacity)| {
         if by_size {
-            (level.all * 100 / all.max(1)) as u32
+            (level.total * 100 / all.max(1)) as u32
         } else {
-            bears * 100 / sum.min(100)
+            capacity * 100 / sum.min(100)
         }
     });
     let mut left = 100;
@@ -70,7 +71,10 @@ mod tests {
 
     /// The percents and who panics, for levels of so many healthy of all.
     fn of(levels: &[(usize, usize)], threshold: u8) -> (Vec<u32>, Vec<bool>) {
-        let census = levels.iter().map(|&(healthy, all)| Census { all, healthy });
+        let census = levels.iter().map(|&(healthy, all)| HostCounts {
+            total: all,
+            healthy,
+        });
         let shares = shares(&census.collect::<Vec<_>>(), 140, threshold);
         (
             shares.iter().map(|share| share.percent).collect(),

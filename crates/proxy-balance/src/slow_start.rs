@@ -7,25 +7,25 @@ use std::time::Duration;
 use proxy_config::compiled::SlowStart;
 
 /// The whole weight, as factors are given.
-pub(crate) const WHOLE: u32 = 1 << 16;
+pub(crate) const FULL_WEIGHT: u32 = 1 << 16;
 
-/// What an endpoint of this age gets of its weight, in parts of [`WHOLE`]: at least the smallest
+/// What an endpoint of this age gets of its weight, in parts of [`FULL_WEIGHT`]: at least the smallest
 /// share, then (age / window)^(1 / aggression), all of it from the end of the window.
 pub(crate) fn factor(slow_start: &SlowStart, age: Duration) -> u32 {
     if age >= slow_start.window {
-        return WHOLE;
+        return FULL_WEIGHT;
     }
     let time = age.as_secs_f64() / slow_start.window.as_secs_f64();
     let grown = time.powf(1.0 / f64::from(slow_start.aggression.max(1)));
-    let least = f64::from(slow_start.min_weight_percent) / 100.0;
-    let share = grown.max(least) * f64::from(WHOLE);
+    let minimum = f64::from(slow_start.min_weight_percent) / 100.0;
+    let share = grown.max(minimum) * f64::from(FULL_WEIGHT);
     // Between 0 and the whole by then.
-    (share as u32).clamp(1, WHOLE)
+    (share as u32).clamp(1, FULL_WEIGHT)
 }
 
 /// What an endpoint of this age gets of its weight, in percent.
 pub fn slow_start_share(slow_start: &SlowStart, age: Duration) -> u8 {
-    let percent = f64::from(factor(slow_start, age)) * 100.0 / f64::from(WHOLE);
+    let percent = f64::from(factor(slow_start, age)) * 100.0 / f64::from(FULL_WEIGHT);
     // At most 100.
     percent.round() as u8
 }
@@ -43,7 +43,7 @@ mod tests {
         };
         let percent = |slow_start: &SlowStart, age: u64| {
             let factor = factor(slow_start, Duration::from_secs(age));
-            (f64::from(factor) * 100.0 / f64::from(WHOLE)).round()
+            (f64::from(factor) * 100.0 / f64::from(FULL_WEIGHT)).round()
         };
         for (age, expected) in [(0, 10.0), (5, 10.0), (10, 10.0), (50, 50.0), (99, 99.0)] {
             assert_eq!(percent(&linear, age), expected, "{age}");

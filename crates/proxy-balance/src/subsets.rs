@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use proxy_config::compiled::{Cluster, Labels, SubsetFallback};
 
-use crate::{Eligible, Fitness};
+use crate::{Availability, Eligible};
 
 /// A cluster has at most so many subsets, and so many if each has a table of its own; of further ones
 /// that endpoints register with, requests fall back.
@@ -18,70 +18,71 @@ const TABLES_MAX: usize = 64;
 /// The groups of one cluster, as of one config and one health view. Cheap to clone. The numbers of
 /// groups follow from the cluster alone, so they stay while health changes.
 #[derive(Debug, Clone)]
-pub struct Groups {
+pub struct EndpointGroups {
     list: Arc<[Eligible]>,
     /// The numbers of the subsets.
     subsets: Arc<HashMap<Labels, usize>>,
     fallback: Option<usize>,
-    fitness: Fitness,
+    availability: Availability,
 }
 
-impl Groups {
+impl EndpointGroups {
     /// The number of the group of all endpoints.
-    pub const WHOLE: usize = 0;
+    pub const ALL: usize = 0;
 
     /// The groups of `cluster` on a node of this zone. Panic is each group's own: a subset that is
     /// nearly all unhealthy uses all of its endpoints, never those of another.
-    pub fn new(cluster: &Cluster, fitness: &Fitness, zone: Option<&str>) -> Self {
+    pub fn new(cluster: &Cluster, availability: &Availability, zone: Option<&str>) -> Self {
         let mut members: Vec<Vec<usize>> = vec![(0..cluster.endpoints.len()).collect()];
         let mut subsets: HashMap<Labels, usize> = HashMap::new();
         let mut fallback = None;
-        let most = if cluster.balance.is_hashing() {
+        let limit = if cluster.balance.is_hashing() {
             TABLES_MAX
         } else {
             SUBSETS_MAX
         };
-        if let Some(divided) = &cluster.subsets {
-            for names in &divided.keys {
-                for (place, endpoint) in cluster.endpoints.iter().enumerate() {
-                    let Some(labels) = endpoint.labels.only(names) else {
+        if let Some(config) = &cluster.subsets {
+            for names in &config.keys {
+                for (index, endpoint) in cluster.endpoints.iter().enumerate() {
+                    let Some(labels) = endpoint.labels.select(names) else {
                         continue;
                     };
                     match subsets.get(&labels) {
-                        Some(group) => members[*group].push(place),
-                        None if subsets.len() < most => {
+                        Some(group) => members[*group].push(index),
+                        None if subsets.len() < limit => {
                             subsets.insert(labels, members.len());
-                            members.push(vec![place]);
+                            members.push(vec![index]);
                         }
                         None => {}
                     }
                 }
             }
-            fallback = match &divided.fallback {
+            fallback = match &config.fallback {
                 SubsetFallback::None => None,
-                SubsetFallback::Any => Some(Self::WHOLE),
+                SubsetFallback::Any => Some(Self::ALL),
                 SubsetFallback::Default(labels) => {
                     let all = cluster.endpoints.iter().enumerate();
-                    let chosen = all.filter(|(_, endpoint)| labels.are_in(&endpoint.labels));
-                    members.push(chosen.map(|(place, _)| place).collect());
+                    let chosen = all.filter(|(_, endpoint)| labels.is_subset_of(&endpoint.labels));
+                    members.push(chosen.map(|(index, _)| index).collect());
                     Some(members.len() - 1)
                 }
             };
         }
-        let group = |members: &Vec<usize>| Eligible::among(cluster, members, fitness, zone);
+        let group =
+            |members: &Vec<usize>| Eligible::from_indices(cluster, members, availability, zone);
         Self {
             list: members.iter().map(group).collect(),
             subsets: Arc::new(subsets),
             fallback,
-            fitness: fitness.clone(),
+            availability: availability.clone(),
         }
     }
 
     /// The number of the group for requests that want this subset, if any; `None`: there is no
     /// endpoint for them.
-    pub fn number(&self, subset: Option<&Labels>) -> Option<usize> {
+    pub fn index_of(&self, subset: Option<&Labels>) -> Option<usize> {
         match subset {
-            None => Some(Self::WHOLE),
+            None => Some(Self::ALL),
             Some(labels) => self.subsets.get(labels).copied().or(self.fallback),
         }
     }
@@ -97,15 +98,15 @@ impl Groups {
     }
 
     /// Whether the endpoint at `place` is kept out of the group for `subset` until it passes a probe.
-    pub fn is_held(&self, subset: Option<&Labels>, place: usize) -> bool {
-        let group = self.number(subset).and_then(|number| self.group(number));
-        let is_used = |group: &Eligible| group.indices().any(|used| used == place);
-        self.fitness.is_held(place) && !group.is_some_and(is_used)
+    pub fn is_held(&self, subset: Option<&Labels>, index: usize) -> bool {
+        let group = self.index_of(subset).and_then(|number| self.group(number));
+        let is_used = |group: &Eligible| group.indices().any(|used| used == index);
+        self.availability.is_held(index) && !group.is_some_and(is_used)
     }
 
     /// Whether this is still true of the same cluster when its endpoints are as fit as this: then
     /// nothing need be made anew.
-    pub fn hold(&self, fitness: &Fitness) -> bool {
-        self.fitness == *fitness
+    pub fn is_current(&self, availability: &Availability) -> bool {
+        self.availability == *availability
     }
 }

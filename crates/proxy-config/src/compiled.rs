@@ -13,11 +13,11 @@ use model::ConfigRevision;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use crate::kind::cluster::discovery::{Lookup, Origin, Source};
-pub use crate::kind::listener::clients::{ClientTimes, Clients};
-pub use crate::kind::listener::passthrough::compiled::{TlsAsked, TlsRoute, TlsRoutes};
+pub use crate::kind::cluster::discovery::{DiscoveryTarget, EndpointLookup, EndpointSource};
+pub use crate::kind::listener::clients::{ClientSettings, ClientTimeouts};
+pub use crate::kind::listener::passthrough::compiled::{ClientHelloInfo, TlsRoute, TlsRoutes};
 pub use crate::kind::virtual_host::route::action::compiled::{
-    Action, Asked, HostChange, PathChange, Redirect, Respond, Rewrite,
+    Action, DirectResponse, HostChange, PathChange, Redirect, RequestUrl, Rewrite,
 };
 pub use crate::kind::virtual_host::route::mirror::compiled::Mirror;
 pub use crate::kind::virtual_host::router::{RouteMatch, Router};
@@ -25,15 +25,15 @@ pub use crate::pipeline::clusters::{ClusterChange, Clusters};
 pub use crate::policy::balance::compiled::{Balance, HashOn, HashPolicy, NewCookie, SlowStart};
 pub use crate::policy::connections::compiled::{ConnectionKeepalive, Connections, TcpKeepalive};
 pub use crate::policy::headers::compiled::{HeaderChange, HeaderChanges, HeaderTemplate, Variable};
-pub use crate::policy::health_check::compiled::{Probe, ProbeKind};
-pub use crate::policy::outlier::compiled::{FailurePercentage, Outlier, SuccessRate};
+pub use crate::policy::health_check::compiled::{HealthCheck, HealthCheckKind};
+pub use crate::policy::outlier::compiled::{FailurePercentage, OutlierDetection, SuccessRate};
 pub use crate::policy::proxy_protocol::compiled::{
-    Introductions, ProxyProtocol, ProxyProtocolVersion,
+    ProxyProtocol, ProxyProtocolPolicy, ProxyProtocolVersion,
 };
 pub use crate::policy::retry::compiled::{
-    AnswerVerdict, BackOff, GrpcStatuses, RetryAnswers, RetryOn, RetryPolicy,
+    BackOff, GrpcStatuses, RetriableResponses, RetryDecision, RetryOn, RetryPolicy,
 };
-pub use crate::policy::rewrite::RewriteFault;
+pub use crate::policy::rewrite::RewriteError;
 pub use crate::policy::subset::compiled::{Labels, SubsetFallback, Subsets};
 pub use crate::policy::tls::compiled::{
     CaSource, CertificateSource, ClientCertificate, ClusterTls, ForwardedClientCert, ListenerTls,
@@ -91,7 +91,7 @@ pub struct Listener {
     /// How TLS is spoken below that, if it is.
     pub tls: Option<ListenerTls>,
     /// Whether connections begin with a header of the PROXY protocol; `None`: they do not.
-    pub proxy_protocol: Option<Introductions>,
+    pub proxy_protocol: Option<ProxyProtocolPolicy>,
 }
 
 impl Listener {
@@ -109,7 +109,7 @@ impl Listener {
     }
 
     /// What is spoken there, for people.
-    pub fn spoken(&self) -> &'static str {
+    pub fn protocol_description(&self) -> &'static str {
         let is_optional = self.tls.as_ref().is_some_and(|tls| tls.is_optional);
         match (&self.protocol, &self.tls) {
             (Protocol::Http(_), Some(_)) if is_optional => "http, over TLS or plain",
@@ -145,7 +145,7 @@ pub struct HttpListener {
     /// What is changed of headers before all else.
     pub headers: HeaderChanges,
     /// How long its clients may take.
-    pub clients: Clients,
+    pub clients: ClientSettings,
 }
 
 /// A TCP listener's target.
@@ -230,14 +230,14 @@ pub struct Split {
     /// The sum of the weights.
     pub total: u32,
     /// The keys of clusters with weight 0: none is sent there, and what is there already may stay.
-    pub emptied: Box<[Arc<str>]>,
+    pub zero_weight: Box<[Arc<str>]>,
 }
 
 /// One target of a [`Split`].
 #[derive(Debug)]
 pub struct SplitTarget {
     /// The cumulative weight up to and with this target.
-    pub upto: u32,
+    pub cumulative_weight: u32,
     /// The cluster.
     pub cluster: Arc<Cluster>,
     /// The subset of its endpoints; `None`: all of them.
@@ -247,21 +247,23 @@ pub struct SplitTarget {
 impl Split {
     /// The target for `draw`, which must be uniform in `0..total`.
     pub fn choose(&self, draw: u32) -> &SplitTarget {
-        let at = self.targets.partition_point(|target| target.upto <= draw);
+        let at = self
+            .targets
+            .partition_point(|target| target.cumulative_weight <= draw);
         &self.targets[at.min(self.targets.len() - 1)]
     }
 
     /// Whether it speaks of the cluster with this key, be it with weight 0.
-    pub fn leads_to(&self, cluster: &str) -> bool {
+    pub fn references_cluster(&self, cluster: &str) -> bool {
         let mut chosen = self.targets.iter().map(|target| &target.cluster.key);
-        chosen.any(|key| **key == *cluster) || self.emptied.iter().any(|key| **key == *cluster)
+        chosen.any(|key| **key == *cluster) || self.zero_weight.iter().any(|key| **key == *cluster)
     }
 
     /// The targets, each with its own weight.
     pub fn shares(&self) -> impl Iterator<Item = (&SplitTarget, u32)> {
         self.targets.iter().scan(0, |before, target| {
-            let weight = target.upto - *before;
-            *before = target.upto;
+            let weight = target.cumulative_weight - *before;
+            *before = target.cumulative_weight;
             Some((target, weight))
         })
     }
@@ -287,7 +289,7 @@ impl fmt::Display for Split {
 /// Where a setting that can be left out comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum GivenBy {
+pub enum PolicySource {
     /// The route itself.
     Route,
     /// The mesh-wide Defaults.
@@ -306,7 +308,7 @@ pub struct Cluster {
     /// Its endpoints: those written out, in that order, and then those that were found.
     pub endpoints: Box<[Endpoint]>,
     /// Where further endpoints are found.
-    pub lookups: Box<[Lookup]>,
+    pub lookups: Box<[EndpointLookup]>,
     /// Which HTTP its endpoints are spoken to.
     pub http: UpstreamHttp,
     /// How messages to and from them are treated.
@@ -314,7 +316,7 @@ pub struct Cluster {
     /// How an endpoint is chosen.
     pub balance: Balance,
     /// The active health check, if any.
-    pub probe: Option<Probe>,
+    pub probe: Option<HealthCheck>,
     /// How TLS is spoken with the endpoints, if it is.
     pub tls: Option<Arc<ClusterTls>>,
     /// Whether connections begin with a PROXY header that names the client, and of which version.
@@ -341,7 +343,7 @@ pub struct Cluster {
     /// How its endpoints are divided by label, if they are.
     pub subsets: Option<Subsets>,
     /// When endpoints are taken out for what their answers are like, if ever.
-    pub outlier: Option<Outlier>,
+    pub outlier: Option<OutlierDetection>,
     /// Endpoints in the node's own zone come first.
     pub prefer_zone: bool,
     /// What a level of endpoints bears, in percent of its healthy share: 140 lets it keep all
@@ -369,7 +371,7 @@ pub struct Endpoint {
     /// The name of its host, if it has one: what TLS asks for and its certificate has to be for.
     pub hostname: Option<Arc<str>>,
     /// Who told of it.
-    pub source: Source,
+    pub source: EndpointSource,
 }
 
 impl Endpoint {
@@ -453,7 +455,7 @@ impl Default for Defaults {
 
 /// For whom a config is compiled.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
+pub struct TargetNode {
     /// The node's name.
     pub node: model::NodeName,
     /// Its labels; `zone` is the zone that it is in.

@@ -29,7 +29,7 @@ impl fmt::Display for Location {
 /// Displayed as `<resource>: <path>: <fault>; <remedy>`, with the place in the input behind it
 /// where that is known. A part that is empty is left out.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Fault {
+pub struct Diagnostic {
     /// The resource as `Kind/name`, or the input's name where there is no resource yet.
     pub resource: String,
     /// The field, such as `routes[2].match.path_prefix`; empty for the resource as a whole.
@@ -43,7 +43,7 @@ pub struct Fault {
     pub location: Option<Location>,
 }
 
-impl Fault {
+impl Diagnostic {
     /// A fault whose `text` is `fault; remedy`.
     pub(crate) fn new(resource: impl Into<String>, path: impl Into<String>, text: &str) -> Self {
         // Faults quote what they are about, and this would be read in terminals and logs.
@@ -69,7 +69,7 @@ impl Fault {
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for part in [&self.resource, &self.path] {
             if !part.is_empty() {
@@ -100,7 +100,7 @@ impl fmt::Display for OneLine<'_> {
     }
 }
 
-impl std::error::Error for Fault {}
+impl std::error::Error for Diagnostic {}
 
 /// Whether more than the first line of a private key is in it.
 fn quotes_private_key(text: &str) -> bool {
@@ -142,9 +142,9 @@ mod tests {
 
     #[test]
     fn the_text_names_resource_path_fault_and_remedy() {
-        let fault = Fault::new("Cluster/a", "endpoints[0]", "it is odd; make it even");
+        let diagnostic = Diagnostic::new("Cluster/a", "endpoints[0]", "it is odd; make it even");
         assert_eq!(
-            fault.to_string(),
+            diagnostic.to_string(),
             "Cluster/a: endpoints[0]: it is odd; make it even"
         );
         let location = Location {
@@ -152,19 +152,19 @@ mod tests {
             line: 3,
             column: 7,
         };
-        let whole = Fault::new("Cluster/a", "", "it is odd").at(Some(location));
+        let whole = Diagnostic::new("Cluster/a", "", "it is odd").at(Some(location));
         assert_eq!(whole.to_string(), "Cluster/a: it is odd (a.yaml:3:7)");
     }
 
     #[test]
     fn quoted_control_characters_are_escaped() {
-        let fault = Fault::new(
+        let diagnostic = Diagnostic::new(
             "Cluster/a",
             "x\ny",
             "unknown field `x\ny\u{1b}`; remove\rit",
         );
         assert_eq!(
-            fault.to_string(),
+            diagnostic.to_string(),
             r"Cluster/a: x\ny: unknown field `x\ny\u{1b}`; remove\rit"
         );
     }

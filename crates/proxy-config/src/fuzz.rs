@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use model::ConfigRevision;
 
-use crate::compiled::{CompiledConfig, Target};
+use crate::compiled::{CompiledConfig, TargetNode};
 use crate::resource::CookieName;
 use crate::*;
 
@@ -17,7 +17,7 @@ type Feed = fn(&[u8]);
 pub const TARGETS: &[(&str, Feed)] = &[
     ("config_yaml", yaml),
     ("config_json", json),
-    ("config_words", words),
+    ("config_words", values),
     ("routes", routes),
     ("hosts_and_paths", hosts_and_paths),
     ("registration", registration),
@@ -31,8 +31,8 @@ fn yaml(bytes: &[u8]) {
     };
     let resources = match parse_documents("in.yaml", text) {
         Ok(resources) => resources,
-        Err(faults) => {
-            assert!(!faults.is_empty(), "refused for no reason");
+        Err(errors) => {
+            assert!(!errors.is_empty(), "refused for no reason");
             return;
         }
     };
@@ -43,7 +43,7 @@ fn yaml(bytes: &[u8]) {
         let again = parse_documents("out.yaml", &resource.to_yaml()).expect("canonical YAML");
         assert_eq!(json, again[0].canonical_json());
     }
-    compiles(&resources.into_iter().collect());
+    check_compiles(&resources.into_iter().collect());
 }
 
 /// What the store could hold, or a client could put, under the keys of each kind.
@@ -52,7 +52,7 @@ fn json(bytes: &[u8]) {
         let key = format!("/skein/config/default/{kind}/a");
         if let Ok(resource) = parse_value(&key, bytes) {
             assert_eq!(resource.key(), key);
-            compiles(&std::iter::once(resource).collect());
+            check_compiles(&std::iter::once(resource).collect());
         }
         if let Ok(resource) = parse_put(&key, bytes) {
             let stored = parse_value(&key, &resource.canonical_json());
@@ -61,23 +61,23 @@ fn json(bytes: &[u8]) {
     }
 }
 
-fn node() -> Target {
-    Target {
+fn node() -> TargetNode {
+    TargetNode {
         node: "n1".parse().expect("a name"),
         labels: Default::default(),
         proxy_ip: [127, 0, 0, 1].into(),
     }
 }
 
-fn compiles(set: &ConfigSet) {
+fn check_compiles(set: &ConfigSet) {
     let node = node();
     let compiled = compile(set, &node, None, ConfigRevision(1));
-    assert_eq!(check(set).is_ok(), compiled.refused.is_empty());
+    assert_eq!(validate_config(set).is_ok(), compiled.rejected.is_empty());
     let again = compile(set, &node, Some(&compiled), ConfigRevision(2));
     let changes = diff(&compiled.config, &again.config);
     assert!(changes.open.is_empty() && changes.close.is_empty());
     graph(&compiled.config);
-    asks(&compiled.config);
+    explain_every_route(&compiled.config);
 }
 
 /// Any request to any config: its first line is a method, a host and a path, then come headers, an empty
@@ -101,7 +101,7 @@ fn routes(bytes: &[u8]) {
     let mut lines = head.lines();
     let mut words = lines.next().unwrap_or_default().splitn(3, ' ');
     let mut word = || words.next().unwrap_or_default().to_owned();
-    let ask = Ask {
+    let request = ExplainRequest {
         listener: None,
         port: None,
         method: word(),
@@ -120,13 +120,16 @@ fn routes(bytes: &[u8]) {
             .router()
             .into_iter()
             .flat_map(|router| router.virtual_hosts());
-        hosts.for_each(|host| finds_what_a_scan_finds(host, &ask));
+        hosts.for_each(|host| check_index_matches_scan(host, &request));
     }
-    let _ = explain(&compiled.config, &ask, &|_, _| EndpointHealth::default()).to_string();
+    let _ = explain(&compiled.config, &request, &|_, _| {
+        EndpointHealth::default()
+    })
+    .to_string();
 }
 
 /// Asks every listener for what its own routes want.
-fn asks(config: &CompiledConfig) {
+fn explain_every_route(config: &CompiledConfig) {
     for (name, listener) in &config.listeners {
         let hosts = listener
             .router()
@@ -134,15 +137,15 @@ fn asks(config: &CompiledConfig) {
             .flat_map(|router| router.virtual_hosts());
         for virtual_host in hosts {
             for (wanted, _) in virtual_host.routes() {
-                let ask = plainest(name.to_string(), virtual_host.domains(), wanted);
-                finds_what_a_scan_finds(virtual_host, &ask);
-                let _ = explain(config, &ask, &|_, _| EndpointHealth::default()).to_string();
+                let request = simplest_request(name.to_string(), virtual_host.domains(), wanted);
+                check_index_matches_scan(virtual_host, &request);
+                let _ = explain(config, &request, &|_, _| EndpointHealth::default()).to_string();
             }
         }
     }
 }
 
-fn finds_what_a_scan_finds(virtual_host: &VirtualHost, ask: &Ask) {
+fn check_index_matches_scan(virtual_host: &VirtualHost, ask: &ExplainRequest) {
     let (path, query) = ask.path.split_once('?').unwrap_or((&ask.path, ""));
     let headers: HeaderList = ask.headers.iter().cloned().collect();
     let request = RequestView {
@@ -159,7 +162,11 @@ fn finds_what_a_scan_finds(virtual_host: &VirtualHost, ask: &Ask) {
 }
 
 /// A request that has what a route names, as far as that is plain.
-fn plainest(listener: String, domains: &[Authority], wanted: &Conditions) -> Ask {
+fn simplest_request(
+    listener: String,
+    domains: &[Authority],
+    wanted: &Conditions,
+) -> ExplainRequest {
     let text = |value: &ValueCondition| match value {
         ValueCondition::Exact(text)
         | ValueCondition::Prefix(text)
@@ -173,10 +180,10 @@ fn plainest(listener: String, domains: &[Authority], wanted: &Conditions) -> Ask
     };
     let query = wanted.query.iter();
     let query: Vec<_> = query
-        .map(|one| format!("{}={}", one.name, text(&one.value)))
+        .map(|condition| format!("{}={}", condition.name, text(&condition.value)))
         .collect();
     let headers = wanted.headers.iter();
-    Ask {
+    ExplainRequest {
         listener: Some(listener),
         port: None,
         host: domains
@@ -188,7 +195,7 @@ fn plainest(listener: String, domains: &[Authority], wanted: &Conditions) -> Ask
             .first()
             .map_or_else(|| "GET".to_owned(), ToString::to_string),
         headers: headers
-            .map(|one| (one.name.to_string(), text(&one.value)))
+            .map(|condition| (condition.name.to_string(), text(&condition.value)))
             .collect(),
         udp: false,
         https: false,
@@ -197,50 +204,50 @@ fn plainest(listener: String, domains: &[Authority], wanted: &Conditions) -> Ask
 }
 
 /// Every word of a config, read as each of its kinds, says the same when it is written again.
-fn words(bytes: &[u8]) {
+fn values(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
     };
-    again::<Time>(text);
-    again::<Size>(text);
-    again::<Name>(text);
-    again::<Reference>(text);
-    again::<Bind>(text);
-    again::<PathText>(text);
-    again::<ProbePath>(text);
-    again::<Method>(text);
-    again::<HeaderName>(text);
-    again::<HeaderText>(text);
-    again::<GrpcName>(text);
-    again::<Authority>(text);
-    again::<ServerName>(text);
-    again::<Network>(text);
-    again::<Address>(text);
-    again::<HostPort>(text);
-    again::<UpgradeName>(text);
-    again::<FilePath>(text);
-    again::<SubjectName>(text);
-    again::<AlpnName>(text);
-    again::<CookieName>(text);
-    again::<HeaderTemplate>(text);
-    again::<TemplateText>(text);
-    again::<SearchPattern>(text);
-    again::<CertificatePem>(text);
+    round_trip::<Time>(text);
+    round_trip::<Size>(text);
+    round_trip::<Name>(text);
+    round_trip::<Reference>(text);
+    round_trip::<Bind>(text);
+    round_trip::<PathText>(text);
+    round_trip::<HealthCheckPath>(text);
+    round_trip::<Method>(text);
+    round_trip::<HeaderName>(text);
+    round_trip::<HeaderText>(text);
+    round_trip::<GrpcName>(text);
+    round_trip::<Authority>(text);
+    round_trip::<ServerName>(text);
+    round_trip::<Network>(text);
+    round_trip::<Address>(text);
+    round_trip::<HostPort>(text);
+    round_trip::<UpgradeName>(text);
+    round_trip::<FilePath>(text);
+    round_trip::<SubjectName>(text);
+    round_trip::<AlpnName>(text);
+    round_trip::<CookieName>(text);
+    round_trip::<HeaderTemplate>(text);
+    round_trip::<TemplateText>(text);
+    round_trip::<SearchPattern>(text);
+    round_trip::<CertificatePem>(text);
     // It is never written.
     let _ = text.parse::<PrivateKey>();
-    if let Some(pattern) = again::<Pattern>(text) {
+    if let Some(pattern) = round_trip::<Pattern>(text) {
         pattern.matches("/a/b");
     }
-    if let Some(template) = again::<PathTemplate>(text) {
+    if let Some(template) = round_trip::<PathTemplate>(text) {
         template.matches("/a/b");
     }
 }
 
-fn again<T: FromStr<Err: Display> + Display + Debug + PartialEq>(text: &str) -> Option<T> {
+fn round_trip<T: FromStr<Err: Display> + Display + Debug + PartialEq>(text: &str) -> Option<T> {
     let word: T = text.parse().ok()?;
     match word.to_string().parse::<T>() {
         Ok(same) => assert_eq!(word, same),
-        Err(fault) => panic!("{word:?} is written as `{word}`: {fault}"),
+        Err(error) => panic!("{word:?} is written as `{word}`: {error}"),
     }
     Some(word)
 }
@@ -275,14 +282,14 @@ fn registration(bytes: &[u8]) {
         value: Some(value),
         mod_revision: 1,
     });
-    let fault = check_registration(&key, value);
-    assert_eq!(fault.is_some(), registry.fault(&key).is_some());
+    let error = check_registration(&key, value);
+    assert_eq!(error.is_some(), registry.error(&key).is_some());
     registry.apply(Change {
         key: &key,
         value: None,
         mod_revision: 2,
     });
-    assert!(registry.is_empty() && registry.faults().next().is_none());
+    assert!(registry.is_empty() && registry.errors().next().is_none());
 }
 
 #[cfg(test)]

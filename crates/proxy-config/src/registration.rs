@@ -12,8 +12,8 @@ use imbl::OrdMap;
 use model::ENDPOINT_PREFIX;
 use serde::{Deserialize, Serialize};
 
-use crate::compiled::{Endpoint, ResourceName, Source};
-use crate::diagnostic::Fault;
+use crate::compiled::{Endpoint, EndpointSource, ResourceName};
+use crate::diagnostic::Diagnostic;
 use crate::kind::cluster::discovery::PRIORITY_MAX;
 use crate::pipeline::assemble::labels;
 use crate::pipeline::parse::{decode_text, parse_settings};
@@ -40,9 +40,9 @@ pub struct Registration {
 /// A value's long form.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Fields {
+struct RegistrationFields {
     address: Address,
-    #[serde(default = "one")]
+    #[serde(default = "default_weight")]
     weight: u32,
     zone: Option<Name>,
     #[serde(default)]
@@ -54,12 +54,12 @@ struct Fields {
     draining: bool,
 }
 
-fn one() -> u32 {
+fn default_weight() -> u32 {
     1
 }
 
 /// Whose registration a key is: the service and the id.
-fn named(key: &str) -> Result<(ResourceName, Arc<str>), String> {
+fn parse_key(key: &str) -> Result<(ResourceName, Arc<str>), String> {
     let form =
         || "no key of a registration; write /skein/endpoints/NAMESPACE/SERVICE/ID".to_owned();
     let rest = key.strip_prefix(ENDPOINT_PREFIX).ok_or_else(form)?;
@@ -69,7 +69,7 @@ fn named(key: &str) -> Result<(ResourceName, Arc<str>), String> {
     else {
         return Err(form());
     };
-    let name = |text: &str| text.parse::<Name>().map_err(|fault| fault.to_string());
+    let name = |text: &str| text.parse::<Name>().map_err(|error| error.to_string());
     let (namespace, name) = (name(namespace)?, name(service)?);
     let visible = id.bytes().all(|byte| byte.is_ascii_graphic());
     if id.is_empty() || id.len() > ID_BYTES_MAX || !visible {
@@ -85,7 +85,7 @@ fn named(key: &str) -> Result<(ResourceName, Arc<str>), String> {
 }
 
 /// Reads the value of a registration: `ip:port`, or a JSON object.
-fn read(id: &Arc<str>, value: &[u8]) -> Result<Registration, String> {
+fn parse_registration(id: &Arc<str>, value: &[u8]) -> Result<Registration, String> {
     if value.len() > REGISTRATION_BYTES_MAX {
         return Err(format!(
             "it has more than {REGISTRATION_BYTES_MAX} bytes; keep to what the endpoint is"
@@ -94,16 +94,16 @@ fn read(id: &Arc<str>, value: &[u8]) -> Result<Registration, String> {
     let text = std::str::from_utf8(value).map_err(|_| "it is no text; write UTF-8".to_owned())?;
     let text = text.trim();
     let fields = if text.starts_with('{') {
-        serde_json::from_str(text).map_err(|fault| {
-            format!("{fault}; write ip:port, or {{\"address\": \"ip:port\", ...}}")
+        serde_json::from_str(text).map_err(|error| {
+            format!("{error}; write ip:port, or {{\"address\": \"ip:port\", ...}}")
         })?
     } else {
         if text.len() > ADDRESS_BYTES_MAX {
             let text = "it is neither an address nor an object; write ip:port, or {\"address\": \"ip:port\"}";
             return Err(text.to_owned());
         }
-        let address = text.parse::<Address>().map_err(|fault| fault.to_string())?;
-        Fields {
+        let address = text.parse::<Address>().map_err(|error| error.to_string())?;
+        RegistrationFields {
             address,
             weight: 1,
             zone: None,
@@ -116,8 +116,8 @@ fn read(id: &Arc<str>, value: &[u8]) -> Result<Registration, String> {
     fields.registration(id)
 }
 
-impl Fields {
-    fn of(known: &Registration) -> Self {
+impl RegistrationFields {
+    fn from_registration(known: &Registration) -> Self {
         let endpoint = &known.endpoint;
         let text = |text: &Arc<str>| text.to_string();
         let pairs = endpoint.labels.names().filter_map(|name| {
@@ -163,7 +163,7 @@ impl Fields {
         };
         let hostname = self.hostname.map(|name| match normalize_host(&name) {
             Ok(normal) => Ok(Arc::<str>::from(&*normal)),
-            Err(fault) => Err(format!("hostname: {fault}; write it as web.example.com")),
+            Err(error) => Err(format!("hostname: {error}; write it as web.example.com")),
         });
         Ok(Registration {
             endpoint: Endpoint {
@@ -174,7 +174,7 @@ impl Fields {
                 priority: self.priority,
                 labels: labels(&self.labels),
                 hostname: hostname.transpose()?,
-                source: Source::Registered(id.clone()),
+                source: EndpointSource::Registered(id.clone()),
             },
             draining: self.draining,
         })
@@ -182,13 +182,13 @@ impl Fields {
 }
 
 /// What is wrong with a key or value below `/skein/endpoints/`, if anything is: what admission asks.
-pub fn check_registration(key: &[u8], value: &[u8]) -> Option<Fault> {
+pub fn check_registration(key: &[u8], value: &[u8]) -> Option<Diagnostic> {
     let text = String::from_utf8_lossy(key);
-    match named(&text) {
-        Ok((service, id)) => read(&id, value)
+    match parse_key(&text) {
+        Ok((service, id)) => parse_registration(&id, value)
             .err()
-            .map(|text| fault(&service, &id, &text)),
-        Err(text_of_fault) => Some(Fault::new(&*text, "key", &text_of_fault)),
+            .map(|text| registration_error(&service, &id, &text)),
+        Err(text_of_fault) => Some(Diagnostic::new(&*text, "key", &text_of_fault)),
     }
 }
 
@@ -199,19 +199,19 @@ pub fn canonical_registration(value: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     let text = decode_text("value", value).ok()?;
-    let fields: Fields = parse_settings("value", &text).ok()?;
+    let fields: RegistrationFields = parse_settings("value", &text).ok()?;
     serde_json::to_vec(&fields).ok()
 }
 
-fn fault(service: &ResourceName, id: &str, text: &str) -> Fault {
-    Fault::new(format!("endpoint {service}/{id}"), "", text)
+fn registration_error(service: &ResourceName, id: &str, text: &str) -> Diagnostic {
+    Diagnostic::new(format!("endpoint {service}/{id}"), "", text)
 }
 
 /// The newest value under a key.
 #[derive(Debug, Clone)]
 struct Entry {
     mod_revision: i64,
-    content: Result<Arc<Registration>, Fault>,
+    content: Result<Arc<Registration>, Diagnostic>,
 }
 
 /// All registrations of a store at one moment. Cloning shares everything.
@@ -219,7 +219,7 @@ struct Entry {
 pub struct Registry {
     services: OrdMap<ResourceName, OrdMap<Arc<str>, Entry>>,
     /// Keys that are none of a registration.
-    strays: OrdMap<String, Fault>,
+    invalid_keys: OrdMap<String, Diagnostic>,
     /// How many of the others cannot be read.
     unreadable: usize,
 }
@@ -228,31 +228,31 @@ impl Registry {
     /// Makes a change. The service whose registrations it changed, if it did.
     pub fn apply(&mut self, change: Change<'_>) -> Option<ResourceName> {
         let key = String::from_utf8_lossy(change.key);
-        let (service, id) = match named(&key) {
+        let (service, id) = match parse_key(&key) {
             Ok(named) => named,
             Err(text) => {
                 match change.value {
                     Some(_) => {
-                        let fault = Fault::new(&*key, "key", &text);
-                        self.strays.insert(key.into_owned(), fault);
+                        let error = Diagnostic::new(&*key, "key", &text);
+                        self.invalid_keys.insert(key.into_owned(), error);
                     }
-                    None => drop(self.strays.remove::<str>(&key)),
+                    None => drop(self.invalid_keys.remove::<str>(&key)),
                 }
                 return None;
             }
         };
         let Some(value) = change.value else {
             let known = self.services.get_mut(&service)?;
-            let gone = known.remove(&id)?;
-            self.unreadable -= usize::from(gone.content.is_err());
+            let removed = known.remove(&id)?;
+            self.unreadable -= usize::from(removed.content.is_err());
             if known.is_empty() {
                 self.services.remove(&service);
             }
             return Some(service);
         };
-        let content = match read(&id, value) {
+        let content = match parse_registration(&id, value) {
             Ok(read) => Ok(Arc::new(read)),
-            Err(text) => Err(fault(&service, &id, &text)),
+            Err(text) => Err(registration_error(&service, &id, &text)),
         };
         let entry = Entry {
             mod_revision: change.mod_revision,
@@ -296,40 +296,40 @@ impl Registry {
 
     /// What of a service's registrations is not used, and why.
     pub fn unused(&self, service: &ResourceName) -> Vec<String> {
-        let used: HashMap<SocketAddr, Source> = self
+        let used: HashMap<SocketAddr, EndpointSource> = self
             .endpoints(service)
             .iter()
             .map(|endpoint| (endpoint.address, endpoint.source.clone()))
             .collect();
-        let mut told = Vec::new();
+        let mut reasons = Vec::new();
         for (id, entry) in self.services.get(service).into_iter().flatten() {
             match &entry.content {
-                Err(fault) => told.push(fault.to_string()),
+                Err(error) => reasons.push(error.to_string()),
                 Ok(known) if known.draining => {
                     let address = known.endpoint.address;
-                    told.push(format!("endpoint {service}/{id}: {address} is draining"));
+                    reasons.push(format!("endpoint {service}/{id}: {address} is draining"));
                 }
                 Ok(known) => {
                     let address = known.endpoint.address;
                     if used.get(&address) != Some(&known.endpoint.source) {
-                        told.push(format!(
+                        reasons.push(format!(
                             "endpoint {service}/{id}: {address} was registered again since"
                         ));
                     }
                 }
             }
         }
-        told
+        reasons
     }
 
     /// All that can be read as keys, values and modification revisions, from which the same follows.
-    pub fn rows(&self) -> impl Iterator<Item = (String, String, i64)> {
+    pub fn key_values(&self) -> impl Iterator<Item = (String, String, i64)> {
         let services = self.services.iter();
         let all = services.flat_map(|(service, known)| known.iter().map(move |one| (service, one)));
         all.filter_map(|(service, (id, entry))| {
             let ResourceName { namespace, name } = service;
             let key = format!("{ENDPOINT_PREFIX}{namespace}/{name}/{id}");
-            let fields = Fields::of(entry.content.as_ref().ok()?);
+            let fields = RegistrationFields::from_registration(entry.content.as_ref().ok()?);
             Some((
                 key,
                 serde_json::to_string(&fields).ok()?,
@@ -339,18 +339,18 @@ impl Registry {
     }
 
     /// The faults of all that cannot be read.
-    pub fn faults(&self) -> impl Iterator<Item = &Fault> {
+    pub fn errors(&self) -> impl Iterator<Item = &Diagnostic> {
         // Nearly always there are none, and then nothing is to be looked through.
         let services = self.services.values().filter(|_| self.unreadable > 0);
         let entries = services.flat_map(OrdMap::values);
-        let faults = entries.filter_map(|entry| entry.content.as_ref().err());
-        self.strays.values().chain(faults)
+        let errors = entries.filter_map(|entry| entry.content.as_ref().err());
+        self.invalid_keys.values().chain(errors)
     }
 
     /// The fault of one key, if it has one.
-    pub fn fault(&self, key: &[u8]) -> Option<&Fault> {
+    pub fn error(&self, key: &[u8]) -> Option<&Diagnostic> {
         let key = String::from_utf8_lossy(key);
-        match named(&key) {
+        match parse_key(&key) {
             Ok((service, id)) => self
                 .services
                 .get(&service)?
@@ -358,13 +358,13 @@ impl Registry {
                 .content
                 .as_ref()
                 .err(),
-            Err(_) => self.strays.get::<str>(&key),
+            Err(_) => self.invalid_keys.get::<str>(&key),
         }
     }
 
     /// How many cannot be read.
-    pub fn refused(&self) -> usize {
-        self.strays.len() + self.unreadable
+    pub fn rejected(&self) -> usize {
+        self.invalid_keys.len() + self.unreadable
     }
 
     /// How many can be read.

@@ -34,11 +34,11 @@ pub use crate::policy::connections::spec::{
 };
 pub use crate::policy::hash::{CookieName, CookieSpec, HashSpec};
 pub use crate::policy::headers::spec::{HeaderEditsSpec, HeadersSpec};
-pub use crate::policy::health_check::spec::ProbeSpec;
+pub use crate::policy::health_check::spec::HealthCheckSpec;
 pub use crate::policy::outlier::spec::OutlierSpec;
 pub use crate::policy::proxy_protocol::spec::{ProxyProtocolFields, ProxyProtocolSpec};
-pub use crate::policy::retry::spec::{BackOffSpec, RetrySpec, RetryWord};
-pub use crate::policy::subset::spec::{FallbackWord, SubsetsSpec};
+pub use crate::policy::retry::spec::{BackOffSpec, RetryCondition, RetrySpec};
+pub use crate::policy::subset::spec::{FallbackPolicy, SubsetsSpec};
 pub(crate) use crate::policy::tls::spec::NamedSecret;
 pub use crate::policy::tls::spec::{
     CertificateFiles, CertificateSpec, ClientCertificateMode, ClientCertificateSpec,
@@ -121,13 +121,13 @@ impl FromStr for Kind {
     fn from_str(text: &str) -> Result<Self, ParseKindError> {
         let plain = |word: &str| word.to_ascii_lowercase().replace(['-', '_'], "");
         let word = plain(text);
-        let fits = |kind: &Self| {
+        let is_valid = |kind: &Self| {
             let known = plain(kind.as_str());
             word == known || word.strip_suffix('s') == Some(known.as_str())
         };
         Self::ALL
             .into_iter()
-            .find(fits)
+            .find(is_valid)
             .ok_or_else(|| ParseKindError {
                 word: text.to_owned(),
                 remedy: Self::suggest(text),
@@ -281,8 +281,8 @@ impl Resource {
     /// This Secret with the private key that `held` has, if both have the same certificate: there is one
     /// key to it. What else it may be stays as it is.
     #[must_use]
-    pub fn with_key_of(mut self, held: &Self) -> Self {
-        if let (Spec::Secret(own), Spec::Secret(held)) = (&mut self.spec, &held.spec)
+    pub fn with_key_of(mut self, stored: &Self) -> Self {
+        if let (Spec::Secret(own), Spec::Secret(held)) = (&mut self.spec, &stored.spec)
             && own.private_key.is_some()
             && held.private_key.is_some()
             && own.certificate_chain == held.certificate_chain
@@ -293,12 +293,12 @@ impl Resource {
     }
 
     /// The canonical form as people may see it: without a private key that is not sealed.
-    pub fn shown_json(&self) -> Vec<u8> {
+    pub fn redacted_json(&self) -> Vec<u8> {
         let Spec::Secret(spec) = &self.spec else {
             return self.canonical_json();
         };
         let spec = SecretSpec {
-            private_key: spec.private_key.as_ref().map(PrivateKey::hidden),
+            private_key: spec.private_key.as_ref().map(PrivateKey::redacted),
             ..spec.clone()
         };
         let shown = Self {

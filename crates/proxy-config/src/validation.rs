@@ -10,8 +10,8 @@ use crate::diagnostic::suggest;
 use crate::resource::{
     ClusterSpec, DefaultsSpec, Expectation, Resource, RouteSpec, Spec, VirtualHostSpec,
 };
-use crate::syntax::decode::Finding;
-use crate::syntax::tree::Place;
+use crate::syntax::decode::FieldError;
+use crate::syntax::tree::Position;
 use crate::value::host::{Authority, split_host};
 use crate::value::path::{EscapedSlashes, normalize_path};
 use crate::value::units::{Size, Time};
@@ -24,7 +24,7 @@ const HEAD_SIZE_MIN: Size = Size(1 << 10);
 const HEAD_SIZE_MAX: Size = Size(1 << 20);
 
 /// All faults of `resource`.
-pub(super) fn check(resource: &Resource) -> Vec<Finding> {
+pub(super) fn check(resource: &Resource) -> Vec<FieldError> {
     let mut findings = Findings(Vec::new());
     let words = [
         ("labels", &resource.metadata.labels),
@@ -65,7 +65,7 @@ pub(super) fn check(resource: &Resource) -> Vec<Finding> {
     findings.0
 }
 
-pub(crate) struct Findings(Vec<Finding>);
+pub(crate) struct Findings(Vec<FieldError>);
 
 impl Findings {
     /// Records a fault whose text is `fault; remedy`.
@@ -76,10 +76,10 @@ impl Findings {
         text: impl FnOnce() -> String,
     ) {
         if wrong {
-            self.0.push(Finding {
+            self.0.push(FieldError {
                 path: path.into(),
                 text: text(),
-                place: Place::default(),
+                position: Position::default(),
             });
         }
     }
@@ -129,8 +129,8 @@ fn check_defaults(spec: &DefaultsSpec, findings: &mut Findings) {
 }
 
 fn check_head_size(path: &str, size: Option<Size>, findings: &mut Findings) {
-    let fits = |size: Size| (HEAD_SIZE_MIN..=HEAD_SIZE_MAX).contains(&size);
-    findings.refuse_if(size.is_some_and(|size| !fits(size)), path, || {
+    let is_valid = |size: Size| (HEAD_SIZE_MIN..=HEAD_SIZE_MAX).contains(&size);
+    findings.refuse_if(size.is_some_and(|size| !is_valid(size)), path, || {
         format!("out of bounds; give {HEAD_SIZE_MIN} to {HEAD_SIZE_MAX}")
     });
 }
@@ -141,9 +141,10 @@ fn check_http_options(spec: &ClusterSpec, findings: &mut Findings) {
         spec.max_response_head_size,
         findings,
     );
-    let fits = |count: u32| (1..=RESPONSE_HEADERS_MAX).contains(&count);
+    let is_valid = |count: u32| (1..=RESPONSE_HEADERS_MAX).contains(&count);
     findings.refuse_if(
-        spec.max_response_headers.is_some_and(|count| !fits(count)),
+        spec.max_response_headers
+            .is_some_and(|count| !is_valid(count)),
         "max_response_headers",
         || format!("out of bounds; give 1 to {RESPONSE_HEADERS_MAX}"),
     );
@@ -265,10 +266,10 @@ fn check_expectation(
     path: &str,
     findings: &mut Findings,
 ) {
-    let said = usize::from(expectation.to.is_some())
+    let forwarded = usize::from(expectation.to.is_some())
         + usize::from(expectation.status.is_some())
         + usize::from(expectation.redirect.is_some());
-    findings.refuse_if(said != 1, path, || {
+    findings.refuse_if(forwarded != 1, path, || {
         "an expectation says one thing; give `to: <cluster>`, `status: 404` or `redirect: <url>`"
             .into()
     });
@@ -280,9 +281,9 @@ fn check_expectation(
         || "not the status of an answer; give 200 to 599".into(),
     );
     let requested = expectation.get.split('?').next().unwrap_or_default();
-    if let Err(fault) = normalize_path(requested, EscapedSlashes::Keep) {
+    if let Err(error) = normalize_path(requested, EscapedSlashes::Keep) {
         findings.refuse_if(true, format!("{path}.get"), || {
-            format!("{requested:?} is not a path: {fault}; write it as /like/this")
+            format!("{requested:?} is not a path: {error}; write it as /like/this")
         });
     }
     let Some(host) = &expectation.host else {

@@ -90,9 +90,9 @@ pub(crate) use text_form;
 /// its remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct WordFault(pub(crate) String);
+pub struct ValueError(pub(crate) String);
 
-impl WordFault {
+impl ValueError {
     pub(crate) fn new(text: String) -> Self {
         Self(text)
     }
@@ -130,18 +130,18 @@ impl Default for Name {
 }
 
 impl FromStr for Name {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
-        let fits = (1..=63).contains(&text.len())
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        let is_valid = (1..=63).contains(&text.len())
             && text
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
             && text.as_bytes()[0].is_ascii_alphanumeric();
-        if fits {
+        if is_valid {
             return Ok(Self(text.into()));
         }
-        Err(WordFault(format!(
+        Err(ValueError(format!(
             "{text:?} is not a name; use 1 to 63 letters, digits, `-`, `_` or `.`, beginning with a \
              letter or digit"
         )))
@@ -176,9 +176,9 @@ impl Reference {
 }
 
 impl FromStr for Reference {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         Ok(match text.split_once('/') {
             Some((namespace, name)) => Self {
                 namespace: Some(namespace.parse()?),
@@ -226,18 +226,18 @@ impl Bind {
     /// node knows, and one that means all, meets every other of its kind: `[::]` is all of IPv6 alone.
     pub(crate) fn conflicts(&self, other: &Self) -> bool {
         let ips = self.ip.zip(other.ip);
-        let are_apart = ips.is_some_and(|(one, two)| one.is_ipv4() != two.is_ipv4());
+        let families_differ = ips.is_some_and(|(a, b)| a.is_ipv4() != b.is_ipv4());
         let any = |ip: Option<IpAddr>| ip.is_none_or(|ip| ip.is_unspecified());
         self.port == other.port
-            && !are_apart
+            && !families_differ
             && (any(self.ip) || any(other.ip) || self.ip == other.ip)
     }
 }
 
 impl FromStr for Bind {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         let bare_port = (!text.contains(':')).then_some(text);
         let bind = match text.strip_prefix(':').or(bare_port) {
             Some(port) => port.parse().ok().map(|port| Self { ip: None, port }),
@@ -248,7 +248,7 @@ impl FromStr for Bind {
         };
         match bind {
             Some(bind) if bind.port > 0 => Ok(bind),
-            _ => Err(WordFault(format!(
+            _ => Err(ValueError(format!(
                 "{text:?} is not an address to bind; write \":8080\" for the node's proxy address, \
                  or ip:port such as \"0.0.0.0:8080\""
             ))),
@@ -285,22 +285,22 @@ impl PathText {
 }
 
 impl FromStr for PathText {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         if text.len() > PATH_BYTES_MAX {
             let text = format!("the path is longer than {PATH_BYTES_MAX} bytes; shorten it");
-            return Err(WordFault(text));
+            return Err(ValueError(text));
         }
         // `%2F` may be written: it matches where Defaults keep it.
-        let fault = match normalize_path(text, EscapedSlashes::Keep) {
+        let error = match normalize_path(text, EscapedSlashes::Keep) {
             Ok(normal) if *normal == *text => return Ok(Self(text.into())),
             Ok(normal) => format!(
                 "{text:?} never matches, for requests are normalised first; write {normal:?}"
             ),
-            Err(fault) => format!("{text:?} is not a path: {fault}; write it as /like/this"),
+            Err(error) => format!("{text:?} is not a path: {error}; write it as /like/this"),
         };
-        Err(WordFault(fault))
+        Err(ValueError(error))
     }
 }
 
@@ -318,38 +318,38 @@ text_form!(
 
 /// What a probe asks for: a path, which may have a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ProbePath(Box<str>);
+pub struct HealthCheckPath(Box<str>);
 
-impl ProbePath {
+impl HealthCheckPath {
     /// The path and query.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-impl FromStr for ProbePath {
-    type Err = WordFault;
+impl FromStr for HealthCheckPath {
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         let visible = text
             .bytes()
             .all(|byte| byte.is_ascii_graphic() && byte != b'#');
         if text.starts_with('/') && visible && text.len() <= PATH_BYTES_MAX {
             return Ok(Self(text.into()));
         }
-        Err(WordFault(format!(
+        Err(ValueError(format!(
             "{text:?} is not a path to probe; write it as /like/this"
         )))
     }
 }
 
-impl fmt::Display for ProbePath {
+impl fmt::Display for HealthCheckPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-text_form!(ProbePath, "A path, beginning with `/`.", "^/[^#]*$");
+text_form!(HealthCheckPath, "A path, beginning with `/`.", "^/[^#]*$");
 
 /// An HTTP method, in upper case however it was written.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -363,13 +363,13 @@ impl Method {
 }
 
 impl FromStr for Method {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         if (1..=32).contains(&text.len()) && text.bytes().all(is_token) {
             return Ok(Self(text.to_ascii_uppercase().into()));
         }
-        Err(WordFault(format!(
+        Err(ValueError(format!(
             "{text:?} is not a method; write one word, such as GET"
         )))
     }
@@ -400,14 +400,14 @@ impl HeaderName {
 }
 
 impl FromStr for HeaderName {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         if !text.is_empty() && text.len() <= 256 && text.bytes().all(is_token) {
             return Ok(Self(text.to_ascii_lowercase().into()));
         }
-        let fault = "is not a header name; use letters, digits and `-`, such as x-tenant";
-        Err(WordFault(format!("{text:?} {fault}")))
+        let error = "is not a header name; use letters, digits and `-`, such as x-tenant";
+        Err(ValueError(format!("{text:?} {error}")))
     }
 }
 
@@ -440,9 +440,9 @@ impl GrpcName {
 }
 
 impl FromStr for GrpcName {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         let is_name = |name: &str| {
             let part = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
             !name.is_empty() && name.bytes().all(part)
@@ -454,7 +454,7 @@ impl FromStr for GrpcName {
         if service.split('.').all(is_name) && method.is_none_or(is_name) && text.len() <= 1024 {
             return Ok(Self(text.into()));
         }
-        Err(WordFault(format!(
+        Err(ValueError(format!(
             "{text:?} is not a gRPC method; write it as package.Service/Method, or package.Service \
              for all of a service"
         )))
@@ -479,12 +479,12 @@ pub(crate) fn is_token(byte: u8) -> bool {
 }
 
 impl FromStr for Authority {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
-        Self::parse(text).map_err(|fault| {
-            WordFault(format!(
-                "{text:?} is not a domain: {fault}; write shop.example.com, *.example.com, shop.* or \
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        Self::parse(text).map_err(|error| {
+            ValueError(format!(
+                "{text:?} is not a domain: {error}; write shop.example.com, *.example.com, shop.* or \
                  \"*\", with `:8443` behind it for that port alone"
             ))
         })

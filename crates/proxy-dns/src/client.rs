@@ -143,10 +143,10 @@ struct Pending<'a> {
 }
 
 impl<'a> Pending<'a> {
-    fn new(settings: &'a Settings, name: &Name, of: RecordType) -> Self {
+    fn new(settings: &'a Settings, name: &Name, record_type: RecordType) -> Self {
         let request = Request {
             id: rand::random(),
-            query: Query::query(name.clone(), of),
+            query: Query::query(name.clone(), record_type),
         };
         Self {
             settings,

@@ -11,28 +11,28 @@ use std::time::{Duration, Instant, SystemTime};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use proxy_config::DnsName;
-use proxy_config::compiled::{Endpoint, Labels, Origin, Source};
+use proxy_config::compiled::{DiscoveryTarget, Endpoint, EndpointSource, Labels};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
-use crate::name_state::{Known, Times};
-use crate::resolver::{Answer, Found, Resolver, Unanswered};
+use crate::name_state::{NameState, RefreshTimings};
+use crate::resolver::{Resolution, ResolveError, ResolvedEndpoint, Resolver};
 
 /// So many names are asked at a time; the others wait for their turn.
-const ASKED_MAX: usize = 64;
+const LOOKUPS_MAX: usize = 64;
 /// There is always something due by then.
-const LONG: Duration = Duration::from_secs(3600);
+const IDLE_WAKEUP: Duration = Duration::from_secs(3600);
 
 /// What is found for each name that changed.
-type Told = dyn Fn(Vec<(Origin, Arc<[Endpoint]>)>) + Send + Sync;
+type UpdateCallback = dyn Fn(Vec<(DiscoveryTarget, Arc<[Endpoint]>)>) + Send + Sync;
 
 /// What is known of a name, for a restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
+pub struct SavedName {
     /// The name, as the config has it.
     pub name: String,
     /// Where it led.
-    pub found: Vec<Found>,
+    pub found: Vec<ResolvedEndpoint>,
     /// As which whole name, if a domain of the search list was added to it, say.
     #[serde(default)]
     pub whole: Box<str>,
@@ -40,43 +40,43 @@ pub struct Kept {
 
 /// How it stands with a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Standing {
+pub struct NameStatus {
     /// The name.
     pub name: DnsName,
     /// How many endpoints it leads to.
     pub endpoints: usize,
     /// Since when something is wrong, and what; those endpoints are older then.
-    pub fault: Option<(SystemTime, String)>,
+    pub error: Option<(SystemTime, String)>,
 }
 
 /// The names, and what DNS says to them.
-pub struct Names {
+pub struct DnsDiscovery {
     resolver: Resolver,
-    times: Times,
-    told: Box<Told>,
-    book: Mutex<Book>,
+    times: RefreshTimings,
+    on_update: Box<UpdateCallback>,
+    table: Mutex<NameTable>,
     /// Others are wanted.
-    wanted: Notify,
+    added: Notify,
     /// Counts the answers and failures.
-    answered: watch::Sender<u64>,
+    lookups: watch::Sender<u64>,
     /// Counts what changed by them.
     changed: watch::Sender<u64>,
 }
 
 /// All names. What is done to one costs that one, however many there are.
 #[derive(Default)]
-struct Book {
+struct NameTable {
     entries: BTreeMap<DnsName, Entry>,
     /// By when they are asked, but for those that are being asked.
     schedule: BTreeSet<(Instant, DnsName)>,
     /// Those with something wrong.
     failing: BTreeSet<DnsName>,
     /// Those of before that nobody wants yet.
-    spare: BTreeSet<DnsName>,
+    unclaimed: BTreeSet<DnsName>,
 }
 
 struct Entry {
-    known: Known,
+    state: NameState,
     /// How many want it.
     users: usize,
     /// By the clock that people read.
@@ -85,7 +85,7 @@ struct Entry {
     due: Option<Instant>,
 }
 
-impl fmt::Debug for Names {
+impl fmt::Debug for DnsDiscovery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Names")
             .field("resolver", &self.resolver)
@@ -93,211 +93,212 @@ impl fmt::Debug for Names {
     }
 }
 
-impl Names {
+impl DnsDiscovery {
     /// Begins with what was known before. `told` hears of all names whose endpoints change, and of
     /// those of before at once.
     pub fn new(
         resolver: Resolver,
-        times: Times,
-        before: Vec<Kept>,
-        told: impl Fn(Vec<(Origin, Arc<[Endpoint]>)>) + Send + Sync + 'static,
+        times: RefreshTimings,
+        saved: Vec<SavedName>,
+        on_update: impl Fn(Vec<(DiscoveryTarget, Arc<[Endpoint]>)>) + Send + Sync + 'static,
     ) -> Self {
-        let mut book = Book::default();
-        for kept in before {
-            if let Ok(name) = kept.name.parse::<DnsName>() {
-                book.add(&name, Known::of_before(kept.found, kept.whole));
-                book.spare.insert(name);
+        let mut table = NameTable::default();
+        for entry in saved {
+            if let Ok(name) = entry.name.parse::<DnsName>() {
+                table.add(&name, NameState::restored(entry.found, entry.whole));
+                table.unclaimed.insert(name);
             }
         }
-        told(
-            book.entries
+        on_update(
+            table
+                .entries
                 .iter()
-                .map(|(name, it)| it.told(name))
+                .map(|(name, it)| it.endpoints(name))
                 .collect(),
         );
         Self {
             resolver,
             times,
-            told: Box::new(told),
-            book: Mutex::new(book),
-            wanted: Notify::new(),
-            answered: watch::Sender::new(0),
+            on_update: Box::new(on_update),
+            table: Mutex::new(table),
+            added: Notify::new(),
+            lookups: watch::Sender::new(0),
             changed: watch::Sender::new(0),
         }
     }
 
     /// Whoever panicked with it left whole entries: each is changed by itself.
-    fn book(&self) -> MutexGuard<'_, Book> {
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+    fn table(&self) -> MutexGuard<'_, NameTable> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Asks for these names from now on, until each was forgotten as often as it was added.
     pub fn add(&self, names: &[DnsName]) {
-        let mut book = self.book();
+        let mut table = self.table();
         for name in names {
-            if !book.entries.contains_key(name) {
-                book.add(name, Known::default());
+            if !table.entries.contains_key(name) {
+                table.add(name, NameState::default());
             }
-            if let Some(entry) = book.entries.get_mut(name) {
+            if let Some(entry) = table.entries.get_mut(name) {
                 entry.users += 1;
             }
-            book.spare.remove(name);
+            table.unclaimed.remove(name);
         }
-        drop(book);
-        self.wanted.notify_one();
+        drop(table);
+        self.added.notify_one();
     }
 
     /// The same, and waits until something is known of each, or that it fails; for `limit` at most.
-    pub async fn want(&self, names: &[DnsName], limit: Duration) {
+    pub async fn add_and_wait(&self, names: &[DnsName], timeout: Duration) {
         self.add(names);
-        let mut answered = self.answered.subscribe();
-        let all = answered.wait_for(|_| {
-            let book = self.book();
-            let mut wanted = names.iter().filter_map(|name| book.entries.get(name));
-            wanted.all(|entry| entry.known.was_asked || !entry.known.found.is_empty())
+        let mut lookups = self.lookups.subscribe();
+        let all = lookups.wait_for(|_| {
+            let table = self.table();
+            let mut wanted = names.iter().filter_map(|name| table.entries.get(name));
+            wanted.all(|entry| entry.state.was_queried || !entry.state.endpoints.is_empty())
         });
-        let _ = tokio::time::timeout(limit, all).await;
+        let _ = tokio::time::timeout(timeout, all).await;
     }
 
     /// One less wants each of these names. Those that nobody wants are forgotten, and so are those of
     /// before that nobody wanted until now.
-    pub fn forget(&self, names: &[DnsName]) {
-        let mut book = self.book();
-        let mut gone = std::mem::take(&mut book.spare);
+    pub fn remove(&self, names: &[DnsName]) {
+        let mut table = self.table();
+        let mut gone = std::mem::take(&mut table.unclaimed);
         for name in names {
-            if let Some(entry) = book.entries.get_mut(name) {
+            if let Some(entry) = table.entries.get_mut(name) {
                 entry.users = entry.users.saturating_sub(1);
                 if entry.users == 0 {
                     gone.insert(name.clone());
                 }
             }
         }
-        gone.iter().for_each(|name| book.remove(name));
-        drop(book);
+        gone.iter().for_each(|name| table.remove(name));
+        drop(table);
         if !gone.is_empty() {
-            let nothing = |name| (Origin::Name(name), Arc::default());
-            (self.told)(gone.into_iter().map(nothing).collect());
+            let nothing = |name| (DiscoveryTarget::Name(name), Arc::default());
+            (self.on_update)(gone.into_iter().map(nothing).collect());
             self.changed.send_modify(|count| *count += 1);
         }
     }
 
     /// Asks, for as long as this is polled.
     pub async fn run(&self) {
-        let mut asking = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         loop {
-            let (due, next) = self.take_due(ASKED_MAX - asking.len());
-            asking.extend(due.into_iter().map(|name| async move {
-                let answer = self.resolver.ask(&name).await;
-                (name, answer)
+            let (due, next) = self.take_due(LOOKUPS_MAX - in_flight.len());
+            in_flight.extend(due.into_iter().map(|name| async move {
+                let response = self.resolver.resolve(&name).await;
+                (name, response)
             }));
-            let room = asking.len() < ASKED_MAX;
+            let has_capacity = in_flight.len() < LOOKUPS_MAX;
             tokio::select! {
-                Some((name, answer)) = asking.next() => self.learn(&name, answer),
-                () = self.wanted.notified() => {}
-                () = tokio::time::sleep_until(next.into()), if room => {}
+                Some((name, response)) = in_flight.next() => self.record(&name, response),
+                () = self.added.notified() => {}
+                () = tokio::time::sleep_until(next.into()), if has_capacity => {}
             }
         }
     }
 
     /// Takes at most so many names that are to be asked now, and tells when the next one is.
-    fn take_due(&self, room: usize) -> (Vec<DnsName>, Instant) {
+    fn take_due(&self, limit: usize) -> (Vec<DnsName>, Instant) {
         let now = Instant::now();
-        let (mut taken, mut book) = (Vec::new(), self.book());
-        while let Some((due, name)) = book.schedule.pop_first() {
-            if due > now || taken.len() == room {
-                book.schedule.insert((due, name));
+        let (mut taken, mut table) = (Vec::new(), self.table());
+        while let Some((due, name)) = table.schedule.pop_first() {
+            if due > now || taken.len() == limit {
+                table.schedule.insert((due, name));
                 return (taken, due);
             }
-            if let Some(entry) = book.entries.get_mut(&name) {
+            if let Some(entry) = table.entries.get_mut(&name) {
                 entry.due = None;
             }
             taken.push(name);
         }
-        (taken, now + LONG)
+        (taken, now + IDLE_WAKEUP)
     }
 
-    fn learn(&self, name: &DnsName, answer: Result<Answer, Unanswered>) {
-        let mut book = self.book();
-        let Book {
+    fn record(&self, name: &DnsName, response: Result<Resolution, ResolveError>) {
+        let mut table = self.table();
+        let NameTable {
             entries,
             schedule,
             failing,
             ..
-        } = &mut *book;
+        } = &mut *table;
         // Nobody may want it any more.
         let Some(entry) = entries.get_mut(name) else {
             return;
         };
-        let known = &mut entry.known;
-        let before = known.found.clone();
-        let was_in_trouble = entry.failing_since.is_some();
+        let state = &mut entry.state;
+        let before = state.endpoints.clone();
+        let was_failing = entry.failing_since.is_some();
         let now = Instant::now();
-        let next = now + known.learn(answer, &self.times, (now, rand::random()));
+        let next = now + state.update(response, &self.times, (now, rand::random()));
         // It may have been forgotten and wanted again meanwhile.
         if let Some(due) = entry.due.replace(next) {
             schedule.remove(&(due, name.clone()));
         }
         schedule.insert((next, name.clone()));
-        match &known.trouble {
-            Some(trouble) if !was_in_trouble => {
+        match &state.failure {
+            Some(trouble) if !was_failing => {
                 entry.failing_since = Some(SystemTime::now());
                 failing.insert(name.clone());
-                tell_trouble(name, &trouble.text, known.found.len());
+                log_failure(name, &trouble.text, state.endpoints.len());
             }
-            None if was_in_trouble => {
+            None if was_failing => {
                 entry.failing_since = None;
                 failing.remove(name);
                 tracing::info!(%name, "a name is resolved again");
             }
             _ => {}
         }
-        let moved = (known.found != before).then(|| entry.told(name));
-        drop(book);
-        if let Some(moved) = moved {
-            match moved.1.len() {
+        let update = (state.endpoints != before).then(|| entry.endpoints(name));
+        drop(table);
+        if let Some(update) = update {
+            match update.1.len() {
                 0 => {
                     tracing::warn!(%name, "a name leads nowhere any more; its last endpoints are dropped");
                 }
                 endpoints => tracing::info!(%name, endpoints, "a name leads to other endpoints"),
             }
-            (self.told)(vec![moved]);
+            (self.on_update)(vec![update]);
             self.changed.send_modify(|count| *count += 1);
         }
-        self.answered.send_modify(|count| *count += 1);
+        self.lookups.send_modify(|count| *count += 1);
     }
 
     /// How many names there are.
     pub fn count(&self) -> usize {
-        self.book().entries.len()
+        self.table().entries.len()
     }
 
     /// How it stands with a name.
-    pub fn standing(&self, name: &DnsName) -> Option<Standing> {
-        let book = self.book();
-        Some(book.entries.get(name)?.standing(name))
+    pub fn status(&self, name: &DnsName) -> Option<NameStatus> {
+        let table = self.table();
+        Some(table.entries.get(name)?.status(name))
     }
 
     /// How it stands with those that fail, but for so many at most.
-    pub fn failing(&self, most: usize) -> Vec<Standing> {
-        let book = self.book();
-        let failing = book.failing.iter().take(most);
-        let standings = failing.filter_map(|name| Some(book.entries.get(name)?.standing(name)));
-        standings.collect()
+    pub fn failing(&self, limit: usize) -> Vec<NameStatus> {
+        let table = self.table();
+        let failing = table.failing.iter().take(limit);
+        let statuses = failing.filter_map(|name| Some(table.entries.get(name)?.status(name)));
+        statuses.collect()
     }
 
     /// What is to be known after a restart.
-    pub fn kept(&self) -> Vec<Kept> {
-        let book = self.book();
-        let good = book
+    pub fn saved(&self) -> Vec<SavedName> {
+        let table = self.table();
+        let good = table
             .entries
             .iter()
-            .filter(|(_, it)| !it.known.found.is_empty());
-        let kept = good.map(|(name, entry)| Kept {
+            .filter(|(_, it)| !it.state.endpoints.is_empty());
+        let saved = good.map(|(name, entry)| SavedName {
             name: name.to_string(),
-            found: entry.known.found.clone(),
-            whole: entry.known.whole.clone(),
+            found: entry.state.endpoints.clone(),
+            whole: entry.state.fqdn.clone(),
         });
-        kept.collect()
+        saved.collect()
     }
 
     /// Hears from now on when that is something else.
@@ -306,26 +307,26 @@ impl Names {
     }
 
     /// Hears from now on when anything was asked.
-    pub fn answers(&self) -> watch::Receiver<u64> {
-        self.answered.subscribe()
+    pub fn lookups(&self) -> watch::Receiver<u64> {
+        self.lookups.subscribe()
     }
 }
 
 /// Whether traffic goes on is what people want to know first.
-fn tell_trouble(name: &DnsName, fault: &str, endpoints: usize) {
+fn log_failure(name: &DnsName, error: &str, endpoints: usize) {
     if endpoints == 0 {
-        tracing::warn!(%name, %fault, "a name is not resolved; it has no endpoints of before, and leads nowhere");
+        tracing::warn!(%name, fault = %error, "a name is not resolved; it has no endpoints of before, and leads nowhere");
     } else {
-        tracing::warn!(%name, %fault, endpoints, "a name is not resolved; its endpoints of before stay");
+        tracing::warn!(%name, fault = %error, endpoints, "a name is not resolved; its endpoints of before stay");
     }
 }
 
-impl Book {
+impl NameTable {
     /// Adds a name that is not there, to be asked at once.
-    fn add(&mut self, name: &DnsName, known: Known) {
+    fn add(&mut self, name: &DnsName, state: NameState) {
         let now = Instant::now();
         let entry = Entry {
-            known,
+            state,
             users: 0,
             failing_since: None,
             due: Some(now),
@@ -344,29 +345,29 @@ impl Book {
 }
 
 impl Entry {
-    fn standing(&self, name: &DnsName) -> Standing {
-        let text = self.known.trouble.as_ref().map(|it| it.text.clone());
-        Standing {
+    fn status(&self, name: &DnsName) -> NameStatus {
+        let text = self.state.failure.as_ref().map(|it| it.text.clone());
+        NameStatus {
             name: name.clone(),
-            endpoints: self.known.found.len(),
-            fault: self.failing_since.zip(text),
+            endpoints: self.state.endpoints.len(),
+            error: self.failing_since.zip(text),
         }
     }
 
-    fn told(&self, name: &DnsName) -> (Origin, Arc<[Endpoint]>) {
+    fn endpoints(&self, name: &DnsName) -> (DiscoveryTarget, Arc<[Endpoint]>) {
         let hostname: Arc<str> = name.hostname().into();
         let mut addresses: BTreeMap<_, u32> = BTreeMap::new();
-        for found in &self.known.found {
+        for found in &self.state.endpoints {
             *addresses.entry(found.record()).or_default() += 1;
         }
-        let source = |found: &Found| match (name, addresses[&found.record()]) {
-            (DnsName::Service(_), addresses @ 2..) => Source::SrvTarget {
+        let source = |found: &ResolvedEndpoint| match (name, addresses[&found.record()]) {
+            (DnsName::Service(_), addresses @ 2..) => EndpointSource::SrvTarget {
                 name: name.clone(),
                 addresses,
             },
-            _ => Source::Resolved(name.clone()),
+            _ => EndpointSource::Resolved(name.clone()),
         };
-        let endpoint = |found: &Found| Endpoint {
+        let endpoint = |found: &ResolvedEndpoint| Endpoint {
             address: found.address,
             socket: None,
             weight: found.weight,
@@ -376,7 +377,7 @@ impl Entry {
             hostname: Some(hostname.clone()),
             source: source(found),
         };
-        let endpoints = self.known.found.iter().map(endpoint).collect();
-        (Origin::Name(name.clone()), endpoints)
+        let endpoints = self.state.endpoints.iter().map(endpoint).collect();
+        (DiscoveryTarget::Name(name.clone()), endpoints)
     }
 }

@@ -6,10 +6,10 @@ use hickory_resolver::proto::rr::RecordType;
 use crate::message::{Request, Response};
 use crate::settings::{Settings, absolute_name};
 
-type Feed = fn(&[u8]);
+type Target = fn(&[u8]);
 
 /// The targets by name.
-pub const TARGETS: &[(&str, Feed)] = &[("dns_response", response), ("resolv_conf", resolv_conf)];
+pub const TARGETS: &[(&str, Target)] = &[("dns_response", response), ("resolv_conf", resolv_conf)];
 
 /// The input is two bytes of flags, six of record counts, and the sections after the question.
 fn response(bytes: &[u8]) {

@@ -13,6 +13,6 @@ mod name_state;
 mod resolver;
 mod settings;
 
-pub use discovery::{Kept, Names, Standing};
-pub use name_state::Times;
-pub use resolver::{Found, Resolver};
+pub use discovery::{DnsDiscovery, NameStatus, SavedName};
+pub use name_state::RefreshTimings;
+pub use resolver::{ResolvedEndpoint, Resolver};

@@ -22,15 +22,15 @@ use crate::message::Records;
 use crate::settings::{Candidate, Settings, absolute_name};
 
 /// So long the system's settings count before they are read anew.
-const SETTINGS_LAST: Duration = Duration::from_secs(10);
+const SETTINGS_TTL: Duration = Duration::from_secs(10);
 /// The hosts of one service that are asked for at a time.
-const TARGETS_AT_ONCE: usize = 16;
+const CONCURRENT_TARGETS: usize = 16;
 /// So many hosts of one service are used; further ones are left out.
 const TARGETS_MAX: usize = 1000;
 
 /// An endpoint that a name leads to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Found {
+pub struct ResolvedEndpoint {
     /// Of a service, the rank of its record's priority; 0 is the first choice.
     pub priority: u32,
     /// Where it listens.
@@ -41,7 +41,7 @@ pub struct Found {
     pub target: Box<str>,
 }
 
-impl Found {
+impl ResolvedEndpoint {
     /// Identifies the SRV record that it comes from.
     pub(crate) fn record(&self) -> (u32, &str, u16) {
         (self.priority, &self.target, self.address.port())
@@ -50,33 +50,33 @@ impl Found {
 
 /// What DNS said to a name.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Answer {
+pub(crate) struct Resolution {
     /// In order, each once; empty: there is none.
-    pub(crate) found: Vec<Found>,
+    pub(crate) endpoints: Vec<ResolvedEndpoint>,
     /// How long that holds, if it was said.
     pub(crate) ttl: Option<Duration>,
-    /// What DNS failed to say: the addresses of this host (as in `Found::target`) that are of IPv6, or are
+    /// What DNS failed to say: the addresses of this host (as in `ResolvedEndpoint::target`) that are of IPv6, or are
     /// not.
-    pub(crate) silent: Vec<(Box<str>, bool)>,
+    pub(crate) unresolved: Vec<(Box<str>, bool)>,
     /// The whole name that it is of; empty where nothing was found.
-    pub(crate) whole: Box<str>,
+    pub(crate) fqdn: Box<str>,
     /// Those that were to be tried before it. DNS says that there are none.
-    pub(crate) passed: Vec<Box<str>>,
+    pub(crate) nonexistent: Vec<Box<str>>,
     /// Those that were to be tried before it, and for which DNS failed.
-    pub(crate) failed: Vec<(Box<str>, Unanswered)>,
+    pub(crate) failed: Vec<(Box<str>, ResolveError)>,
 }
 
 /// DNS did not answer, or said that it cannot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Unanswered(pub(crate) String);
+pub(crate) struct ResolveError(pub(crate) String);
 
 /// Asks DNS.
 #[derive(Debug)]
 pub struct Resolver {
     servers: Vec<SocketAddr>,
     timeout: Option<Duration>,
-    settled: Mutex<Option<(Instant, Arc<Settled>)>>,
+    cached: Mutex<Option<(Instant, Arc<ResolverSnapshot>)>>,
 }
 
 impl Resolver {
@@ -85,7 +85,7 @@ impl Resolver {
         Self {
             servers,
             timeout: None,
-            settled: Mutex::default(),
+            cached: Mutex::default(),
         }
     }
 
@@ -96,39 +96,39 @@ impl Resolver {
         Self { timeout, ..self }
     }
 
-    pub(crate) async fn ask(&self, name: &DnsName) -> Result<Answer, Unanswered> {
-        let settled = self.settled().await?;
+    pub(crate) async fn resolve(&self, name: &DnsName) -> Result<Resolution, ResolveError> {
+        let snapshot = self.snapshot().await?;
         match name {
-            DnsName::Host { name, port } => settled.host(name, *port).await,
-            DnsName::Service(name) => settled.service(name).await,
+            DnsName::Host { name, port } => snapshot.host(name, *port).await,
+            DnsName::Service(name) => snapshot.service(name).await,
         }
     }
 
-    async fn settled(&self) -> Result<Arc<Settled>, Unanswered> {
-        if let Some((since, settled)) = &*self.lock()
-            && since.elapsed() < SETTINGS_LAST
+    async fn snapshot(&self) -> Result<Arc<ResolverSnapshot>, ResolveError> {
+        if let Some((since, snapshot)) = &*self.lock()
+            && since.elapsed() < SETTINGS_TTL
         {
-            return Ok(settled.clone());
+            return Ok(snapshot.clone());
         }
         let (servers, timeout) = (self.servers.clone(), self.timeout);
         // Files are read.
-        let making = tokio::task::spawn_blocking(move || Settled::new(servers, timeout));
-        let made = making
+        let task = tokio::task::spawn_blocking(move || ResolverSnapshot::new(servers, timeout));
+        let loaded = task
             .await
-            .map_err(|ended| Unanswered(ended.to_string()))?;
-        let settled = Arc::new(made);
-        *self.lock() = Some((Instant::now(), settled.clone()));
-        Ok(settled)
+            .map_err(|ended| ResolveError(ended.to_string()))?;
+        let snapshot = Arc::new(loaded);
+        *self.lock() = Some((Instant::now(), snapshot.clone()));
+        Ok(snapshot)
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<(Instant, Arc<Settled>)>> {
-        self.settled.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> std::sync::MutexGuard<'_, Option<(Instant, Arc<ResolverSnapshot>)>> {
+        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// A way to ask, by the settings of one moment.
 #[derive(Debug)]
-struct Settled {
+struct ResolverSnapshot {
     client: Client,
     hosts: Hosts,
 }
@@ -139,10 +139,10 @@ struct Host {
     addresses: Vec<IpAddr>,
     ttl: Option<u32>,
     /// Those of IPv6, or the others, could not be asked for.
-    silent: Option<bool>,
+    failed_family: Option<bool>,
 }
 
-impl Settled {
+impl ResolverSnapshot {
     fn new(servers: Vec<SocketAddr>, timeout: Option<Duration>) -> Self {
         let mut settings = match servers.is_empty() {
             true => Settings::from_system(),
@@ -161,11 +161,11 @@ impl Settled {
     }
 
     /// The whole names that `text` may stand for, in the order to try them.
-    fn candidates(&self, text: &str) -> Result<Vec<Candidate>, Unanswered> {
+    fn candidates(&self, text: &str) -> Result<Vec<Candidate>, ResolveError> {
         let name = absolute_name(text);
-        let name = name.ok_or_else(|| Unanswered(format!("{text} is not a valid DNS name")))?;
+        let name = name.ok_or_else(|| ResolveError(format!("{text} is not a valid DNS name")))?;
         // What `/etc/hosts` has is meant as it is written, before any domain is added.
-        if self.known(&name).is_some() {
+        if self.lookup_hosts_file(&name).is_some() {
             let is_searched = false;
             return Ok(vec![Candidate { name, is_searched }]);
         }
@@ -180,36 +180,38 @@ impl Settled {
         text: &str,
         lookup: impl Fn(Name) -> F,
         exists: fn(&T) -> bool,
-    ) -> Result<(Answer, Option<T>), Unanswered> {
-        let (mut answer, mut last) = (Answer::default(), None);
+    ) -> Result<(Resolution, Option<T>), ResolveError> {
+        let (mut response, mut last) = (Resolution::default(), None);
         let mut abandoned: Option<QueryError> = None;
         for Candidate { name, is_searched } in self.candidates(text)? {
-            let whole = name.to_ascii().into();
+            let fqdn = name.to_ascii().into();
             let result = match abandoned.clone().filter(|_| is_searched) {
                 Some(error) => Err(error),
                 None => lookup(name).await,
             };
             match result {
                 Ok(found) if exists(&found) => {
-                    return Ok((Answer { whole, ..answer }, Some(found)));
+                    return Ok((Resolution { fqdn, ..response }, Some(found)));
                 }
                 Ok(nothing) => {
-                    answer.passed.push(whole);
+                    response.nonexistent.push(fqdn);
                     last = Some(nothing);
                 }
                 Err(error) => {
-                    answer.failed.push((whole, Unanswered(error.text.clone())));
+                    response
+                        .failed
+                        .push((fqdn, ResolveError(error.text.clone())));
                     if is_searched && !error.continues_search {
                         abandoned = Some(error);
                     }
                 }
             }
         }
-        Ok((answer, last))
+        Ok((response, last))
     }
 
     async fn addresses(&self, name: &Name) -> Result<Host, QueryError> {
-        if let Some(host) = self.known(name) {
+        if let Some(host) = self.lookup_hosts_file(name) {
             return Ok(host);
         }
         let types: &[RecordType] = match self.client.settings.no_aaaa {
@@ -219,7 +221,7 @@ impl Settled {
         let mut results = self.client.lookup(name, types).await.into_iter();
         let mut next = || results.next().unwrap_or_else(|| Ok(Records::default()));
         let (v4, mut v6) = (next(), next());
-        let silent = match (&v4, &v6) {
+        let failed_family = match (&v4, &v6) {
             (Err(_), Ok(_)) => Some(false),
             (Ok(_), Err(_)) => Some(true),
             _ => None,
@@ -229,14 +231,14 @@ impl Settled {
             v6.data.retain(|data| data.ip_addr().is_some_and(is_routed));
         }
         let (v4, v6) = match (v4, v6) {
-            (Err(fault), Err(_)) => return Err(fault),
+            (Err(error), Err(_)) => return Err(error),
             // That there are none of one kind says nothing of the other.
-            (Err(fault), Ok(none)) | (Ok(none), Err(fault)) if none.data.is_empty() => {
+            (Err(error), Ok(none)) | (Ok(none), Err(error)) if none.data.is_empty() => {
                 // The server does respond, so the search goes on.
-                let continues_search = fault.continues_search || types.len() > 1;
+                let continues_search = error.continues_search || types.len() > 1;
                 return Err(QueryError {
                     continues_search,
-                    ..fault
+                    ..error
                 });
             }
             (v4, v6) => (v4.unwrap_or_default(), v6.unwrap_or_default()),
@@ -247,12 +249,12 @@ impl Settled {
         Ok(Host {
             addresses: usable(v4, v6.data.iter().filter_map(address)),
             ttl,
-            silent,
+            failed_family,
         })
     }
 
     /// What `/etc/hosts` says to a name; then DNS is not asked for it.
-    fn known(&self, name: &Name) -> Option<Host> {
+    fn lookup_hosts_file(&self, name: &Name) -> Option<Host> {
         let [v4, v6] = [RecordType::A, RecordType::AAAA].map(|kind| {
             let query = Query::query(name.clone(), kind);
             let lookup = self.hosts.lookup_static_host(&query);
@@ -271,32 +273,36 @@ impl Settled {
         })
     }
 
-    async fn host(&self, text: &str, port: u16) -> Result<Answer, Unanswered> {
+    async fn host(&self, text: &str, port: u16) -> Result<Resolution, ResolveError> {
         let lookup = |name: Name| async move { self.addresses(&name).await };
         let exists = |host: &Host| !host.addresses.is_empty();
-        let (answer, host) = self.search(text, lookup, exists).await?;
+        let (response, host) = self.search(text, lookup, exists).await?;
         let host: Host = host.unwrap_or_default();
-        let found = host.addresses.iter().map(|address| Found {
+        let found = host.addresses.iter().map(|address| ResolvedEndpoint {
             priority: 0,
             address: SocketAddr::new(*address, port),
             weight: 1,
             target: "".into(),
         });
-        Ok(Answer {
-            found: in_order(found),
+        Ok(Resolution {
+            endpoints: normalize(found),
             ttl: seconds(host.ttl),
-            silent: host.silent.map(|of| ("".into(), of)).into_iter().collect(),
-            ..answer
+            unresolved: host
+                .failed_family
+                .map(|of| ("".into(), of))
+                .into_iter()
+                .collect(),
+            ..response
         })
     }
 
-    async fn service(&self, text: &str) -> Result<Answer, Unanswered> {
+    async fn service(&self, text: &str) -> Result<Resolution, ResolveError> {
         let lookup = |name: Name| async move {
             let mut results = self.client.lookup(&name, &[RecordType::SRV]).await;
             results.remove(0)
         };
         let exists = |records: &Records| !records.data.is_empty();
-        let (mut answer, records) = self.search(text, lookup, exists).await?;
+        let (mut response, records) = self.search(text, lookup, exists).await?;
         let records: Records = records.unwrap_or_default();
         let services = records.data.iter().filter_map(|data| match data {
             // The root is nobody: there is decidedly no such service (RFC 2782).
@@ -304,52 +310,54 @@ impl Settled {
             _ => None,
         });
         let services: Vec<_> = services.collect();
-        let asked = stream::iter(targets(&services)).map(|target| async move {
+        let lookups = stream::iter(targets(&services)).map(|target| async move {
             let host = self.addresses(&target).await;
             (target, host)
         });
-        let mut hosts = pin!(asked.buffered(TARGETS_AT_ONCE));
+        let mut hosts = pin!(lookups.buffered(CONCURRENT_TARGETS));
         let ranks: BTreeSet<u16> = services.iter().map(|service| service.priority).collect();
         let rank = |of: u16| ranks.range(..of).count() as u32;
-        let (mut found, mut fault, mut ttl) = (Vec::new(), None, records.ttl);
+        let (mut found, mut error, mut ttl) = (Vec::new(), None, records.ttl);
         while found.len() < ENDPOINTS_MAX
             && let Some((target, host)) = hosts.next().await
         {
             let label: Box<str> = target.to_ascii().into();
             let host = match host {
                 Ok(host) => host,
-                Err(why) => {
+                Err(cause) => {
                     let both = [(label.clone(), false), (label, true)];
-                    answer.silent.extend(both);
-                    fault.get_or_insert(Unanswered(why.text));
+                    response.unresolved.extend(both);
+                    error.get_or_insert(ResolveError(cause.text));
                     continue;
                 }
             };
-            answer
-                .silent
-                .extend(host.silent.map(|of| (label.clone(), of)));
+            response
+                .unresolved
+                .extend(host.failed_family.map(|of| (label.clone(), of)));
             ttl = ttl.into_iter().chain(host.ttl).min();
-            for service in services.iter().filter(|one| one.target == target) {
-                let room = ENDPOINTS_MAX - found.len();
-                found.extend(host.addresses.iter().take(room).map(|address| Found {
-                    priority: rank(service.priority),
-                    address: SocketAddr::new(*address, service.port),
-                    weight: u32::from(service.weight).max(1),
-                    target: label.clone(),
+            for service in services.iter().filter(|item| item.target == target) {
+                let capacity = ENDPOINTS_MAX - found.len();
+                found.extend(host.addresses.iter().take(capacity).map(|address| {
+                    ResolvedEndpoint {
+                        priority: rank(service.priority),
+                        address: SocketAddr::new(*address, service.port),
+                        weight: u32::from(service.weight).max(1),
+                        target: label.clone(),
+                    }
                 }));
             }
         }
-        let found = in_order(found);
+        let found = normalize(found);
         // Those that DNS did not tell of may be there.
         if found.is_empty()
-            && let Some(fault) = fault
+            && let Some(error) = error
         {
-            return Err(fault);
+            return Err(error);
         }
-        Ok(Answer {
-            found,
+        Ok(Resolution {
+            endpoints: found,
             ttl: seconds(ttl),
-            ..answer
+            ..response
         })
     }
 }
@@ -357,7 +365,7 @@ impl Settled {
 /// The hosts of a service, each once. The first choices come first: of more endpoints than a cluster
 /// uses, the others are left out.
 fn targets(services: &[&SRV]) -> Vec<Name> {
-    let targets = services.iter().map(|one| (one.priority, &one.target));
+    let targets = services.iter().map(|item| (item.priority, &item.target));
     let targets: BTreeSet<(u16, &Name)> = targets.collect();
     let mut seen = BTreeSet::new();
     let targets = targets.into_iter().map(|(_, target)| target);
@@ -376,9 +384,9 @@ fn usable(
     v6: impl IntoIterator<Item = IpAddr>,
 ) -> Vec<IpAddr> {
     let mut addresses: Vec<IpAddr> = v4.into_iter().collect();
-    let alone = addresses.is_empty();
+    let is_v6_only = addresses.is_empty();
     let others = v6.into_iter();
-    addresses.extend(others.filter(|address| alone || is_routed(*address)));
+    addresses.extend(others.filter(|address| is_v6_only || is_routed(*address)));
     addresses.sort_unstable();
     addresses
 }
@@ -386,11 +394,13 @@ fn usable(
 /// In an order that does not depend on the answer's, which rotates; of two with one address the first.
 /// Without those that nobody can connect to, which the config does not take either: `0.0.0.0` would be
 /// this very node.
-pub(crate) fn in_order(found: impl IntoIterator<Item = Found>) -> Vec<Found> {
-    let mut found: Vec<Found> = found.into_iter().collect();
+pub(crate) fn normalize(
+    found: impl IntoIterator<Item = ResolvedEndpoint>,
+) -> Vec<ResolvedEndpoint> {
+    let mut found: Vec<ResolvedEndpoint> = found.into_iter().collect();
     found.sort_unstable();
     let mut seen = BTreeSet::new();
-    found.retain(|Found { address, .. }| {
+    found.retain(|ResolvedEndpoint { address, .. }| {
         address.port() > 0 && !address.ip().is_unspecified() && seen.insert(*address)
     });
     found

@@ -201,7 +201,7 @@ mod tests {
     fn candidates(file: &str, text: &str) -> String {
         let settings = Settings::parse(file, Some("host.test"));
         let candidates = settings.candidates(text, &absolute_name(text).unwrap());
-        let names: Vec<_> = candidates.iter().map(|one| one.name.to_ascii()).collect();
+        let names: Vec<_> = candidates.iter().map(|item| item.name.to_ascii()).collect();
         names.join(" ")
     }
 

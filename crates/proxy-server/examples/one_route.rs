@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use model::ConfigRevision;
-use proxy_config::compiled::{CompiledConfig, Target};
+use proxy_config::compiled::{CompiledConfig, TargetNode};
 use proxy_config::{ConfigSet, compile, parse_documents};
 use proxy_server::{ProxyOptions, ProxyServer};
 
@@ -24,7 +24,7 @@ fn config(listen: SocketAddr, upstream: SocketAddr) -> Arc<CompiledConfig> {
     for resource in parse_documents("one route", &yaml).expect("valid YAML") {
         set.insert(resource);
     }
-    let target = Target {
+    let target = TargetNode {
         node: "one".parse().expect("a valid name"),
         labels: BTreeMap::new(),
         proxy_ip: listen.ip(),

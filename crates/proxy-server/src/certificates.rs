@@ -17,7 +17,8 @@ use proxy_config::compiled::{
     TlsVersion,
 };
 use tls::{
-    Calling, CallingTerms, ClientTerms, Expiry, Fault, ListenerTerms, Listening, Named, Version,
+    ClientAuth, ClientContext, ClientSettings, Expiry, LoadError, PemSource, ServerContext,
+    ServerSettings, Version,
 };
 use tokio::sync::watch;
 
@@ -26,7 +27,7 @@ use crate::cluster::ClusterShared;
 use crate::context::Snapshot;
 
 /// The TLS of listeners, by name: loaded, or why not.
-pub(crate) type ListenersTls = BTreeMap<ResourceName, Result<Arc<Listening>, Fault>>;
+pub(crate) type ListenerAcceptors = BTreeMap<ResourceName, Result<Arc<ServerContext>, LoadError>>;
 
 /// A cluster whose TLS files or Secrets cannot be used on this node. Its previous TLS settings stay
 /// active, if it had any; otherwise its requests fail.
@@ -35,7 +36,7 @@ pub struct ClusterError {
     /// The cluster.
     pub name: ResourceName,
     /// Which file or Secret it is, what is wrong with it, and the remedy.
-    pub error: Fault,
+    pub error: LoadError,
 }
 
 /// All of them.
@@ -48,11 +49,11 @@ pub(crate) struct Certificates {
 /// What is in force, and what should be.
 #[derive(Debug, Default)]
 pub(crate) struct Loaded {
-    listeners: BTreeMap<ResourceName, Arc<Listening>>,
+    acceptors: BTreeMap<ResourceName, Arc<ServerContext>>,
     /// What was loaded last, and for which listeners.
-    made: BTreeMap<ResourceName, (Arc<Listener>, Arc<Listening>)>,
+    last_loaded: BTreeMap<ResourceName, (Arc<Listener>, Arc<ServerContext>)>,
     /// By the clusters' keys.
-    clusters: BTreeMap<Arc<str>, Caller>,
+    clusters: BTreeMap<Arc<str>, ClusterEntry>,
     /// The clusters that have an error.
     errors: watch::Sender<Vec<ClusterError>>,
 }
@@ -60,103 +61,112 @@ pub(crate) struct Loaded {
 impl Loaded {
     /// Brings `errors` up to date. Subscribers are woken only by a change.
     fn publish_errors(&self) {
-        let errors = self.clusters.values().filter_map(|caller| {
-            let error = caller.fault.clone()?;
-            let name = caller.name.clone();
+        let errors = self.clusters.values().filter_map(|entry| {
+            let error = entry.error.clone()?;
+            let name = entry.name.clone();
             Some(ClusterError { name, error })
         });
         let errors: Vec<_> = errors.collect();
-        self.errors.send_if_modified(|known| {
-            let is_changed = *known != errors;
-            *known = errors;
+        self.errors.send_if_modified(|published| {
+            let is_changed = *published != errors;
+            *published = errors;
             is_changed
         });
     }
 }
 
 #[derive(Debug, Clone)]
-struct Caller {
+struct ClusterEntry {
     name: ResourceName,
-    wanted: Arc<ClusterTls>,
+    desired: Arc<ClusterTls>,
     shared: Arc<ClusterShared>,
     /// Why what is wanted is not in force, if so.
-    fault: Option<Fault>,
+    error: Option<LoadError>,
 }
 
 impl Certificates {
     /// Starts the thread, which looks so often and ends when this is dropped.
-    pub(crate) fn start(look_every: Duration, keys: Arc<dyn PrivateKeys>) -> io::Result<Self> {
+    pub(crate) fn start(reload_interval: Duration, keys: Arc<dyn PrivateKeys>) -> io::Result<Self> {
         let loaded = Arc::<Mutex<Loaded>>::default();
-        let (watched, opens) = (Arc::downgrade(&loaded), Arc::clone(&keys));
+        let (watched, thread_keys) = (Arc::downgrade(&loaded), Arc::clone(&keys));
         thread::Builder::new()
             .name("certificates".into())
-            .spawn(move || follow(&watched, look_every, &*opens))?;
+            .spawn(move || watch_files(&watched, reload_interval, &*thread_keys))?;
         Ok(Self { loaded, keys })
     }
 
     /// The TLS of a config's listeners. What stays as it is, is not loaded again.
-    pub(crate) fn listeners(&self, config: &CompiledConfig) -> ListenersTls {
-        let wanted = config.listeners.values();
-        let wanted = wanted.filter_map(|listener| Some((listener, listener.tls.as_ref()?)));
-        let mut made = BTreeMap::new();
-        for (listener, tls) in wanted {
+    pub(crate) fn load_listeners(&self, config: &CompiledConfig) -> ListenerAcceptors {
+        let configured = config.listeners.values();
+        let configured = configured.filter_map(|listener| Some((listener, listener.tls.as_ref()?)));
+        let mut acceptors = BTreeMap::new();
+        for (listener, tls) in configured {
             let name = &listener.name;
-            let known = lock(&self.loaded).listeners.get(name).cloned();
-            if let Some(known) = known.as_ref().filter(|known| self.is_of(known, listener)) {
-                made.insert(name.clone(), Ok(known.clone()));
+            let current = lock(&self.loaded).acceptors.get(name).cloned();
+            if let Some(known) = current
+                .as_ref()
+                .filter(|known| self.is_loaded_for(known, listener))
+            {
+                acceptors.insert(name.clone(), Ok(known.clone()));
                 continue;
             }
-            let listening = listener_terms(tls, &*self.keys).and_then(|terms| match known {
-                Some(known) if *known.terms() == terms => Ok(known),
-                Some(known) => known.succeed(terms).map(Arc::new),
-                None => Listening::load(terms).map(Arc::new),
+            let acceptor = acceptor_settings(tls, &*self.keys).and_then(|settings| match current {
+                Some(known) if *known.settings() == settings => Ok(known),
+                Some(known) => known.reconfigure(settings).map(Arc::new),
+                None => ServerContext::load(settings).map(Arc::new),
             });
-            if let Ok(listening) = &listening {
-                let both = (listener.clone(), listening.clone());
-                lock(&self.loaded).made.insert(name.clone(), both);
+            if let Ok(acceptor) = &acceptor {
+                let entry = (listener.clone(), acceptor.clone());
+                lock(&self.loaded).last_loaded.insert(name.clone(), entry);
             }
-            made.insert(name.clone(), listening);
+            acceptors.insert(name.clone(), acceptor);
         }
-        made
+        acceptors
     }
 
     /// Whether that is what was loaded for a listener with the same TLS. To compare terms, every private
     /// key has to be opened.
-    fn is_of(&self, known: &Arc<Listening>, listener: &Listener) -> bool {
+    fn is_loaded_for(&self, acceptor: &Arc<ServerContext>, listener: &Listener) -> bool {
         let loaded = lock(&self.loaded);
-        let made = loaded.made.get(&listener.name);
-        made.is_some_and(|(of, made)| Arc::ptr_eq(made, known) && of.tls == listener.tls)
+        let entry = loaded.last_loaded.get(&listener.name);
+        entry.is_some_and(|(loaded_for, loaded_acceptor)| {
+            Arc::ptr_eq(loaded_acceptor, acceptor) && loaded_for.tls == listener.tls
+        })
     }
 
     /// These listeners are served with TLS from now on.
-    pub(crate) fn serve(&self, listeners: BTreeMap<ResourceName, Arc<Listening>>) {
+    pub(crate) fn set_listeners(&self, listeners: BTreeMap<ResourceName, Arc<ServerContext>>) {
         let mut loaded = lock(&self.loaded);
-        loaded.made.retain(|name, _| listeners.contains_key(name));
-        loaded.listeners = listeners;
+        loaded
+            .last_loaded
+            .retain(|name, _| listeners.contains_key(name));
+        loaded.acceptors = listeners;
     }
 
     /// Puts the TLS of the clusters in force that are not as in the config `before`, and retries those
     /// that have an error.
-    pub(crate) fn call(&self, before: &CompiledConfig, now: &Snapshot) {
+    pub(crate) fn update_clusters(&self, before: &CompiledConfig, now: &Snapshot) {
         for change in now.config.clusters.changed_since(&before.clusters) {
             if let Some(before) = change.before {
                 lock(&self.loaded).clusters.remove(&before.key);
             }
-            let Some(cluster) = change.now else { continue };
-            let (Some(wanted), Some(shared)) = (&cluster.tls, now.clusters.get(&cluster.key))
+            let Some(cluster) = change.after else {
+                continue;
+            };
+            let (Some(desired), Some(shared)) = (&cluster.tls, now.clusters.get(&cluster.key))
             else {
                 continue;
             };
-            let mut caller = Caller {
+            let mut entry = ClusterEntry {
                 name: cluster.name.clone(),
-                wanted: wanted.clone(),
+                desired: desired.clone(),
                 shared: shared.clone(),
-                fault: None,
+                error: None,
             };
-            caller.settle(caller.load(&*self.keys));
+            entry.activate(entry.load(&*self.keys));
             lock(&self.loaded)
                 .clusters
-                .insert(cluster.key.clone(), caller);
+                .insert(cluster.key.clone(), entry);
         }
         retry_clusters(&self.loaded, &*self.keys);
         lock(&self.loaded).publish_errors();
@@ -168,33 +178,34 @@ impl Certificates {
     }
 
     /// The state of each listener's certificates.
-    pub(crate) fn of_listeners(&self) -> Vec<State> {
+    pub(crate) fn listener_statuses(&self) -> Vec<CertificateStatus> {
         let loaded = lock(&self.loaded);
-        let listeners = loaded.listeners.iter();
-        let state = |(name, listening): (&ResourceName, &Arc<Listening>)| {
-            State::new(name, listening.expiries(), listening.history())
+        let listeners = loaded.acceptors.iter();
+        let status = |(name, acceptor): (&ResourceName, &Arc<ServerContext>)| {
+            CertificateStatus::new(name, acceptor.expiries(), acceptor.reload_status())
         };
-        listeners.map(state).collect()
+        listeners.map(status).collect()
     }
 
     /// The state of what is loaded for each cluster that is called with TLS.
-    pub(crate) fn of_clusters(&self) -> Vec<State> {
+    pub(crate) fn cluster_statuses(&self) -> Vec<CertificateStatus> {
         let loaded = lock(&self.loaded);
-        let state = |caller: &Caller| {
-            let calling = caller.shared.calling();
-            let shown = calling.as_ref().and_then(|calling| calling.expiry());
-            let history = calling.map_or((0, None), |calling| calling.history());
-            let mut state = State::new(&caller.name, shown.into_iter().collect(), history);
-            state.is_refused |= caller.fault.is_some();
+        let status = |entry: &ClusterEntry| {
+            let connector = entry.shared.connector();
+            let expiry = connector.as_ref().and_then(|connector| connector.expiry());
+            let history = connector.map_or((0, None), |connector| connector.reload_status());
+            let mut state =
+                CertificateStatus::new(&entry.name, expiry.into_iter().collect(), history);
+            state.is_rejected |= entry.error.is_some();
             state
         };
-        loaded.clusters.values().map(state).collect()
+        loaded.clusters.values().map(status).collect()
     }
 }
 
 /// How the certificates of a listener or a cluster are.
 #[derive(Debug)]
-pub(crate) struct State {
+pub(crate) struct CertificateStatus {
     /// Whose they are.
     pub(crate) name: String,
     /// When those that this node shows end.
@@ -202,50 +213,50 @@ pub(crate) struct State {
     /// How often new files came into force.
     pub(crate) reloads: u64,
     /// Whether what should be in force cannot be used.
-    pub(crate) is_refused: bool,
+    pub(crate) is_rejected: bool,
 }
 
-impl State {
-    fn new(name: &ResourceName, expiries: Vec<Expiry>, history: (u64, Option<Fault>)) -> Self {
+impl CertificateStatus {
+    fn new(name: &ResourceName, expiries: Vec<Expiry>, history: (u64, Option<LoadError>)) -> Self {
         Self {
             name: name.to_string(),
             expiries,
             reloads: history.0,
-            is_refused: history.1.is_some(),
+            is_rejected: history.1.is_some(),
         }
     }
 }
 
-impl Caller {
+impl ClusterEntry {
     /// Loads what is wanted; `None`: that is in force. Reads files, so nothing may be locked.
-    fn load(&self, keys: &dyn PrivateKeys) -> Result<Option<Calling>, Fault> {
-        let terms = calling_terms(&self.wanted, keys)?;
-        let known = self.shared.calling();
-        if known.is_some_and(|known| *known.terms() == terms) {
+    fn load(&self, keys: &dyn PrivateKeys) -> Result<Option<ClientContext>, LoadError> {
+        let settings = connector_settings(&self.desired, keys)?;
+        let current = self.shared.connector();
+        if current.is_some_and(|known| *known.settings() == settings) {
             return Ok(None);
         }
-        let calling = Calling::load(terms)?;
-        Ok(Some(calling.with_failure_log(self.name.to_string())))
+        let connector = ClientContext::load(settings)?;
+        Ok(Some(connector.with_failure_log(self.name.to_string())))
     }
 
     /// Puts in force what was loaded.
-    fn settle(&mut self, loaded: Result<Option<Calling>, Fault>) {
-        let fault = match loaded {
+    fn activate(&mut self, loaded: Result<Option<ClientContext>, LoadError>) {
+        let error = match loaded {
             Ok(None) => None,
-            Ok(Some(calling)) => {
-                self.shared.set_calling(Arc::new(calling));
+            Ok(Some(connector)) => {
+                self.shared.set_connector(Arc::new(connector));
                 None
             }
-            Err(fault) => Some(fault),
+            Err(error) => Some(error),
         };
-        match &fault {
-            _ if fault == self.fault => {}
-            Some(fault) => {
-                tracing::error!(cluster = %self.name, %fault, "the TLS of a cluster cannot be used")
+        match &error {
+            _ if error == self.error => {}
+            Some(error) => {
+                tracing::error!(cluster = %self.name, fault = %error, "the TLS of a cluster cannot be used")
             }
             None => tracing::info!(cluster = %self.name, "the TLS of a cluster is usable now"),
         }
-        self.fault = fault;
+        self.error = error;
     }
 }
 
@@ -254,24 +265,24 @@ fn lock(loaded: &Mutex<Loaded>) -> MutexGuard<'_, Loaded> {
 }
 
 /// Looks at all files again and again, for as long as somebody holds what is loaded.
-fn follow(watched: &Weak<Mutex<Loaded>>, look_every: Duration, keys: &dyn PrivateKeys) {
+fn watch_files(watched: &Weak<Mutex<Loaded>>, reload_interval: Duration, keys: &dyn PrivateKeys) {
     loop {
-        thread::sleep(look_every);
+        thread::sleep(reload_interval);
         let Some(loaded) = watched.upgrade() else {
             return;
         };
         // Files are read while nothing is locked.
-        let listeners: Vec<_> = lock(&loaded).listeners.values().cloned().collect();
-        for listening in listeners {
-            listening.look();
+        let listeners: Vec<_> = lock(&loaded).acceptors.values().cloned().collect();
+        for acceptor in listeners {
+            acceptor.reload();
         }
         let clusters: Vec<_> = lock(&loaded)
             .clusters
             .values()
-            .map(|caller| caller.shared.calling())
+            .map(|entry| entry.shared.connector())
             .collect();
-        for calling in clusters.into_iter().flatten() {
-            calling.look();
+        for connector in clusters.into_iter().flatten() {
+            connector.reload();
         }
         retry_clusters(&loaded, keys);
     }
@@ -281,17 +292,17 @@ fn follow(watched: &Weak<Mutex<Loaded>>, look_every: Duration, keys: &dyn Privat
 fn retry_clusters(loaded: &Mutex<Loaded>, keys: &dyn PrivateKeys) {
     let failed: Vec<_> = {
         let loaded = lock(loaded);
-        let failed = loaded.clusters.iter().filter(|(_, it)| it.fault.is_some());
+        let failed = loaded.clusters.iter().filter(|(_, it)| it.error.is_some());
         failed.map(|(key, it)| (key.clone(), it.clone())).collect()
     };
-    for (key, caller) in &failed {
-        let found = caller.load(keys);
+    for (key, entry) in &failed {
+        let result = entry.load(keys);
         // Another config, or another retry, may have come first.
         if let Some(now) = lock(loaded).clusters.get_mut(key)
-            && Arc::ptr_eq(&now.wanted, &caller.wanted)
-            && now.fault.is_some()
+            && Arc::ptr_eq(&now.desired, &entry.desired)
+            && now.error.is_some()
         {
-            now.settle(found);
+            now.activate(result);
         }
     }
     if !failed.is_empty() {
@@ -299,45 +310,57 @@ fn retry_clusters(loaded: &Mutex<Loaded>, keys: &dyn PrivateKeys) {
     }
 }
 
-fn listener_terms(tls: &ListenerTls, keys: &dyn PrivateKeys) -> Result<ListenerTerms, Fault> {
-    let certificates = tls.certificates.iter().map(|source| pair(source, keys));
-    Ok(ListenerTerms {
+fn acceptor_settings(
+    tls: &ListenerTls,
+    keys: &dyn PrivateKeys,
+) -> Result<ServerSettings, LoadError> {
+    let certificates = tls
+        .certificates
+        .iter()
+        .map(|source| certificate_and_key(source, keys));
+    Ok(ServerSettings {
         certificates: certificates.collect::<Result<_, _>>()?,
-        names_only: tls.strict_sni,
-        clients: tls.client.as_ref().map(|client| ClientTerms {
+        require_sni_match: tls.strict_sni,
+        client_auth: tls.client.as_ref().map(|client| ClientAuth {
             ca: trusted_ca(&client.trusted_ca),
             optional: client.is_optional,
             names: client.subject_alt_names.to_vec(),
         }),
-        minimum: version(tls.minimum_version),
+        min_version: version(tls.minimum_version),
         alpn: tls.alpn.to_vec(),
     })
 }
 
 /// How the endpoints of a cluster are called.
-pub(crate) fn calling_terms(
+pub(crate) fn connector_settings(
     tls: &ClusterTls,
     keys: &dyn PrivateKeys,
-) -> Result<CallingTerms, Fault> {
-    let own = tls.certificate.as_ref().map(|source| pair(source, keys));
-    Ok(CallingTerms {
+) -> Result<ClientSettings, LoadError> {
+    let identity = tls
+        .certificate
+        .as_ref()
+        .map(|source| certificate_and_key(source, keys));
+    Ok(ClientSettings {
         ca: tls.trusted_ca.as_ref().map(trusted_ca),
         names: tls.subject_alt_names.to_vec(),
         pinned_sha256: tls.pinned_sha256.to_vec(),
-        own: own.transpose()?,
-        minimum: version(tls.minimum_version),
+        identity: identity.transpose()?,
+        min_version: version(tls.minimum_version),
         alpn: tls.alpn.to_vec(),
     })
 }
 
-fn pair(source: &CertificateSource, keys: &dyn PrivateKeys) -> Result<(Named, Named), Fault> {
+fn certificate_and_key(
+    source: &CertificateSource,
+    keys: &dyn PrivateKeys,
+) -> Result<(PemSource, PemSource), LoadError> {
     Ok(match source {
         CertificateSource::Files {
             certificate_chain,
             private_key,
         } => (
-            Named::new("certificate_chain", &**certificate_chain),
-            Named::new("private_key", &**private_key),
+            PemSource::new("certificate_chain", &**certificate_chain),
+            PemSource::new("private_key", &**private_key),
         ),
         CertificateSource::Secret {
             name,
@@ -348,19 +371,19 @@ fn pair(source: &CertificateSource, keys: &dyn PrivateKeys) -> Result<(Named, Na
             let chain = certificate_chain.text().clone();
             let key = keys.open(name, private_key)?;
             (
-                Named::held("certificate_chain", &resource, chain),
-                Named::held("private_key", &resource, key),
+                PemSource::inline("certificate_chain", &resource, chain),
+                PemSource::inline("private_key", &resource, key),
             )
         }
     })
 }
 
-fn trusted_ca(source: &CaSource) -> Named {
+fn trusted_ca(source: &CaSource) -> PemSource {
     match source {
-        CaSource::File(path) => Named::new("trusted_ca", &**path),
+        CaSource::File(path) => PemSource::new("trusted_ca", &**path),
         CaSource::Secret { name, trusted_ca } => {
             let text = trusted_ca.text().clone();
-            Named::held("trusted_ca", &format!("Secret/{name}"), text)
+            PemSource::inline("trusted_ca", &format!("Secret/{name}"), text)
         }
     }
 }
@@ -382,22 +405,22 @@ mod tests {
 
     /// Opens nothing, and tells whether others could go on meanwhile.
     #[derive(Debug)]
-    struct Slow {
+    struct LockProbe {
         loaded: Weak<Mutex<Loaded>>,
-        tell: SyncSender<bool>,
+        is_unlocked: SyncSender<bool>,
     }
 
-    impl PrivateKeys for Slow {
-        fn open(&self, _: &ResourceName, _: &PrivateKey) -> Result<Arc<str>, Fault> {
+    impl PrivateKeys for LockProbe {
+        fn open(&self, _: &ResourceName, _: &PrivateKey) -> Result<Arc<str>, LoadError> {
             if let Some(loaded) = self.loaded.upgrade() {
-                let _ = self.tell.try_send(loaded.try_lock().is_ok());
+                let _ = self.is_unlocked.try_send(loaded.try_lock().is_ok());
             }
-            let named = Named::held("private_key", "Secret/shop", "");
-            Err(named.fault("it is not here yet", "wait for it"))
+            let named = PemSource::inline("private_key", "Secret/shop", "");
+            Err(named.error("it is not here yet", "wait for it"))
         }
     }
 
-    fn caller() -> Caller {
+    fn failed_cluster() -> ClusterEntry {
         let key = rcgen::KeyPair::generate().unwrap();
         let parameters = rcgen::CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
         let chain = parameters.self_signed(&key).unwrap().pem();
@@ -405,7 +428,7 @@ mod tests {
             namespace: "default".into(),
             name: "shop".into(),
         };
-        let wanted = ClusterTls {
+        let desired = ClusterTls {
             certificate: Some(CertificateSource::Secret {
                 name,
                 certificate_chain: chain.parse().unwrap(),
@@ -413,35 +436,40 @@ mod tests {
             }),
             ..ClusterTls::default()
         };
-        let mut caller = Caller {
+        let mut entry = ClusterEntry {
             name: ResourceName {
                 namespace: "default".into(),
                 name: "api".into(),
             },
-            wanted: Arc::new(wanted),
+            desired: Arc::new(desired),
             shared: Arc::new(ClusterShared::new(1)),
-            fault: None,
+            error: None,
         };
         let (tell, _) = sync_channel(1);
         let loaded = Weak::new();
-        caller.settle(caller.load(&Slow { loaded, tell }));
-        assert!(caller.fault.is_some());
-        caller
+        entry.activate(entry.load(&LockProbe {
+            loaded,
+            is_unlocked: tell,
+        }));
+        assert!(entry.error.is_some());
+        entry
     }
 
     #[test]
     fn nothing_is_locked_while_a_cluster_is_tried_again() {
         let loaded = Arc::<Mutex<Loaded>>::default();
-        lock(&loaded).clusters.insert("shop".into(), caller());
+        lock(&loaded)
+            .clusters
+            .insert("shop".into(), failed_cluster());
         let (tell, told) = sync_channel(1);
         let watched = Arc::downgrade(&loaded);
-        let keys = Slow {
+        let keys = LockProbe {
             loaded: watched.clone(),
-            tell,
+            is_unlocked: tell,
         };
-        let following = thread::spawn(move || follow(&watched, Duration::from_millis(1), &keys));
+        let watcher = thread::spawn(move || watch_files(&watched, Duration::from_millis(1), &keys));
         assert!(told.recv().unwrap());
         drop(loaded);
-        following.join().unwrap();
+        watcher.join().unwrap();
     }
 }

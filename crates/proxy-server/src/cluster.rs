@@ -8,16 +8,18 @@ mod pool;
 mod shared;
 mod upstream;
 
-pub use manager::Moves;
-pub(crate) use manager::{News, SharedClusters, Upkeep};
-pub(crate) use outlier::counters::Seen;
+pub use manager::ClusterUpdates;
+pub(crate) use manager::{ClusterManager, SharedClusters, UpdateLog};
+pub(crate) use outlier::counters::AttemptOutcome;
 pub(crate) use outlier::ejections::Ejections;
 pub(crate) use pool::client_session::ClientSession;
 pub(crate) use pool::{Connection, Endpoint};
 pub(crate) use shared::{ClusterShared, Permit};
 pub(crate) use upstream::Upstream;
-pub(crate) use upstream::connect::{ConnectFault, Limit, Wanted, Whose, connect, server_name};
+pub(crate) use upstream::connect::{
+    ConnectDeadline, ConnectError, ConnectionScope, Reuse, connect, server_name,
+};
 #[cfg(any(test, fuzzing))]
 pub(crate) use upstream::http2::builder as http2_client;
-pub(crate) use upstream::http2::{Agreed, Place, place};
-pub(crate) use upstream::udp::{Datagrams, open as open_datagrams};
+pub(crate) use upstream::http2::{Negotiated, StreamSlot, acquire_stream};
+pub(crate) use upstream::udp::{UpstreamSocket, open_udp};

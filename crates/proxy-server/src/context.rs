@@ -8,8 +8,8 @@ pub(crate) mod parking;
 pub(crate) mod routing;
 pub(crate) mod worker;
 
-pub(crate) use listener::{Close, Serving, Slot};
+pub(crate) use listener::{ActiveListener, CloseCommand, WorkerListener};
 pub(crate) use routing::{Routing, Snapshot};
 pub(crate) use worker::{
-    Apply, COMMANDS_MAX, CONNECTIONS_MAX, Command, Rest, Room, Worker, WorkerStart,
+    Apply, COMMANDS_MAX, CONNECTIONS_MAX, Command, ConnectionPermit, Parked, Worker, WorkerStart,
 };

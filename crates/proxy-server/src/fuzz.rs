@@ -7,30 +7,30 @@ use http::{HeaderMap, Method, Version};
 use proxy_config::EscapedSlashes;
 use proxy_config::compiled::UrlRules;
 
-use crate::health_check::reads_status;
-use crate::http::{answers, is_known_by, reads_again, requests};
-use crate::net::client_hello::HelloReader;
-use crate::net::proxy_protocol::{Beginning, beginning};
+use crate::health_check::fuzz_status;
+use crate::http::{check_client_identity, check_target_round_trip, requests, responses};
+use crate::net::client_hello::ClientHelloParser;
+use crate::net::proxy_protocol::{ProxyHeader, parse_header};
 use crate::protocol::http1::{
-    BodyDecoder, BodyFault, FIELDS_MAX, Framing, HeadLimits, LineEnds, RequestHead, ResponseHead,
+    BodyDecoder, BodyError, FIELDS_MAX, Framing, HeadLimits, LineEnds, RequestHead, ResponseHead,
     Step, parse_request, parse_response, request_framing, response_framing, take_head,
     write_chunk_end, write_chunk_start, write_trailers,
 };
 
-type Feed = fn(&[u8]);
+type FuzzFn = fn(&[u8]);
 
 /// By name.
-pub const TARGETS: &[(&str, Feed)] = &[
-    ("http1_request", request),
-    ("http1_response", response),
-    ("http1_chunks", chunks),
-    ("http2_frames", frames),
-    ("http2_answers", answers),
+pub const TARGETS: &[(&str, FuzzFn)] = &[
+    ("http1_request", check_request),
+    ("http1_response", check_response),
+    ("http1_chunks", check_chunks),
+    ("http2_frames", check_frames),
+    ("http2_answers", responses),
     ("http2_guard", crate::protocol::http2::fuzz::observe),
-    ("proxy_protocol", introduction),
-    ("client_hello", hello),
-    ("client_identity", is_known_by),
-    ("probe_answer", reads_status),
+    ("proxy_protocol", check_proxy_header),
+    ("client_hello", check_client_hello),
+    ("client_identity", check_client_identity),
+    ("probe_answer", fuzz_status),
 ];
 
 const HEAD_BYTES_MAX: usize = 4096;
@@ -54,7 +54,7 @@ fn head(bytes: &[u8], piece: usize, line_ends: LineEnds) -> Option<(Bytes, usize
 }
 
 /// A request is understood alike however it is cut, and what is passed on is understood as it was.
-fn request(bytes: &[u8]) {
+fn check_request(bytes: &[u8]) {
     let whole = head(bytes, HEAD_BYTES_MAX, LineEnds::Strict);
     assert_eq!(whole, head(bytes, 7, LineEnds::Strict));
     let Some((bytes, _)) = whole else { return };
@@ -68,7 +68,7 @@ fn request(bytes: &[u8]) {
         EscapedSlashes::Decode,
     ] {
         for lenient in [false, true] {
-            reads_again(
+            check_target_round_trip(
                 &head,
                 UrlRules {
                     escaped_slashes,
@@ -77,15 +77,15 @@ fn request(bytes: &[u8]) {
             );
         }
     }
-    let again = read_again(&head, head.version);
+    let again = reparse(&head, head.version);
     assert_eq!(request_framing(&head), request_framing(&again));
 }
 
 /// A head as an upstream of HTTP/1 reads it: the same.
-fn read_again(head: &RequestHead, version: Version) -> RequestHead {
+fn reparse(head: &RequestHead, version: Version) -> RequestHead {
     let first = format!("{} {} {version:?}\r\n", head.method, head.target());
     let mut again = RequestHead::default();
-    parse_request(&written(&first, &head.headers), &mut again).expect("it was understood before");
+    parse_request(&serialize(&first, &head.headers), &mut again).expect("it was understood before");
     assert_eq!(
         (&head.method, &head.target, &head.headers),
         (&again.method, &again.target, &again.headers)
@@ -94,14 +94,14 @@ fn read_again(head: &RequestHead, version: Version) -> RequestHead {
 }
 
 /// Whatever frames come, no request of them is another one over HTTP/1.1.
-fn frames(bytes: &[u8]) {
+fn check_frames(bytes: &[u8]) {
     requests(bytes, |head| {
-        read_again(head, Version::HTTP_11);
+        reparse(head, Version::HTTP_11);
     });
 }
 
 /// The same of an answer.
-fn response(bytes: &[u8]) {
+fn check_response(bytes: &[u8]) {
     let whole = head(bytes, HEAD_BYTES_MAX, LineEnds::Lenient);
     assert_eq!(whole, head(bytes, 7, LineEnds::Lenient));
     let Some((bytes, _)) = whole else { return };
@@ -111,7 +111,7 @@ fn response(bytes: &[u8]) {
     }
     let first = format!("{:?} {}\r\n", head.version, head.status.as_str());
     let mut again = ResponseHead::default();
-    parse_response(&written(&first, &head.headers), FIELDS_MAX, &mut again)
+    parse_response(&serialize(&first, &head.headers), FIELDS_MAX, &mut again)
         .expect("it was understood before");
     assert_eq!(head.headers, again.headers);
     for method in [Method::GET, Method::HEAD] {
@@ -120,7 +120,7 @@ fn response(bytes: &[u8]) {
     }
 }
 
-fn written(first: &str, headers: &HeaderMap) -> Bytes {
+fn serialize(first: &str, headers: &HeaderMap) -> Bytes {
     let mut out = first.as_bytes().to_vec();
     for (name, value) in headers {
         let field = [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"];
@@ -131,9 +131,13 @@ fn written(first: &str, headers: &HeaderMap) -> Bytes {
 }
 
 /// What a chunked body says: its data, its trailers and how many bytes are behind it.
-type Said = (Vec<u8>, Option<HeaderMap>, usize);
+type DecodedBody = (Vec<u8>, Option<HeaderMap>, usize);
 
-fn body(bytes: &[u8], piece: usize, new: fn(Framing) -> BodyDecoder) -> Result<Said, BodyFault> {
+fn body(
+    bytes: &[u8],
+    piece: usize,
+    new: fn(Framing) -> BodyDecoder,
+) -> Result<DecodedBody, BodyError> {
     let mut decoder = new(Framing::Chunked);
     let (mut buffer, mut data, mut arrived) = (BytesMut::new(), Vec::new(), 0);
     loop {
@@ -143,8 +147,8 @@ fn body(bytes: &[u8], piece: usize, new: fn(Framing) -> BodyDecoder) -> Result<S
                 let rest = buffer.len() + bytes.len() - arrived;
                 return Ok((data, decoder.take_trailers(), rest));
             }
-            Step::More if arrived == bytes.len() => decoder.at_eof()?,
-            Step::More => {
+            Step::Pending if arrived == bytes.len() => decoder.at_eof()?,
+            Step::Pending => {
                 let end = bytes.len().min(arrived + piece);
                 buffer.extend_from_slice(&bytes[arrived..end]);
                 arrived = end;
@@ -154,12 +158,12 @@ fn body(bytes: &[u8], piece: usize, new: fn(Framing) -> BodyDecoder) -> Result<S
 }
 
 /// A body is the same however it is cut, and is read back as it was written.
-fn chunks(bytes: &[u8]) {
-    chunks_by(bytes, BodyDecoder::new);
-    chunks_by(bytes, BodyDecoder::lenient);
+fn check_chunks(bytes: &[u8]) {
+    check_chunks_with(bytes, BodyDecoder::new);
+    check_chunks_with(bytes, BodyDecoder::lenient);
 }
 
-fn chunks_by(bytes: &[u8], new: fn(Framing) -> BodyDecoder) {
+fn check_chunks_with(bytes: &[u8], new: fn(Framing) -> BodyDecoder) {
     let whole = body(bytes, bytes.len().max(1), new);
     let cut = body(bytes, 3, new);
     assert_eq!(whole.is_ok(), cut.is_ok(), "{whole:?} {cut:?}");
@@ -180,23 +184,25 @@ fn chunks_by(bytes: &[u8], new: fn(Framing) -> BodyDecoder) {
 }
 
 /// What more bytes cannot change is said once and for all.
-fn introduction(bytes: &[u8]) {
-    let told = (0..=bytes.len()).map(|length| beginning(&bytes[..length]));
-    let first = told
+fn check_proxy_header(bytes: &[u8]) {
+    let results = (0..=bytes.len()).map(|length| parse_header(&bytes[..length]));
+    let first = results
         .enumerate()
-        .find(|(_, told)| *told != Beginning::Partial);
+        .find(|(_, result)| *result != ProxyHeader::Partial);
     match first {
-        Some((_, first)) => assert_eq!(first, beginning(bytes)),
+        Some((_, first)) => assert_eq!(first, parse_header(bytes)),
         None => assert!(bytes.len() < 16 + 65_535, "it waits without end"),
     }
 }
 
 /// The same of a first message of TLS.
-fn hello(bytes: &[u8]) {
-    let mut reader = HelloReader::default();
-    let mut told = (0..=bytes.len()).map(|length| reader.look(&bytes[..length]));
-    let first = told.find(|told| *told != Ok(None)).unwrap_or(Ok(None));
-    assert_eq!(first, HelloReader::default().look(bytes));
+fn check_client_hello(bytes: &[u8]) {
+    let mut reader = ClientHelloParser::default();
+    let mut results = (0..=bytes.len()).map(|length| reader.parse(&bytes[..length]));
+    let first = results
+        .find(|result| *result != Ok(None))
+        .unwrap_or(Ok(None));
+    assert_eq!(first, ClientHelloParser::default().parse(bytes));
     if let Ok(Some(hello)) = first {
         hello.offers("h2");
     }

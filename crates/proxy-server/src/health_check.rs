@@ -18,48 +18,48 @@ use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
-use proxy_config::compiled::Probe;
+use proxy_config::compiled::HealthCheck;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
-use crate::certificates::private_keys::{PrivateKeys, Unsealed};
+use crate::certificates::private_keys::{PlaintextKeys, PrivateKeys};
 
 mod check;
 mod connectors;
 
-pub use check::ProbeFault;
+pub use check::HealthCheckError;
 #[cfg(any(test, fuzzing))]
-pub(crate) use check::reads_status;
+pub(crate) use check::fuzz_status;
 pub use mesh_health::Reports;
 
-use connectors::Callers;
+use connectors::Connectors;
 
 /// Probes under way at one time; more wait for their turn, so that a large share cannot take the
 /// process's file descriptors.
-pub const PROBES_IN_FLIGHT_MAX: usize = 256;
+pub const CHECKS_IN_FLIGHT_MAX: usize = 256;
 
 /// The first probe of an endpoint comes at random within this time (or one period, if shorter), so
 /// that a new config does not send all probes at once.
-const FIRST_WITHIN: Duration = Duration::from_secs(1);
+const INITIAL_JITTER: Duration = Duration::from_secs(1);
 
 /// A period is shortened at random by up to one so-manyth, so that probers drift apart. Never
 /// lengthened: an endpoint's death is found within the promised time.
-const JITTER: u32 = 10;
+const JITTER_DIVISOR: u32 = 10;
 
 /// Runs this node's share of the probes. Dropping it ends them.
 #[derive(Debug)]
-pub struct Prober {
-    running: BTreeMap<EndpointKey, Running>,
+pub struct HealthChecker {
+    running: BTreeMap<EndpointKey, RunningCheck>,
     tasks: JoinSet<()>,
-    desk: Arc<Desk>,
+    shared: Arc<Shared>,
 }
 
 #[derive(Debug)]
-struct Running {
-    probe: Probe,
+struct RunningCheck {
+    probe: HealthCheck,
     /// Set before the task is aborted: what it finds after that is not wanted.
-    ended: Arc<AtomicBool>,
+    cancelled: Arc<AtomicBool>,
     task: AbortHandle,
 }
 
@@ -76,104 +76,112 @@ enum OutcomeLabel {
 
 /// What all tasks share.
 #[derive(Debug)]
-struct Desk {
+struct Shared {
     reports: watch::Sender<Arc<Reports>>,
     permits: Semaphore,
-    callers: Callers,
+    connectors: Connectors,
     probes: Family<Outcome, Counter>,
     transitions: Counter,
 }
 
-impl Default for Prober {
+impl Default for HealthChecker {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Prober {
+impl HealthChecker {
     /// A prober without any share.
     pub fn new() -> Self {
-        Self::with_keys(Arc::new(Unsealed))
+        Self::with_keys(Arc::new(PlaintextKeys))
     }
 
     /// The same, with who opens the private keys of Secrets.
     pub fn with_keys(private_keys: Arc<dyn PrivateKeys>) -> Self {
-        let desk = Desk {
+        let shared = Shared {
             reports: watch::channel(Arc::default()).0,
-            permits: Semaphore::new(PROBES_IN_FLIGHT_MAX),
-            callers: Callers::new(private_keys),
+            permits: Semaphore::new(CHECKS_IN_FLIGHT_MAX),
+            connectors: Connectors::new(private_keys),
             probes: Family::default(),
             transitions: Counter::default(),
         };
         Self {
             running: BTreeMap::new(),
             tasks: JoinSet::new(),
-            desk: Arc::new(desk),
+            shared: Arc::new(shared),
         }
     }
 
     /// Makes `share` all that this node probes. A probe that stays the same runs on; one that
     /// changed begins anew from the old verdict; verdicts on other endpoints leave the reports at
     /// once. Must be called within the runtime that shall probe.
-    pub fn assign(&mut self, share: BTreeMap<EndpointKey, Probe>) {
+    pub fn assign(&mut self, assignment: BTreeMap<EndpointKey, HealthCheck>) {
         let probed = self.running.keys();
-        let mut clusters: BTreeMap<Arc<str>, BTreeMap<EndpointKey, Probe>> = probed
+        let mut clusters: BTreeMap<Arc<str>, BTreeMap<EndpointKey, HealthCheck>> = probed
             .map(|endpoint| (Arc::clone(&endpoint.cluster), BTreeMap::new()))
             .collect();
-        for (endpoint, probe) in share {
+        for (endpoint, probe) in assignment {
             let cluster = clusters.entry(Arc::clone(&endpoint.cluster)).or_default();
             cluster.insert(endpoint, probe);
         }
-        for (cluster, share) in clusters {
-            self.assign_cluster(&cluster, share);
+        for (cluster, checks) in clusters {
+            self.assign_cluster(&cluster, checks);
         }
     }
 
     /// Makes `share` all that this node probes of one cluster, at the cost of that cluster. Else as
-    /// [`Prober::assign`].
-    pub fn assign_cluster(&mut self, cluster: &Arc<str>, share: BTreeMap<EndpointKey, Probe>) {
-        let gone: Vec<EndpointKey> = of_cluster(&self.running, cluster)
-            .filter(|(endpoint, running)| share.get(endpoint) != Some(&running.probe))
+    /// [`HealthChecker::assign`].
+    pub fn assign_cluster(
+        &mut self,
+        cluster: &Arc<str>,
+        assignment: BTreeMap<EndpointKey, HealthCheck>,
+    ) {
+        let stale: Vec<EndpointKey> = of_cluster(&self.running, cluster)
+            .filter(|(endpoint, running)| assignment.get(endpoint) != Some(&running.probe))
             .map(|(endpoint, _)| endpoint.clone())
             .collect();
-        for endpoint in gone {
+        for endpoint in stale {
             if let Some(running) = self.running.remove(&endpoint) {
-                running.end();
+                running.cancel();
             }
         }
-        self.desk.keep_cluster(cluster, &share);
-        self.begin(share);
+        self.shared.retain_assigned(cluster, &assignment);
+        self.start_missing(assignment);
     }
 
     /// Begins with those that are not probed yet.
-    fn begin(&mut self, share: BTreeMap<EndpointKey, Probe>) {
+    fn start_missing(&mut self, assignment: BTreeMap<EndpointKey, HealthCheck>) {
         while self.tasks.try_join_next().is_some() {}
-        for (endpoint, probe) in share {
+        for (endpoint, probe) in assignment {
             if let Entry::Vacant(vacant) = self.running.entry(endpoint) {
-                let ended = Arc::new(AtomicBool::new(false));
-                let watched = Watched {
+                let cancelled = Arc::new(AtomicBool::new(false));
+                let check_task = CheckTask {
                     endpoint: vacant.key().clone(),
                     probe: probe.clone(),
-                    ended: Arc::clone(&ended),
-                    desk: Arc::clone(&self.desk),
+                    cancelled: Arc::clone(&cancelled),
+                    shared: Arc::clone(&self.shared),
                 };
-                let task = self.tasks.spawn(watched.run_on());
-                vacant.insert(Running { probe, ended, task });
+                let task = self.tasks.spawn(check_task.run_forever());
+                vacant.insert(RunningCheck {
+                    probe,
+                    cancelled,
+                    task,
+                });
             }
         }
     }
 
     /// What this node found; changes only when a verdict does.
     pub fn reports(&self) -> watch::Receiver<Arc<Reports>> {
-        self.desk.reports.subscribe()
+        self.shared.reports.subscribe()
     }
 
     /// Adds the metrics to `registry`, below `skein_probe_`.
     pub fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("skein_probe");
-        let probes = self.desk.probes.clone();
+        let probes = self.shared.probes.clone();
         registry.register("probes", "Probes that this node made, by outcome", probes);
-        let transitions = self.desk.transitions.clone();
+        let transitions = self.shared.transitions.clone();
         registry.register(
             "transitions",
             "Changes of this node's verdicts",
@@ -182,18 +190,18 @@ impl Prober {
     }
 }
 
-impl Running {
-    fn end(&self) {
-        self.ended.store(true, Ordering::Relaxed);
+impl RunningCheck {
+    fn cancel(&self) {
+        self.cancelled.store(true, Ordering::Relaxed);
         self.task.abort();
     }
 }
 
 /// The probes of one cluster.
 fn of_cluster<'a>(
-    running: &'a BTreeMap<EndpointKey, Running>,
+    running: &'a BTreeMap<EndpointKey, RunningCheck>,
     cluster: &'a Arc<str>,
-) -> impl Iterator<Item = (&'a EndpointKey, &'a Running)> {
+) -> impl Iterator<Item = (&'a EndpointKey, &'a RunningCheck)> {
     let first = EndpointKey {
         cluster: Arc::clone(cluster),
         address: (Ipv4Addr::UNSPECIFIED, 0).into(),
@@ -224,11 +232,11 @@ fn retain(
     true
 }
 
-impl Desk {
+impl Shared {
     /// Drops the verdicts on all endpoints of a cluster but those of `share`.
-    fn keep_cluster(&self, cluster: &Arc<str>, share: &BTreeMap<EndpointKey, Probe>) {
+    fn retain_assigned(&self, cluster: &Arc<str>, assignment: &BTreeMap<EndpointKey, HealthCheck>) {
         let keeps = |address: &SocketAddr| {
-            share.contains_key(&EndpointKey {
+            assignment.contains_key(&EndpointKey {
                 cluster: Arc::clone(cluster),
                 address: *address,
             })
@@ -247,10 +255,10 @@ impl Desk {
     }
 
     /// Drops the verdict on one endpoint.
-    fn withdraw(&self, watched: &Watched) {
-        let EndpointKey { cluster, address } = &watched.endpoint;
+    fn withdraw(&self, task: &CheckTask) {
+        let EndpointKey { cluster, address } = &task.endpoint;
         self.reports.send_if_modified(|reports| {
-            if watched.ended.load(Ordering::Relaxed) {
+            if task.cancelled.load(Ordering::Relaxed) {
                 return false;
             }
             retain(reports, cluster, |other| other != address)
@@ -258,11 +266,11 @@ impl Desk {
     }
 
     /// Writes a changed verdict into the report of its cluster.
-    fn file(&self, watched: &Watched, verdict: Verdict) {
-        let EndpointKey { cluster, address } = &watched.endpoint;
+    fn publish(&self, task: &CheckTask, verdict: Verdict) {
+        let EndpointKey { cluster, address } = &task.endpoint;
         self.reports.send_if_modified(|reports| {
             // This and `keep_cluster` hold the channel's lock: nothing is filed after it was dropped.
-            if watched.ended.load(Ordering::Relaxed) {
+            if task.cancelled.load(Ordering::Relaxed) {
                 return false;
             }
             let report = Arc::make_mut(reports).edit(cluster);
@@ -274,79 +282,83 @@ impl Desk {
 
 /// One endpoint's task.
 #[derive(Debug)]
-struct Watched {
+struct CheckTask {
     endpoint: EndpointKey,
-    probe: Probe,
-    ended: Arc<AtomicBool>,
-    desk: Arc<Desk>,
+    probe: HealthCheck,
+    cancelled: Arc<AtomicBool>,
+    shared: Arc<Shared>,
 }
 
-impl Watched {
+impl CheckTask {
     /// Probes until aborted. A panic ends a round, not the watch: nobody would see this endpoint
     /// die. The next round begins after a pause, thus not in a hot loop.
-    async fn run_on(self) {
+    async fn run_forever(self) {
         loop {
             let run = AssertUnwindSafe(self.run()).catch_unwind();
             if run.await.is_err() {
                 let EndpointKey { cluster, address } = &self.endpoint;
                 tracing::error!(%cluster, %address, "a probe panicked; it begins anew");
-                tokio::time::sleep(self.probe.every.min(FIRST_WITHIN)).await;
+                tokio::time::sleep(self.probe.every.min(INITIAL_JITTER)).await;
             }
         }
     }
 
     async fn run(&self) {
-        let Probe {
+        let HealthCheck {
             every,
             unhealthy_after,
             healthy_after,
             ..
         } = self.probe;
-        let inherited = self.desk.verdict(&self.endpoint);
+        let inherited = self.shared.verdict(&self.endpoint);
         let mut threshold = Threshold::new(unhealthy_after, healthy_after, inherited);
         // Held endpoints are probed at once, or after a start the first to pass would get all traffic.
         if !self.probe.hold_new_endpoints || inherited.is_some() {
-            tokio::time::sleep(every.min(FIRST_WITHIN).mul_f32(rand::random())).await;
+            tokio::time::sleep(every.min(INITIAL_JITTER).mul_f32(rand::random())).await;
         }
         let mut is_spread = false;
         loop {
-            let begun = Instant::now();
-            let observation = self.probe_once(&mut threshold).await;
+            let started = Instant::now();
+            let observation = self.check_once(&mut threshold).await;
             // First probes come close together. One period of random length spreads the later ones
             // evenly; it follows a success, so that failures in a row keep their distance.
             let spreads = !is_spread && observation == Observation::Success;
             is_spread |= spreads;
-            let most = if spreads { every } else { every / JITTER };
-            let jitter = most.mul_f32(rand::random());
-            tokio::time::sleep_until(begun + every - jitter).await;
+            let max_jitter = if spreads {
+                every
+            } else {
+                every / JITTER_DIVISOR
+            };
+            let jitter = max_jitter.mul_f32(rand::random());
+            tokio::time::sleep_until(started + every - jitter).await;
         }
     }
 
-    async fn probe_once(&self, threshold: &mut Threshold) -> Observation {
+    async fn check_once(&self, threshold: &mut Threshold) -> Observation {
         // The semaphore is never closed; without a permit there would be no probe, only no limit.
-        let permit = self.desk.permits.acquire().await;
+        let permit = self.shared.permits.acquire().await;
         // Boxed, so that an idle task does not hold the memory of a handshake.
-        let (address, callers) = (self.endpoint.address, &self.desk.callers);
-        let attempt = Box::pin(check::observe(address, &self.probe, callers));
+        let (address, connectors) = (self.endpoint.address, &self.shared.connectors);
+        let attempt = Box::pin(check::check(address, &self.probe, connectors));
         let result = attempt.await;
         drop(permit);
         let (observation, outcome) = match result {
             Ok(()) => (Observation::Success, OutcomeLabel::Success),
             Err(_) => (Observation::Failure, OutcomeLabel::Failure),
         };
-        self.desk.probes.get_or_create(&Outcome { outcome }).inc();
-        if matches!(result, Err(ProbeFault::Files(_))) {
+        self.shared.probes.get_or_create(&Outcome { outcome }).inc();
+        if matches!(result, Err(HealthCheckError::Files(_))) {
             // This node cannot load the cluster's CA or key, which says nothing about the endpoint.
             *threshold = Threshold::new(self.probe.unhealthy_after, self.probe.healthy_after, None);
-            self.desk.withdraw(self);
+            self.shared.withdraw(self);
         } else if let Some(verdict) = threshold.observe(observation) {
-            self.desk.transitions.inc();
+            self.shared.transitions.inc();
             let EndpointKey { cluster, address } = &self.endpoint;
             match result {
                 Ok(()) => tracing::info!(%cluster, %address, ?verdict, "probe"),
-                Err(fault) => tracing::warn!(%cluster, %address, ?verdict, %fault, "probe"),
+                Err(error) => tracing::warn!(%cluster, %address, ?verdict, fault = %error, "probe"),
             }
-            self.desk.file(self, verdict);
+            self.shared.publish(self, verdict);
         }
         observation
     }

@@ -12,11 +12,11 @@ pub(crate) mod route;
 
 pub(crate) use crate::downstream::http1::serve;
 #[cfg(any(test, fuzzing))]
-pub(crate) use crate::downstream::http2::fuzz::{answers, requests};
-pub(crate) use crate::downstream::overload::Told;
+pub(crate) use crate::downstream::http2::fuzz::{requests, responses};
+pub(crate) use crate::downstream::overload::OverloadPermit;
 pub(crate) use forward::affinity::address_key;
 #[cfg(any(test, fuzzing))]
-pub(crate) use forward::affinity::is_known_by;
-pub(crate) use forward::explain::foreseen_key;
+pub(crate) use forward::affinity::check_client_identity;
+pub(crate) use forward::explain::explain_hash_key;
 #[cfg(any(test, fuzzing))]
-pub(crate) use request::target::reads_again;
+pub(crate) use request::target::check_target_round_trip;

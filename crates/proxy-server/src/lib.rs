@@ -19,8 +19,8 @@ mod stats;
 pub use crate::health_check as probe;
 
 pub use certificates::ClusterError;
-pub use certificates::private_keys::{PrivateKeys, Unsealed};
-pub use cluster::Moves;
+pub use certificates::private_keys::{PlaintextKeys, PrivateKeys};
+pub use cluster::ClusterUpdates;
 pub use net::bind::BindError;
 pub use net::clock::timestamp;
 pub use runtime::metrics::ProxyMetrics;

@@ -18,41 +18,46 @@ use tokio::time::Sleep;
 
 pub(crate) mod preamble;
 
-use crate::memory::budget::Unread;
-use crate::mismatch::Strangers;
-use preamble::Opening;
-pub use preamble::Speaks;
+use crate::memory::budget::ConnectionBudget;
+use crate::mismatch::MismatchCounter;
+use preamble::Preamble;
+pub use preamble::Protocols;
 
 /// How long a connection that this side ended is read on, so that nobody's last words meet a closed
 /// door: the reset that answers them can cost the other side what it has not read yet.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// How long a connection may take to show what it speaks: as long as HTTP/1.1 has for a request's head.
-const OPENING: Duration = Duration::from_secs(30);
+const PREAMBLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A connection whose first request has a well-formed authority.
 #[derive(Debug)]
 pub(crate) struct Connection<S> {
     stream: S,
     /// Until the first request is through.
-    opening: Option<Opening>,
+    preamble: Option<Preamble>,
     /// Until it has shown what it speaks.
     deadline: Option<Pin<Box<Sleep>>>,
     /// Set once this side has ended, to when it closes.
     linger: Option<Pin<Box<Sleep>>>,
-    strangers: Strangers,
-    unread: Unread,
+    mismatches: MismatchCounter,
+    budget: ConnectionBudget,
 }
 
 impl<S> Connection<S> {
-    pub(crate) fn new(stream: S, speaks: Speaks, strangers: Strangers, unread: Unread) -> Self {
+    pub(crate) fn new(
+        stream: S,
+        protocols: Protocols,
+        mismatches: MismatchCounter,
+        budget: ConnectionBudget,
+    ) -> Self {
         Self {
             stream,
-            opening: Some(Opening::new(speaks)),
-            deadline: Some(Box::pin(tokio::time::sleep(OPENING))),
+            preamble: Some(Preamble::new(protocols)),
+            deadline: Some(Box::pin(tokio::time::sleep(PREAMBLE_TIMEOUT))),
             linger: None,
-            strangers,
-            unread,
+            mismatches,
+            budget,
         }
     }
 }
@@ -61,36 +66,36 @@ impl<S: AsyncRead + Unpin> Connection<S> {
     /// Waits for the first bytes, and so for the TLS handshake. They remain to be read.
     pub(crate) async fn is_http2(&mut self) -> io::Result<bool> {
         loop {
-            if let Some(is_http2) = self.opening.as_ref().and_then(Opening::is_http2) {
+            if let Some(is_http2) = self.preamble.as_ref().and_then(Preamble::is_http2) {
                 return Ok(is_http2);
             }
-            poll_fn(|context| self.poll_opening(context)).await?;
+            poll_fn(|context| self.poll_preamble(context)).await?;
         }
     }
 
     /// Reads more of the opening.
-    fn poll_opening(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Some(opening) = &mut self.opening else {
+    fn poll_preamble(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Some(preamble) = &mut self.preamble else {
             return Poll::Ready(Err(io::ErrorKind::InvalidInput.into()));
         };
         let mut scratch = [0; 4096];
-        let mut arrived = ReadBuf::new(&mut scratch);
-        let read = Pin::new(&mut self.stream).poll_read(context, &mut arrived)?;
+        let mut received = ReadBuf::new(&mut scratch);
+        let read = Pin::new(&mut self.stream).poll_read(context, &mut received)?;
         let result = if read.is_ready() {
-            opening.take(arrived.filled());
+            preamble.feed(received.filled());
             Ok(())
         } else if let Some(deadline) = &mut self.deadline {
             ready!(deadline.as_mut().poll(context));
-            opening.expire();
+            preamble.expire();
             Err(io::ErrorKind::TimedOut.into())
         } else {
             return Poll::Pending;
         };
-        if opening.has_begun() {
+        if preamble.is_protocol_known() {
             self.deadline = None;
         }
-        if opening.is_foreign() {
-            self.strangers.tell();
+        if preamble.is_mismatch() {
+            self.mismatches.record();
         }
         Poll::Ready(result)
     }
@@ -102,9 +107,9 @@ impl<S: AsyncRead + Unpin> Connection<S> {
             .get_or_insert_with(|| Box::pin(tokio::time::sleep(LINGER)));
         let mut scratch = [0; 4096];
         while linger.as_mut().poll(context).is_pending() {
-            let mut last_words = ReadBuf::new(&mut scratch);
-            let read = Pin::new(&mut self.stream).poll_read(context, &mut last_words);
-            if ready!(read).is_err() || last_words.filled().is_empty() {
+            let mut discarded = ReadBuf::new(&mut scratch);
+            let read = Pin::new(&mut self.stream).poll_read(context, &mut discarded);
+            if ready!(read).is_err() || discarded.filled().is_empty() {
                 break;
             }
         }
@@ -119,14 +124,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        while let Some(opening) = &mut this.opening {
-            if opening.give(buffer) {
-                if opening.is_over() {
-                    this.opening = None;
+        while let Some(preamble) = &mut this.preamble {
+            if preamble.drain_into(buffer) {
+                if preamble.is_done() {
+                    this.preamble = None;
                 }
                 return Poll::Ready(Ok(()));
             }
-            ready!(this.poll_opening(context))?;
+            ready!(this.poll_preamble(context))?;
         }
         Pin::new(&mut this.stream).poll_read(context, buffer)
     }
@@ -139,7 +144,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Connection<S> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.stream).poll_write(context, bytes))?;
-        self.unread.went_on(written);
+        self.budget.record_progress(written);
         Poll::Ready(Ok(written))
     }
 
@@ -149,7 +154,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Connection<S> {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(context, slices))?;
-        self.unread.went_on(written);
+        self.budget.record_progress(written);
         Poll::Ready(Ok(written))
     }
 
@@ -183,9 +188,9 @@ mod tests {
         let (client, stream) = duplex(1 << 16);
         let connection = Connection::new(
             stream,
-            Speaks::Http2,
-            Strangers::default(),
-            Unread::new(&Arc::default()),
+            Protocols::Http2,
+            MismatchCounter::default(),
+            ConnectionBudget::new(&Arc::default()),
         );
         (connection, client)
     }
@@ -197,9 +202,9 @@ mod tests {
         assert_eq!(connection.shutdown().now_or_never().map(drop), None);
         client.write_all(b"last words").await.unwrap();
         assert_eq!(connection.shutdown().now_or_never().map(drop), None);
-        let mut told = Vec::new();
-        client.read_to_end(&mut told).await.unwrap();
-        assert_eq!(told, b"answer");
+        let mut received = Vec::new();
+        client.read_to_end(&mut received).await.unwrap();
+        assert_eq!(received, b"answer");
         drop(client);
         assert!(connection.shutdown().now_or_never().is_some());
     }
@@ -207,10 +212,10 @@ mod tests {
     #[tokio::test]
     async fn who_takes_its_answers_goes_on() {
         let (mut connection, _client) = connection();
-        connection.unread.waits_for(1);
+        connection.budget.add_backlog(1);
         for _ in 0..3 {
             connection.write_all(&[0; 1 << 14]).await.unwrap();
-            assert!(!connection.unread.is_still());
+            assert!(!connection.budget.check_stalled());
         }
     }
 
@@ -220,20 +225,20 @@ mod tests {
         let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
         let whole = [PREFACE, &settings].concat();
         let soon = Duration::from_millis(100);
-        let hasty = || {
+        let with_short_timeout = || {
             let (mut connection, client) = connection();
             connection.deadline = Some(Box::pin(tokio::time::sleep(soon)));
             (connection, client)
         };
-        for (said, counted) in [(&b""[..], 0), (&PREFACE[..9], 1), (PREFACE, 1)] {
-            let (mut connection, mut client) = hasty();
-            client.write_all(said).await.unwrap();
+        for (sent, counted) in [(&b""[..], 0), (&PREFACE[..9], 1), (PREFACE, 1)] {
+            let (mut connection, mut client) = with_short_timeout();
+            client.write_all(sent).await.unwrap();
             let mut read = Vec::new();
             let error = connection.read_to_end(&mut read).await.unwrap_err();
-            assert_eq!(error.kind(), io::ErrorKind::TimedOut, "{said:?}");
-            assert_eq!(connection.strangers.count(), counted, "{said:?}");
+            assert_eq!(error.kind(), io::ErrorKind::TimedOut, "{sent:?}");
+            assert_eq!(connection.mismatches.count(), counted, "{sent:?}");
         }
-        let (mut connection, mut client) = hasty();
+        let (mut connection, mut client) = with_short_timeout();
         client.write_all(&whole).await.unwrap();
         let reading = async {
             let mut read = Vec::new();
@@ -250,8 +255,8 @@ mod tests {
     #[tokio::test]
     async fn who_never_ends_is_not_waited_for() {
         let (mut connection, _client) = connection();
-        let begun = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         connection.shutdown().await.unwrap();
-        assert!(begun.elapsed() >= LINGER);
+        assert!(started.elapsed() >= LINGER);
     }
 }

@@ -11,56 +11,56 @@ use tonic::body::Body;
 use tonic::codegen::http::HeaderValue;
 use tonic::{Code, Status};
 
-use crate::connection::preamble::{Opening, Speaks};
-use crate::methods::HEAD_BYTES;
+use crate::connection::preamble::{Preamble, Protocols};
+use crate::methods::PREFIX_BYTES;
 use crate::{Call, decompressed};
 
 type Feed = fn(&[u8]);
 
 /// By name.
-pub const TARGETS: &[(&str, Feed)] = &[("connection_opening", opening), ("grpc_gzip", gzip)];
+pub const TARGETS: &[(&str, Feed)] = &[("connection_opening", preamble), ("grpc_gzip", gzip)];
 
 /// However it comes in pieces, the same is passed on, and as much as came.
-fn opening(bytes: &[u8]) {
-    let Some((&piece, bytes)) = bytes.split_first() else {
+fn preamble(bytes: &[u8]) {
+    let Some((&chunk, bytes)) = bytes.split_first() else {
         return;
     };
-    for speaks in [Speaks::Http2, Speaks::Http1Or2] {
-        let whole = passed(speaks, bytes, bytes.len());
-        assert_eq!(whole, passed(speaks, bytes, usize::from(piece)));
+    for protocols in [Protocols::Http2, Protocols::Http1Or2] {
+        let whole = forwarded(protocols, bytes, bytes.len());
+        assert_eq!(whole, forwarded(protocols, bytes, usize::from(chunk)));
         assert_eq!(whole.0.len(), bytes.len());
     }
 }
 
 /// What is passed on of pieces of this size, and whether it was taken for another protocol.
-fn passed(speaks: Speaks, bytes: &[u8], piece: usize) -> (Vec<u8>, bool) {
-    let mut opening = Opening::new(speaks);
+fn forwarded(protocols: Protocols, bytes: &[u8], chunk: usize) -> (Vec<u8>, bool) {
+    let mut preamble = Preamble::new(protocols);
     let mut passed = Vec::new();
-    for piece in bytes.chunks(piece.max(1)).chain([&[][..]]) {
-        opening.take(piece);
-        let mut room = vec![0; bytes.len() + 1];
-        let mut buffer = ReadBuf::new(&mut room);
-        opening.give(&mut buffer);
+    for chunk in bytes.chunks(chunk.max(1)).chain([&[][..]]) {
+        preamble.feed(chunk);
+        let mut space = vec![0; bytes.len() + 1];
+        let mut buffer = ReadBuf::new(&mut space);
+        preamble.drain_into(&mut buffer);
         passed.extend_from_slice(buffer.filled());
     }
-    assert!(opening.is_over());
-    (passed, opening.is_foreign())
+    assert!(preamble.is_done());
+    (passed, preamble.is_mismatch())
 }
 
 /// Compressed messages give the same result in pieces of any size, and none exceeds the limit.
 fn gzip(bytes: &[u8]) {
-    if let Some((&piece, bytes)) = bytes.split_first() {
+    if let Some((&chunk, bytes)) = bytes.split_first() {
         assert_eq!(
             plain_messages(bytes, bytes.len()),
-            plain_messages(bytes, usize::from(piece))
+            plain_messages(bytes, usize::from(chunk))
         );
     }
 }
 
-fn plain_messages(bytes: &[u8], piece: usize) -> Vec<Result<Bytes, Code>> {
+fn plain_messages(bytes: &[u8], chunk: usize) -> Vec<Result<Bytes, Code>> {
     const LIMIT: usize = 4096;
-    let pieces = bytes.chunks(piece.max(1)).map(Bytes::copy_from_slice);
-    let frames: Vec<Result<_, Status>> = pieces.map(Frame::data).map(Ok).collect();
+    let chunks = bytes.chunks(chunk.max(1)).map(Bytes::copy_from_slice);
+    let frames: Vec<Result<_, Status>> = chunks.map(Frame::data).map(Ok).collect();
     let mut call = Call::new(Body::new(StreamBody::new(stream::iter(frames))));
     let encoding = HeaderValue::from_static("gzip");
     call.headers_mut().insert("grpc-encoding", encoding);
@@ -70,7 +70,7 @@ fn plain_messages(bytes: &[u8], piece: usize) -> Vec<Result<Bytes, Code>> {
         && let Some(frame) = body.frame().now_or_never().expect("all has arrived")
     {
         let message = frame.map(|frame| frame.into_data().expect("there are no trailers"));
-        assert!(message.iter().all(|it| it.len() <= HEAD_BYTES + LIMIT));
+        assert!(message.iter().all(|it| it.len() <= PREFIX_BYTES + LIMIT));
         messages.push(message.map_err(|status| status.code()));
     }
     messages

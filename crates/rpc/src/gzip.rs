@@ -10,18 +10,18 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, Bytes, BytesMut};
 use flate2::bufread::MultiGzDecoder;
 use http_body::Frame;
-use lifecycle::aside;
+use lifecycle::block_in_place;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::HeaderValue;
 use tonic::metadata::MetadataValue;
 
-use crate::memory::backlog::{Waiting, kept};
-use crate::methods::{HEAD_BYTES, check_size};
+use crate::memory::backlog::{BacklogGuard, tracked};
+use crate::methods::{PREFIX_BYTES, check_size};
 use crate::service::Call;
 
 /// Output beyond this takes long enough to hold up the thread's other tasks.
-const LONG_BYTES: usize = 128 << 10;
+const OFFLOAD_BYTES: usize = 128 << 10;
 
 /// The same call with plain messages of at most `limit` bytes each.
 pub fn decompressed(mut call: Call, limit: usize) -> Call {
@@ -31,7 +31,7 @@ pub fn decompressed(mut call: Call, limit: usize) -> Call {
                 body,
                 encoding,
                 limit,
-                unread: BytesMut::new(),
+                buffer: BytesMut::new(),
                 largest: 0,
                 _counted: None,
             })
@@ -44,37 +44,37 @@ struct Decompressed {
     body: Body,
     encoding: HeaderValue,
     limit: usize,
-    unread: BytesMut,
+    buffer: BytesMut,
     /// A stream's decoder keeps a buffer of this size, which cost the client a thousandth of it.
     largest: usize,
-    _counted: Option<Waiting>,
+    _counted: Option<BacklogGuard>,
 }
 
 impl Decompressed {
     /// The next message with its head, if all of it has arrived.
     fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
-        let Some(&[flag, length @ ..]) = self.unread.first_chunk::<HEAD_BYTES>() else {
+        let Some(&[flag, length @ ..]) = self.buffer.first_chunk::<PREFIX_BYTES>() else {
             return Ok(None);
         };
         let length = u32::from_be_bytes(length) as usize;
         check_size(length, self.limit)?;
-        if self.unread.len() < HEAD_BYTES + length {
+        if self.buffer.len() < PREFIX_BYTES + length {
             return Ok(None);
         }
-        let mut message = self.unread.split_to(HEAD_BYTES + length);
+        let mut message = self.buffer.split_to(PREFIX_BYTES + length);
         if flag != 1 {
             return Ok(Some(message.freeze()));
         }
         if self.encoding != "gzip" {
             return Err(unsupported(&self.encoding));
         }
-        message.advance(HEAD_BYTES);
+        message.advance(PREFIX_BYTES);
         let message = gunzip(&message, self.limit)?;
         if message.len() > self.largest {
             self.largest = message.len();
-            self._counted = Waiting::begin(self.largest);
+            self._counted = BacklogGuard::charge(self.largest);
         }
-        Ok(Some(kept(message.into())))
+        Ok(Some(tracked(message.into())))
     }
 }
 
@@ -103,12 +103,12 @@ impl http_body::Body for Decompressed {
             match ready!(Pin::new(&mut this.body).poll_frame(context)) {
                 Some(frame) => {
                     let data = frame?.into_data().unwrap_or_default();
-                    this.unread.extend_from_slice(&data);
+                    this.buffer.extend_from_slice(&data);
                 }
-                None if this.unread.is_empty() => return Poll::Ready(None),
+                None if this.buffer.is_empty() => return Poll::Ready(None),
                 None => {
-                    let cut_off = Status::internal("Unexpected EOF decoding stream.");
-                    return Poll::Ready(Some(Err(cut_off)));
+                    let truncated = Status::internal("Unexpected EOF decoding stream.");
+                    return Poll::Ready(Some(Err(truncated)));
                 }
             }
         }
@@ -119,25 +119,25 @@ impl http_body::Body for Decompressed {
 fn gunzip(compressed: &[u8], limit: usize) -> Result<Vec<u8>, Status> {
     let limit = limit.min(u32::MAX as usize);
     let mut decoder = MultiGzDecoder::new(compressed).take(limit as u64 + 1);
-    let mut message = vec![0; HEAD_BYTES];
+    let mut message = vec![0; PREFIX_BYTES];
     let mut read = (&mut decoder)
-        .take(LONG_BYTES as u64)
+        .take(OFFLOAD_BYTES as u64)
         .read_to_end(&mut message);
-    if matches!(read, Ok(LONG_BYTES)) {
-        read = aside(|| decoder.read_to_end(&mut message));
+    if matches!(read, Ok(OFFLOAD_BYTES)) {
+        read = block_in_place(|| decoder.read_to_end(&mut message));
     }
     read.map_err(|error| {
         Status::internal(format!(
             "grpc: failed to decompress the received message: {error}"
         ))
     })?;
-    let length = message.len() - HEAD_BYTES;
+    let length = message.len() - PREFIX_BYTES;
     if length > limit {
         return Err(Status::resource_exhausted(format!(
             "grpc: received message after decompression larger than max ({limit})"
         )));
     }
-    message[1..HEAD_BYTES].copy_from_slice(&(length as u32).to_be_bytes());
+    message[1..PREFIX_BYTES].copy_from_slice(&(length as u32).to_be_bytes());
     Ok(message)
 }
 
@@ -174,9 +174,9 @@ mod tests {
         encoder.finish().unwrap()
     }
 
-    fn call(encoding: &'static str, sent: &[u8], piece: usize) -> Call {
-        let pieces = sent.chunks(piece).map(Bytes::copy_from_slice);
-        let frames: Vec<Result<_, Status>> = pieces.map(Frame::data).map(Ok).collect();
+    fn call(encoding: &'static str, sent: &[u8], chunk: usize) -> Call {
+        let chunks = sent.chunks(chunk).map(Bytes::copy_from_slice);
+        let frames: Vec<Result<_, Status>> = chunks.map(Frame::data).map(Ok).collect();
         let mut call = Call::new(Body::new(StreamBody::new(stream::iter(frames))));
         let encoding = HeaderValue::from_static(encoding);
         call.headers_mut().insert("grpc-encoding", encoding);
@@ -190,7 +190,7 @@ mod tests {
 
     #[tokio::test]
     async fn compressed_and_plain_messages_mix_in_pieces_of_any_size() {
-        let large = vec![7; 2 * LONG_BYTES];
+        let large = vec![7; 2 * OFFLOAD_BYTES];
         let two_members = [gzip(b"a"), gzip(b"b")].concat();
         let sent = [
             framed(1, &gzip(b"first")),
@@ -200,9 +200,9 @@ mod tests {
             framed(1, &gzip(&large)),
         ];
         let plain = [&b"first"[..], b"plain", b"", b"ab", &large].map(|it| framed(0, it));
-        for piece in [1, 4, 33, usize::MAX] {
-            let read = read(call("gzip", &sent.concat(), piece), large.len()).await;
-            assert_eq!(read.unwrap(), plain.concat(), "by {piece}");
+        for chunk in [1, 4, 33, usize::MAX] {
+            let read = read(call("gzip", &sent.concat(), chunk), large.len()).await;
+            assert_eq!(read.unwrap(), plain.concat(), "by {chunk}");
         }
     }
 
@@ -239,7 +239,7 @@ mod tests {
     #[tokio::test]
     async fn a_unary_call_is_decompressed_once() {
         let call = call("gzip", &framed(1, &gzip(b"message")), 3);
-        let call = crate::whole(call, 100).await.unwrap();
+        let call = crate::buffer_request(call, 100).await.unwrap();
         assert_eq!(read(call, 100).await.unwrap(), framed(0, b"message"));
     }
 }

@@ -32,8 +32,8 @@ use self::request::Receivers;
 use self::resets::ResetRate;
 use self::response::Outcome;
 use self::transport::Transport;
-use crate::memory::budget::Unread;
-use crate::service::Answer;
+use crate::memory::budget::ConnectionBudget;
+use crate::service::Handler;
 
 /// Request bytes that one call may have unread. At the limit its client waits.
 const STREAM_WINDOW: u32 = 1 << 20;
@@ -52,7 +52,7 @@ const GOAWAY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a connection ended other than by an orderly close.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Closed {
+pub(crate) enum CloseReason {
     /// The transport failed, or the client did not respond to a ping.
     Lost,
     /// The client sent something that is not HTTP/2.
@@ -63,7 +63,7 @@ pub(crate) enum Closed {
     Flood,
 }
 
-impl From<h2::Error> for Closed {
+impl From<h2::Error> for CloseReason {
     fn from(error: h2::Error) -> Self {
         match error.reason() {
             _ if !(error.is_go_away() && error.is_library()) => Self::Lost,
@@ -77,10 +77,10 @@ impl From<h2::Error> for Closed {
 pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     calls_max: u32,
-    answers: Arc<dyn Answer>,
-    unread: Unread,
+    handler: Arc<dyn Handler>,
+    budget: ConnectionBudget,
     drain: impl Future<Output = ()>,
-) -> Result<(), Closed> {
+) -> Result<(), CloseReason> {
     let transport = Transport::new(stream);
     let mut connection = match builder(calls_max).handshake(transport.clone()).await {
         Ok(connection) => connection,
@@ -94,26 +94,26 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         keepalive: Keepalive::new(connection.ping_pong()),
         connection,
         transport,
-        answers,
+        handler,
         receivers: Receivers::default(),
         calls: FuturesUnordered::new(),
         resets: ResetRate::new(calls_max, Instant::now()),
-        unread,
+        budget,
     };
     let mut drain = pin!(drain.fuse());
-    let ended = poll_fn(|context| {
+    let result = poll_fn(|context| {
         if drain.as_mut().poll(context).is_ready() {
             server.connection.graceful_shutdown();
         }
         server.poll(context)
     });
-    let ended = ended.await;
-    if ended == Err(Closed::RapidReset) {
+    let result = result.await;
+    if result == Err(CloseReason::RapidReset) {
         server.connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
         let closed = poll_fn(|context| server.connection.poll_closed(context));
         let _ = timeout(GOAWAY_TIMEOUT, closed).await;
     }
-    ended
+    result
 }
 
 fn builder(calls_max: u32) -> Builder {
@@ -135,18 +135,18 @@ fn builder(calls_max: u32) -> Builder {
 struct Server<S> {
     connection: h2::server::Connection<Transport<S>, Bytes>,
     transport: Transport<S>,
-    answers: Arc<dyn Answer>,
+    handler: Arc<dyn Handler>,
     receivers: Receivers,
     /// Only those that were woken are polled.
     calls: FuturesUnordered<BoxFuture<'static, Outcome>>,
     resets: ResetRate,
     keepalive: Keepalive,
-    unread: Unread,
+    budget: ConnectionBudget,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Server<S> {
     /// Reads once, runs the calls that can go on, and writes all that they produced together.
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Closed>> {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), CloseReason>> {
         self.transport.allow_reading();
         // First, too: busy calls may use up the task's budget before every later attempt.
         self.send(context)?;
@@ -167,18 +167,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Server<S> {
             calls_ran = true;
         }
         self.send(context)?;
-        self.unread.has_calls(self.calls.len());
+        self.budget.set_open_calls(self.calls.len());
         if self.receivers.take_activity() {
             self.keepalive.note_activity();
         }
         self.keepalive
             .poll_timeout(context)
-            .map(|()| Err(Closed::Lost))
+            .map(|()| Err(CloseReason::Lost))
     }
 
-    fn send(&self, context: &mut Context<'_>) -> Result<(), Closed> {
+    fn send(&self, context: &mut Context<'_>) -> Result<(), CloseReason> {
         match self.transport.poll_send(context) {
-            Poll::Ready(Err(_)) => Err(Closed::Lost),
+            Poll::Ready(Err(_)) => Err(CloseReason::Lost),
             Poll::Ready(Ok(())) | Poll::Pending => Ok(()),
         }
     }
@@ -188,13 +188,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Server<S> {
         request: http::Request<RecvStream>,
         mut reply: SendResponse<Bytes>,
         context: &mut Context<'_>,
-    ) -> Result<(), Closed> {
+    ) -> Result<(), CloseReason> {
         self.keepalive.note_activity();
         if reply.poll_reset(context).is_ready() {
             return self.count(Outcome::Cancelled);
         }
         let call = request.map(|stream| self.receivers.body(stream));
-        let responding = response::respond(Arc::clone(&self.answers), call, reply);
+        let responding = response::respond(Arc::clone(&self.handler), call, reply);
         // A panic ends its call alone: what the call held is dropped, which resets its stream.
         let responding = AssertUnwindSafe(responding).catch_unwind().map(|outcome| {
             outcome.unwrap_or_else(|_| {
@@ -206,7 +206,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Server<S> {
         Ok(())
     }
 
-    fn run_calls(&mut self, context: &mut Context<'_>) -> Result<(), Closed> {
+    fn run_calls(&mut self, context: &mut Context<'_>) -> Result<(), CloseReason> {
         self.receivers.poll(context);
         while let Poll::Ready(Some(outcome)) = self.calls.poll_next_unpin(context) {
             self.count(outcome)?;
@@ -214,11 +214,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Server<S> {
         Ok(())
     }
 
-    fn count(&mut self, outcome: Outcome) -> Result<(), Closed> {
+    fn count(&mut self, outcome: Outcome) -> Result<(), CloseReason> {
         match outcome {
             Outcome::Responded => self.resets.note_response(),
             Outcome::Cancelled if self.resets.allow(Instant::now()) => {}
-            Outcome::Cancelled => return Err(Closed::RapidReset),
+            Outcome::Cancelled => return Err(CloseReason::RapidReset),
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::service::{Answer, Answering, Call};
+use crate::service::{Answering, Call, Handler};
 
 /// The Common Name of the verified certificate that the client presented. It is among the
 /// extensions of every call on such a connection.
@@ -10,20 +10,20 @@ use crate::service::{Answer, Answering, Call};
 pub struct CommonName(pub Arc<str>);
 
 /// `answers` for one connection, whose client may have a name.
-pub(crate) fn identified(answers: Arc<dyn Answer>, name: Option<&str>) -> Arc<dyn Answer> {
-    let Some(name) = name else { return answers };
+pub(crate) fn with_identity(handler: Arc<dyn Handler>, name: Option<&str>) -> Arc<dyn Handler> {
+    let Some(name) = name else { return handler };
     let name = CommonName(name.into());
-    Arc::new(Identified { answers, name })
+    Arc::new(WithIdentity { handler, name })
 }
 
-struct Identified {
-    answers: Arc<dyn Answer>,
+struct WithIdentity {
+    handler: Arc<dyn Handler>,
     name: CommonName,
 }
 
-impl Answer for Identified {
-    fn answer(&self, mut call: Call) -> Answering {
+impl Handler for WithIdentity {
+    fn handle(&self, mut call: Call) -> Answering {
         call.extensions_mut().insert(self.name.clone());
-        self.answers.answer(call)
+        self.handler.handle(call)
     }
 }

@@ -16,15 +16,18 @@ mod mismatch;
 mod serve;
 mod service;
 
-pub use connection::Speaks;
+pub use connection::Protocols;
 pub use gzip::decompressed;
 pub use identity::CommonName;
-pub use memory::backlog::{KeptBody, kept};
-pub use memory::budget::Room;
-pub use methods::{TIMEOUT, answer_within, answers_stream, asks_stream, both_stream, unary, whole};
+pub use memory::backlog::{TrackedResponseBody, tracked};
+pub use memory::budget::Reservation;
+pub use methods::{
+    TIMEOUT_HEADER, answers_stream, asks_stream, both_stream, buffer_request, response_timeout,
+    unary,
+};
 pub use metrics::{CallMetrics, MethodInfo};
 pub use serve::{Port, serve};
 pub use service::{
-    Answer, Answering, Call, InProcess, MessageLimits, Service, Services, method, no_such_method,
-    refuse,
+    Answering, Call, Handler, InProcess, MessageLimits, Service, Services, method, no_such_method,
+    reject,
 };

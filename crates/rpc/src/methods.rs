@@ -13,7 +13,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::Stream;
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt, Full};
-use lifecycle::aside;
+use lifecycle::block_in_place;
 use prost::Message;
 use tonic::body::Body;
 use tonic::codegen::http::{self, HeaderMap, HeaderValue, header};
@@ -23,35 +23,35 @@ use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use crate::gzip::decompressed;
-use crate::memory::backlog::{KeptBody, kept};
-use crate::memory::budget::room_for;
+use crate::memory::backlog::{TrackedResponseBody, tracked};
+use crate::memory::budget::reserve;
 use crate::service::{Answering, Call, MessageLimits};
 
 /// A flag and the length.
-pub(crate) const HEAD_BYTES: usize = 5;
+pub(crate) const PREFIX_BYTES: usize = 5;
 
 /// Encoding so much holds up others.
-const LONG_BYTES: usize = 1024 * 1024;
+const OFFLOAD_BYTES: usize = 1024 * 1024;
 
 /// The metadata of gRPC in which a caller tells how long it waits.
-pub const TIMEOUT: &str = "grpc-timeout";
+pub const TIMEOUT_HEADER: &str = "grpc-timeout";
 
 /// What a method gives.
-type Given<A> = Result<Response<A>, Status>;
+type MethodResult<A> = Result<Response<A>, Status>;
 
 /// Answers a call of one message with one message.
-pub fn unary<Q, A, W, F>(call: Call, limits: MessageLimits, work: W) -> Answering
+pub fn unary<Q, A, W, F>(call: Call, limits: MessageLimits, handler: W) -> Answering
 where
     Q: Message + Default + 'static,
     A: Message + 'static,
     W: FnOnce(Request<Q>) -> F + Send + 'static,
-    F: Future<Output = Given<A>> + Send + 'static,
+    F: Future<Output = MethodResult<A>> + Send + 'static,
 {
     Box::pin(async move {
         let (mut head, body) = decompressed(call, limits.request).into_parts();
-        let message = match only_message(body, limits.request).await {
-            Ok(message) => Q::decode(message).map_err(|fault| {
-                Status::internal(format!("failed to decode Protobuf message: {fault}"))
+        let message = match read_message(body, limits.request).await {
+            Ok(message) => Q::decode(message).map_err(|error| {
+                Status::internal(format!("failed to decode Protobuf message: {error}"))
             }),
             Err(status) => Err(status),
         };
@@ -59,64 +59,64 @@ where
             Ok(message) => message,
             Err(status) => return status.into_http(),
         };
-        let deadline = caller_waits(&head.headers);
+        let deadline = client_timeout(&head.headers);
         let metadata = MetadataMap::from_headers(std::mem::take(&mut head.headers));
-        let working = work(Request::from_parts(metadata, head.extensions, message));
-        let answering = async { framed(working.await?, limits.answer).await };
-        let answered = match deadline {
-            None => answering.await,
-            Some(deadline) => tokio::time::timeout(deadline, answering)
+        let handling = handler(Request::from_parts(metadata, head.extensions, message));
+        let responding = async { encode_response(handling.await?, limits.answer).await };
+        let result = match deadline {
+            None => responding.await,
+            Some(deadline) => tokio::time::timeout(deadline, responding)
                 .await
                 .unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded"))),
         };
-        answered.unwrap_or_else(Status::into_http)
+        result.unwrap_or_else(Status::into_http)
     })
 }
 
 /// Answers a call of one message with a stream.
-pub fn answers_stream<Q, A, S, W, F>(call: Call, limits: MessageLimits, work: W) -> Answering
+pub fn answers_stream<Q, A, S, W, F>(call: Call, limits: MessageLimits, handler: W) -> Answering
 where
     Q: Message + Default + 'static,
     A: Message + 'static,
     S: Stream<Item = Result<A, Status>> + Send + 'static,
     W: FnOnce(Request<Q>) -> F + Send + 'static,
-    F: Future<Output = Given<S>> + Send + 'static,
+    F: Future<Output = MethodResult<S>> + Send + 'static,
 {
     let mut grpc = grpc::<Q, A>(limits);
     let call = decompressed(call, limits.request);
     Box::pin(async move {
-        let answer = grpc.server_streaming(Once(Some(work)), call).await;
-        answer.map(KeptBody).map(Body::new)
+        let response = grpc.server_streaming(Once(Some(handler)), call).await;
+        response.map(TrackedResponseBody).map(Body::new)
     })
 }
 
 /// Answers a stream with one message.
-pub fn asks_stream<Q, A, W, F>(call: Call, limits: MessageLimits, work: W) -> Answering
+pub fn asks_stream<Q, A, W, F>(call: Call, limits: MessageLimits, handler: W) -> Answering
 where
     Q: Message + Default + 'static,
     A: Message + 'static,
     W: FnOnce(Request<Streaming<Q>>) -> F + Send + 'static,
-    F: Future<Output = Given<A>> + Send + 'static,
+    F: Future<Output = MethodResult<A>> + Send + 'static,
 {
     let mut grpc = grpc::<Q, A>(limits);
     let call = decompressed(call, limits.request);
-    Box::pin(async move { grpc.client_streaming(Once(Some(work)), call).await })
+    Box::pin(async move { grpc.client_streaming(Once(Some(handler)), call).await })
 }
 
 /// Answers a stream with a stream.
-pub fn both_stream<Q, A, S, W, F>(call: Call, limits: MessageLimits, work: W) -> Answering
+pub fn both_stream<Q, A, S, W, F>(call: Call, limits: MessageLimits, handler: W) -> Answering
 where
     Q: Message + Default + 'static,
     A: Message + 'static,
     S: Stream<Item = Result<A, Status>> + Send + 'static,
     W: FnOnce(Request<Streaming<Q>>) -> F + Send + 'static,
-    F: Future<Output = Given<S>> + Send + 'static,
+    F: Future<Output = MethodResult<S>> + Send + 'static,
 {
     let mut grpc = grpc::<Q, A>(limits);
     let call = decompressed(call, limits.request);
     Box::pin(async move {
-        let answer = grpc.streaming(Once(Some(work)), call).await;
-        answer.map(KeptBody).map(Body::new)
+        let response = grpc.streaming(Once(Some(handler)), call).await;
+        response.map(TrackedResponseBody).map(Body::new)
     })
 }
 
@@ -142,7 +142,7 @@ impl<Q, A, S, W, F> ServerStreamingService<Q> for Once<W>
 where
     S: Stream<Item = Result<A, Status>>,
     W: FnOnce(Request<Q>) -> F,
-    F: Future<Output = Given<S>>,
+    F: Future<Output = MethodResult<S>>,
 {
     type Response = A;
     type ResponseStream = S;
@@ -156,7 +156,7 @@ where
 impl<Q, A, W, F> ClientStreamingService<Q> for Once<W>
 where
     W: FnOnce(Request<Streaming<Q>>) -> F,
-    F: Future<Output = Given<A>>,
+    F: Future<Output = MethodResult<A>>,
 {
     type Response = A;
     type Future = F;
@@ -170,7 +170,7 @@ impl<Q, A, S, W, F> StreamingService<Q> for Once<W>
 where
     S: Stream<Item = Result<A, Status>>,
     W: FnOnce(Request<Streaming<Q>>) -> F,
-    F: Future<Output = Given<S>>,
+    F: Future<Output = MethodResult<S>>,
 {
     type Response = A;
     type ResponseStream = S;
@@ -182,17 +182,17 @@ where
 }
 
 /// How long an answer may take, if its caller says how long it waits: an eighth less, to arrive in.
-pub fn answer_within(headers: &HeaderMap) -> Option<Duration> {
-    caller_waits(headers).map(|told| told - told / 8)
+pub fn response_timeout(headers: &HeaderMap) -> Option<Duration> {
+    client_timeout(headers).map(|timeout| timeout - timeout / 8)
 }
 
-fn caller_waits(headers: &HeaderMap) -> Option<Duration> {
-    parse_timeout(headers.get(TIMEOUT)?.to_str().ok()?)
+fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
+    parse_timeout(headers.get(TIMEOUT_HEADER)?.to_str().ok()?)
 }
 
 /// Up to eight digits and a unit, as the gRPC protocol has it.
-fn parse_timeout(told: &str) -> Option<Duration> {
-    let (digits, unit) = told.split_at_checked(told.len().checked_sub(1)?)?;
+fn parse_timeout(text: &str) -> Option<Duration> {
+    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
@@ -213,27 +213,27 @@ fn parse_timeout(told: &str) -> Option<Duration> {
 ///
 /// # Errors
 /// As the method itself refuses what is no message.
-pub async fn whole(call: Call, limit: usize) -> Result<Call, Status> {
+pub async fn buffer_request(call: Call, limit: usize) -> Result<Call, Status> {
     let (head, body) = decompressed(call, limit).into_parts();
-    let message = framed_message(body, limit).await?;
+    let message = read_framed_message(body, limit).await?;
     Ok(Call::from_parts(head, Body::new(Full::new(message))))
 }
 
 /// The one message of a body, of at most `limit` bytes.
-async fn only_message(body: Body, limit: usize) -> Result<Bytes, Status> {
-    let mut bytes = framed_message(body, limit).await?;
-    Ok(bytes.split_off(HEAD_BYTES))
+async fn read_message(body: Body, limit: usize) -> Result<Bytes, Status> {
+    let mut bytes = read_framed_message(body, limit).await?;
+    Ok(bytes.split_off(PREFIX_BYTES))
 }
 
 /// The same with its head.
-async fn framed_message(mut body: Body, limit: usize) -> Result<Bytes, Status> {
+async fn read_framed_message(mut body: Body, limit: usize) -> Result<Bytes, Status> {
     // Nearly always all of it arrives at once, and is taken as it lies there.
     let mut first = Bytes::new();
     let mut all = BytesMut::new();
     loop {
-        let so_far: &[u8] = if all.is_empty() { &first } else { &all };
-        let whole = message_bytes(so_far, limit)?;
-        if whole.is_some_and(|whole| so_far.len() > HEAD_BYTES + whole) {
+        let received: &[u8] = if all.is_empty() { &first } else { &all };
+        let length = message_length(received, limit)?;
+        if length.is_some_and(|length| received.len() > PREFIX_BYTES + length) {
             return Err(Status::internal(
                 "skein: more than one message where the method takes one",
             ));
@@ -251,23 +251,23 @@ async fn framed_message(mut body: Body, limit: usize) -> Result<Bytes, Status> {
             first = data;
         } else {
             if all.is_empty() {
-                all.reserve(whole.map_or(0, |whole| HEAD_BYTES + whole));
+                all.reserve(length.map_or(0, |length| PREFIX_BYTES + length));
                 all.extend_from_slice(&first);
             }
             all.extend_from_slice(&data);
         }
     }
     let bytes = if all.is_empty() { first } else { all.freeze() };
-    match message_bytes(&bytes, limit)? {
-        Some(whole) if bytes.len() == HEAD_BYTES + whole => Ok(bytes),
+    match message_length(&bytes, limit)? {
+        Some(length) if bytes.len() == PREFIX_BYTES + length => Ok(bytes),
         None if bytes.is_empty() => Err(Status::internal("Missing request message.")),
         _ => Err(Status::internal("Unexpected EOF decoding stream.")),
     }
 }
 
 /// The length of the message that begins here; `None` before its head is whole.
-fn message_bytes(bytes: &[u8], limit: usize) -> Result<Option<usize>, Status> {
-    let Some(&[flag, a, b, c, d]) = bytes.first_chunk::<HEAD_BYTES>() else {
+fn message_length(bytes: &[u8], limit: usize) -> Result<Option<usize>, Status> {
+    let Some(&[flag, a, b, c, d]) = bytes.first_chunk::<PREFIX_BYTES>() else {
         return Ok(None);
     };
     if flag != 0 {
@@ -291,41 +291,41 @@ pub(crate) fn check_size(length: usize, limit: usize) -> Result<(), Status> {
 }
 
 /// The answer with its message.
-async fn framed<A: Message>(
+async fn encode_response<A: Message>(
     response: Response<A>,
     limit: usize,
 ) -> Result<http::Response<Body>, Status> {
     let (metadata, message, mut extensions) = response.into_parts();
     let length = message.encoded_len();
-    let told = u32::try_from(length).ok().filter(|_| length <= limit);
-    let Some(told) = told else {
+    let wire_length = u32::try_from(length).ok().filter(|_| length <= limit);
+    let Some(wire_length) = wire_length else {
         return Err(Status::resource_exhausted(format!(
             "grpc: trying to send message larger than max ({length} vs. {limit})"
         )));
     };
-    let room = room_for(HEAD_BYTES + length).await;
+    let reservation = reserve(PREFIX_BYTES + length).await;
     let encode = || {
-        let mut bytes = BytesMut::with_capacity(HEAD_BYTES + length);
+        let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + length);
         bytes.put_u8(0);
-        bytes.put_u32(told);
+        bytes.put_u32(wire_length);
         message
             .encode(&mut bytes)
             .expect("the buffer grows as needed");
         bytes
     };
-    let bytes = if length < LONG_BYTES {
+    let bytes = if length < OFFLOAD_BYTES {
         encode()
     } else {
-        aside(encode)
+        block_in_place(encode)
     };
-    let bytes = match room {
-        None => kept(bytes.freeze()),
-        Some(room) => {
-            extensions.insert(room.clone());
-            room.held_by(bytes)
+    let bytes = match reservation {
+        None => tracked(bytes.freeze()),
+        Some(reservation) => {
+            extensions.insert(reservation.clone());
+            reservation.attach(bytes)
         }
     };
-    let mut response = http::Response::new(Body::new(OneMessage::Message(bytes)));
+    let mut response = http::Response::new(Body::new(UnaryBody::Message(bytes)));
     *response.headers_mut() = metadata.into_headers();
     response.headers_mut().insert(
         header::CONTENT_TYPE,
@@ -336,13 +336,13 @@ async fn framed<A: Message>(
 }
 
 /// What is still to be sent of the body of an answer that went well.
-enum OneMessage {
+enum UnaryBody {
     Message(Bytes),
     Trailers,
-    Nothing,
+    Done,
 }
 
-impl http_body::Body for OneMessage {
+impl http_body::Body for UnaryBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -350,7 +350,7 @@ impl http_body::Body for OneMessage {
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        Poll::Ready(match std::mem::replace(&mut *self, Self::Nothing) {
+        Poll::Ready(match std::mem::replace(&mut *self, Self::Done) {
             Self::Message(bytes) => {
                 *self = Self::Trailers;
                 Some(Ok(Frame::data(bytes)))
@@ -360,12 +360,12 @@ impl http_body::Body for OneMessage {
                 trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
                 Some(Ok(Frame::trailers(trailers)))
             }
-            Self::Nothing => None,
+            Self::Done => None,
         })
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(self, Self::Nothing)
+        matches!(self, Self::Done)
     }
 }
 

@@ -17,7 +17,7 @@ use prometheus_client::metrics::MetricType;
 use tonic::Code;
 
 use self::body::{CountedRequest, CountedResponse, Handling};
-use crate::service::{Answer, Answering, Call};
+use crate::service::{Answering, Call, Handler};
 
 /// Status codes by number, spelled as grpc-go spells them.
 const CODES: [&str; 17] = [
@@ -150,26 +150,26 @@ impl CallMetrics {
     }
 
     /// `answers`, with its calls counted here.
-    pub fn counting(&self, answers: impl Answer) -> Arc<dyn Answer> {
+    pub fn counting(&self, handler: impl Handler) -> Arc<dyn Handler> {
         let metrics = self.clone();
-        Arc::new(Counting { metrics, answers })
+        Arc::new(Counting { metrics, handler })
     }
 }
 
 struct Counting<A> {
     metrics: CallMetrics,
-    answers: A,
+    handler: A,
 }
 
-impl<A: Answer> Answer for Counting<A> {
-    fn answer(&self, call: Call) -> Answering {
+impl<A: Handler> Handler for Counting<A> {
+    fn handle(&self, call: Call) -> Answering {
         let Some(method) = self.metrics.0.by_path.get(call.uri().path()) else {
-            return self.answers.answer(call);
+            return self.handler.handle(call);
         };
-        let handling = Handling::begin(Arc::clone(method));
+        let handling = Handling::start(Arc::clone(method));
         let call = call.map(|body| CountedRequest::wrap(body, Arc::clone(method)));
-        let answering = self.answers.answer(call);
-        Box::pin(async move { CountedResponse::wrap(answering.await, handling) })
+        let responding = self.handler.handle(call);
+        Box::pin(async move { CountedResponse::wrap(responding.await, handling) })
     }
 }
 

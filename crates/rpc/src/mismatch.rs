@@ -9,22 +9,22 @@ use prometheus_client::metrics::counter::Counter;
 
 /// The count, as one connection sees it. A clone is of the same connection.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Strangers {
+pub(crate) struct MismatchCounter {
     counter: Counter,
-    told: Arc<AtomicBool>,
+    is_counted: Arc<AtomicBool>,
 }
 
-impl Strangers {
+impl MismatchCounter {
     pub(crate) fn new(counter: &Counter) -> Self {
         Self {
             counter: counter.clone(),
-            told: Arc::default(),
+            is_counted: Arc::default(),
         }
     }
 
     /// This connection is one.
-    pub(crate) fn tell(&self) {
-        if !self.told.swap(true, Ordering::Relaxed) {
+    pub(crate) fn record(&self) {
+        if !self.is_counted.swap(true, Ordering::Relaxed) {
             self.counter.inc();
         }
     }

@@ -22,13 +22,13 @@ use tokio::time::{Instant, sleep_until};
 use tonic::body::Body;
 use tonic::codegen::http;
 
-use crate::connection::{Connection, Speaks};
-use crate::http2::{self, Closed};
-use crate::identity::identified;
-use crate::memory::backlog::Arriving;
-use crate::memory::budget::{AllUnread, CONNECTION, Unread};
-use crate::mismatch::Strangers;
-use crate::service::{Answer, Infallibly};
+use crate::connection::{Connection, Protocols};
+use crate::http2::{self, CloseReason};
+use crate::identity::with_identity;
+use crate::memory::backlog::TrackedRequestBody;
+use crate::memory::budget::{CONNECTION, ConnectionBudget, PortBudget};
+use crate::mismatch::MismatchCounter;
+use crate::service::{Handler, InfallibleFuture};
 
 /// A silent connection is asked for a sign of life after so long: a watch over HTTP/1.1 may be
 /// silent for ever, and has no pings of its own.
@@ -45,7 +45,7 @@ const UNSENT_BYTES: u32 = 128 << 10;
 
 /// A connection may open for so long before a shutdown ends it: who has connected has perhaps sent a
 /// call already, and could not tell whether it was read.
-const OPENING: Duration = Duration::from_millis(500);
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
 /// Calls that one connection may have open at a time, where nothing else is said.
 const CALLS_MAX: u32 = 200;
@@ -54,13 +54,13 @@ const CALLS_MAX: u32 = 200;
 #[derive(Clone)]
 pub struct Port {
     /// What is spoken on it.
-    pub speaks: Speaks,
+    pub protocols: Protocols,
     /// With which certificate, if with one.
     pub tls: Option<Arc<Credentials>>,
     /// Calls that one connection of HTTP/2 may have open at a time.
     pub calls_max: u32,
     /// Counts connections that turn out to speak something else.
-    pub strangers: Counter,
+    pub mismatches: Counter,
     /// Counts connections that are closed for flooding, or for holding memory that others need.
     pub abusive: Counter,
 }
@@ -70,23 +70,23 @@ pub struct Port {
 pub async fn serve(
     listener: TcpListener,
     port: Port,
-    answers: Arc<dyn Answer>,
+    handler: Arc<dyn Handler>,
     mut shutdown: Shutdown,
 ) {
     // It listens already; this changes the number alone, and without it the port works as well.
     let _ = SockRef::from(&listener).listen(ACCEPT_QUEUE_MAX);
-    let told = shutdown.clone();
-    let unread = Arc::<AllUnread>::default();
+    let connection_shutdown = shutdown.clone();
+    let budget = Arc::<PortBudget>::default();
     // They end with this, at the latest.
     let mut connections = JoinSet::new();
-    let begin = |stream: TcpStream, client: SocketAddr, connections: &mut JoinSet<()>| {
+    let spawn = |stream: TcpStream, client: SocketAddr, connections: &mut JoinSet<()>| {
         let accepted = Accepted {
             port: port.clone(),
             client,
-            answers: Arc::clone(&answers),
-            strangers: Strangers::new(&port.strangers),
-            unread: Unread::new(&unread),
-            shutdown: told.clone(),
+            handler: Arc::clone(&handler),
+            mismatches: MismatchCounter::new(&port.mismatches),
+            budget: ConnectionBudget::new(&budget),
+            shutdown: connection_shutdown.clone(),
         };
         connections.spawn(accepted.run(stream));
     };
@@ -99,9 +99,9 @@ pub async fn serve(
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((stream, client)) => begin(stream, client, &mut connections),
-            Err(fault) => {
-                tracing::warn!(%fault, "cannot accept a connection");
+            Ok((stream, client)) => spawn(stream, client, &mut connections),
+            Err(error) => {
+                tracing::warn!(fault = %error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
@@ -113,7 +113,7 @@ pub async fn serve(
             let Ok(stream) = stream.and_then(TcpStream::from_std) else {
                 break;
             };
-            begin(stream, client, &mut connections);
+            spawn(stream, client, &mut connections);
         }
     }
     while connections.join_next().await.is_some() {}
@@ -121,12 +121,12 @@ pub async fn serve(
 
 impl Port {
     /// A port without TLS, with the limit to calls that most servers have.
-    pub fn plain(speaks: Speaks) -> Self {
+    pub fn plain(protocols: Protocols) -> Self {
         Self {
-            speaks,
+            protocols,
             tls: None,
             calls_max: CALLS_MAX,
-            strangers: Counter::default(),
+            mismatches: Counter::default(),
             abusive: Counter::default(),
         }
     }
@@ -136,9 +136,9 @@ impl Port {
 struct Accepted {
     port: Port,
     client: SocketAddr,
-    answers: Arc<dyn Answer>,
-    strangers: Strangers,
-    unread: Unread,
+    handler: Arc<dyn Handler>,
+    mismatches: MismatchCounter,
+    budget: ConnectionBudget,
     shutdown: Shutdown,
 }
 
@@ -146,19 +146,19 @@ impl Accepted {
     /// Serves the connection, and reports it if its client is to blame for its end.
     async fn run(self, stream: TcpStream) {
         let abuse = tokio::select! {
-            ended = CONNECTION.scope(self.unread.clone(), self.converse(stream)) => match ended {
-                Ok(()) | Err(Closed::Lost) => return,
-                Err(Closed::Malformed) => return self.strangers.tell(),
-                Err(Closed::RapidReset) => "cancels calls too fast",
-                Err(Closed::Flood) => "sent too many empty, oversized or invalid HTTP/2 frames",
+            ended = CONNECTION.scope(self.budget.clone(), self.serve_connection(stream)) => match ended {
+                Ok(()) | Err(CloseReason::Lost) => return,
+                Err(CloseReason::Malformed) => return self.mismatches.record(),
+                Err(CloseReason::RapidReset) => "cancels calls too fast",
+                Err(CloseReason::Flood) => "sent too many empty, oversized or invalid HTTP/2 frames",
             },
-            () = self.unread.ended() => {
+            () = self.budget.evicted() => {
                 "does not read its answers, does not end its requests, or has the most calls open, \
                  as others need the room"
             }
         };
         self.port.abusive.inc();
-        if self.unread.may_log() {
+        if self.budget.may_log() {
             tracing::warn!(client = %self.client, "ended a client that {abuse}");
         }
     }
@@ -173,53 +173,53 @@ impl Accepted {
         match &self.port.tls {
             None => ServerStream::plain(stream),
             Some(credentials) => {
-                let strangers = self.strangers.clone();
-                credentials.accept(stream, move || strangers.tell())
+                let mismatches = self.mismatches.clone();
+                credentials.accept(stream, move || mismatches.record())
             }
         }
     }
 
-    async fn converse(&self, stream: TcpStream) -> Result<(), Closed> {
-        let (opened_by, mut shutdown) = (Instant::now() + OPENING, self.shutdown.clone());
+    async fn serve_connection(&self, stream: TcpStream) -> Result<(), CloseReason> {
+        let (grace_end, mut shutdown) = (Instant::now() + SHUTDOWN_GRACE, self.shutdown.clone());
         let mut drain = pin!(async move {
             shutdown.requested().await;
-            sleep_until(opened_by).await;
+            sleep_until(grace_end).await;
         });
         let stream = self.open(stream);
         let identity = stream.client_identity();
-        let (strangers, unread) = (self.strangers.clone(), self.unread.clone());
-        let mut connection = Connection::new(stream, self.port.speaks, strangers, unread);
+        let (mismatches, budget) = (self.mismatches.clone(), self.budget.clone());
+        let mut connection = Connection::new(stream, self.port.protocols, mismatches, budget);
         let is_http2 = tokio::select! {
             biased;
-            is_http2 = connection.is_http2() => is_http2.map_err(|_| Closed::Lost)?,
+            is_http2 = connection.is_http2() => is_http2.map_err(|_| CloseReason::Lost)?,
             () = &mut drain => return Ok(()),
         };
-        let answers = identified(Arc::clone(&self.answers), identity.common_name());
+        let handler = with_identity(Arc::clone(&self.handler), identity.common_name());
         // Boxed, so that a connection has the state of one protocol only.
         if is_http2 {
-            let (calls_max, unread) = (self.port.calls_max, self.unread.clone());
-            Box::pin(http2::serve(connection, calls_max, answers, unread, drain)).await
+            let (calls_max, budget) = (self.port.calls_max, self.budget.clone());
+            Box::pin(http2::serve(connection, calls_max, handler, budget, drain)).await
         } else {
-            let served = Box::pin(serve_http1(connection, answers, drain)).await;
-            served.map_err(|_| Closed::Lost)
+            let served = Box::pin(serve_http1(connection, handler, drain)).await;
+            served.map_err(|_| CloseReason::Lost)
         }
     }
 }
 
 async fn serve_http1(
     connection: Connection<ServerStream>,
-    answers: Arc<dyn Answer>,
+    handler: Arc<dyn Handler>,
     drain: impl Future<Output = ()>,
 ) -> hyper::Result<()> {
-    let answering = service_fn(move |request: http::Request<Incoming>| {
-        Infallibly(answers.answer(request.map(Arriving::new).map(Body::new)))
+    let service = service_fn(move |request: http::Request<Incoming>| {
+        InfallibleFuture(handler.handle(request.map(TrackedRequestBody::new).map(Body::new)))
     });
     let serving = http1::Builder::new()
         // A request's head has 30 s.
         .timer(TokioTimer::new())
         // An answer is then written as it lies there, and takes its room until it is.
         .writev(true)
-        .serve_connection(TokioIo::new(connection), answering);
+        .serve_connection(TokioIo::new(connection), service);
     let mut serving = pin!(serving);
     tokio::select! {
         biased;
@@ -239,8 +239,8 @@ mod tests {
 
     struct Hello;
 
-    impl Answer for Hello {
-        fn answer(&self, _: Call) -> Answering {
+    impl Handler for Hello {
+        fn handle(&self, _: Call) -> Answering {
             Box::pin(async { http::Response::new(Body::empty()) })
         }
     }
@@ -255,13 +255,13 @@ mod tests {
         client.write_all(request).await.unwrap();
         let (stop, shutdown) = ShutdownTrigger::new();
         stop.request();
-        let port = Port::plain(Speaks::Http1Or2);
+        let port = Port::plain(Protocols::Http1Or2);
         let served = serve(listener, port, Arc::new(Hello), shutdown);
-        let mut answer = String::new();
-        let read = client.read_to_string(&mut answer);
+        let mut response = String::new();
+        let read = client.read_to_string(&mut response);
         let (_, read) = tokio::join!(served, read);
         read.unwrap();
-        assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
+        assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
         assert!(TcpStream::connect(address).await.is_err());
     }
 
@@ -271,7 +271,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (_stop, shutdown) = ShutdownTrigger::new();
-        let port = Port::plain(Speaks::Http2);
+        let port = Port::plain(Protocols::Http2);
         let served = tokio::spawn(serve(listener, port, Arc::new(Hello), shutdown));
         tokio::task::yield_now().await;
         let connect = |_| std::net::TcpStream::connect_timeout(&address, Duration::from_secs(10));
@@ -287,28 +287,28 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (stop, shutdown) = ShutdownTrigger::new();
-        let port = Port::plain(Speaks::Http1Or2);
-        let strangers = port.strangers.clone();
+        let port = Port::plain(Protocols::Http1Or2);
+        let mismatches = port.mismatches.clone();
         let served = tokio::spawn(serve(listener, port, Arc::new(Hello), shutdown));
         // Good, then garbage, then what is foreign from the first byte on.
         for (more, counted) in [(&[][..], 0), (&[0xff; 64], 1), (&[0xff; 64], 2)] {
             let mut client = TcpStream::connect(address).await.unwrap();
-            let said = match counted {
+            let sent = match counted {
                 2 => more.to_vec(),
                 _ => [PREFACE, &settings, more].concat(),
             };
-            client.write_all(&said).await.unwrap();
+            client.write_all(&sent).await.unwrap();
             client.shutdown().await.unwrap();
-            let mut answer = Vec::new();
+            let mut response = Vec::new();
             // It may be cut while something of it was not read.
-            let _ = client.read_to_end(&mut answer).await;
-            while strangers.get() < counted {
+            let _ = client.read_to_end(&mut response).await;
+            while mismatches.get() < counted {
                 tokio::task::yield_now().await;
             }
-            assert_eq!(strangers.get(), counted);
+            assert_eq!(mismatches.get(), counted);
         }
         stop.request();
         served.await.unwrap();
-        assert_eq!(strangers.get(), 2);
+        assert_eq!(mismatches.get(), 2);
     }
 }

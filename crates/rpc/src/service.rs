@@ -20,9 +20,9 @@ pub type Call = http::Request<Body>;
 pub type Answering = Pin<Box<dyn Future<Output = http::Response<Body>> + Send>>;
 
 /// Whatever answers calls.
-pub trait Answer: Send + Sync + 'static {
+pub trait Handler: Send + Sync + 'static {
     /// Begins to answer `call`.
-    fn answer(&self, call: Call) -> Answering;
+    fn handle(&self, call: Call) -> Answering;
 }
 
 /// One service of gRPC.
@@ -68,13 +68,13 @@ fn service(call: &Call) -> Option<&str> {
 /// The answer to a call of a method that the service does not have.
 pub fn no_such_method(call: &Call) -> Answering {
     let path = call.uri().path();
-    refuse(Status::unimplemented(format!(
+    reject(Status::unimplemented(format!(
         "skein: there is no method {path}"
     )))
 }
 
 /// An answer that only tells `status`.
-pub fn refuse(status: Status) -> Answering {
+pub fn reject(status: Status) -> Answering {
     Box::pin(std::future::ready(status.into_http()))
 }
 
@@ -94,7 +94,7 @@ impl Services {
     }
 
     /// Whether the service that `call` names is one of these.
-    pub fn have(&self, call: &Call) -> bool {
+    pub fn contains(&self, call: &Call) -> bool {
         self.find(call).is_some()
     }
 
@@ -106,8 +106,8 @@ impl Services {
     }
 }
 
-impl Answer for Services {
-    fn answer(&self, call: Call) -> Answering {
+impl Handler for Services {
+    fn handle(&self, call: Call) -> Answering {
         match self.find(&call) {
             Some(service) => service.call(call),
             None => no_such_method(&call),
@@ -128,26 +128,26 @@ impl<S: Service> Erased for S {
 
 /// Calls that stay inside the process, for gRPC's clients. A clone calls the same.
 #[derive(Clone)]
-pub struct InProcess(pub Arc<dyn Answer>);
+pub struct InProcess(pub Arc<dyn Handler>);
 
 impl tonic::codegen::Service<Call> for InProcess {
     type Response = http::Response<Body>;
     type Error = Infallible;
-    type Future = Infallibly;
+    type Future = InfallibleFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, call: Call) -> Infallibly {
-        Infallibly(self.0.answer(call))
+    fn call(&mut self, call: Call) -> InfallibleFuture {
+        InfallibleFuture(self.0.handle(call))
     }
 }
 
 /// An answer in the form that clients and hyper want.
-pub struct Infallibly(pub(crate) Answering);
+pub struct InfallibleFuture(pub(crate) Answering);
 
-impl Future for Infallibly {
+impl Future for InfallibleFuture {
     type Output = Result<http::Response<Body>, Infallible>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {

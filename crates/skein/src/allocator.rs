@@ -10,14 +10,14 @@ use std::time::Duration;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// What was freed goes back to the system within so long.
-const PERIOD: Duration = Duration::from_secs(5);
+const PURGE_INTERVAL: Duration = Duration::from_secs(5);
 /// Too large for a page that it would share with others.
-const PIECE_BYTES: usize = 4 * 1024 * 1024;
+const TRIGGER_BYTES: usize = 4 * 1024 * 1024;
 
 /// Asks the kernel for no huge pages: of each 2 MB page that the allocator touches for a few small
 /// objects, all would count as resident, three times the memory of an idle node. Traffic gains
 /// nothing by them (`bench/README.md`).
-pub(crate) fn without_huge_pages() {
+pub(crate) fn disable_huge_pages() {
     // A kernel without the call has no such pages either.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
@@ -26,13 +26,13 @@ pub(crate) fn without_huge_pages() {
 /// for it only when it takes or frees a page, and who has nothing to do takes none: after a change of a large
 /// config a node at rest would keep a third more than it needs. So now and then a page is taken and freed;
 /// nobody touches it, and so it is no memory.
-pub(crate) fn give_back() {
+pub(crate) fn spawn_purge_thread() {
     let thread = thread::Builder::new().name("memory".into());
     // Without it memory goes back late, and nothing else is wrong.
     let _ = thread.spawn(|| {
         loop {
-            thread::sleep(PERIOD);
-            drop(black_box(Vec::<u8>::with_capacity(PIECE_BYTES)));
+            thread::sleep(PURGE_INTERVAL);
+            drop(black_box(Vec::<u8>::with_capacity(TRIGGER_BYTES)));
         }
     });
 }

@@ -36,7 +36,7 @@ use crate::cmd::register::Register;
 use crate::cmd::secret::SecretCommand;
 use crate::demo::Demo;
 use crate::demo::upstream::Upstream;
-use crate::error::Failure;
+use crate::error::CommandError;
 use crate::output::{Format, Output};
 
 /// A mesh of plain machines that stores its config, shares its health and proxies its traffic
@@ -360,8 +360,8 @@ impl Command {
     pub(crate) fn run(self) -> ExitCode {
         match self {
             Self::Node(command) => command.run(&mut Output::standard(Format::Text)),
-            Self::Demo(command) => local(Format::Text, |output| command.run(output)),
-            Self::Upstream(command) => local(Format::Text, |_| Ok(command.run()?)),
+            Self::Demo(command) => run_local(Format::Text, |output| command.run(output)),
+            Self::Upstream(command) => run_local(Format::Text, |_| Ok(command.run()?)),
             Self::Put(command) => command.run(),
             Self::Get(command) => command.run(),
             Self::Del(command) => command.run(),
@@ -372,7 +372,7 @@ impl Command {
             Self::Members(command) => command.run(),
             Self::Member(command) => command.run(),
             Self::Snapshot(command) => command.run(),
-            Self::Recover(command) => local(command.output, |output| command.run(output)),
+            Self::Recover(command) => run_local(command.output, |output| command.run(output)),
             Self::Downgrade(command) => command.run(),
             Self::Auth(command) => command.run(),
             Self::User(command) => command.run(),
@@ -382,9 +382,9 @@ impl Command {
             Self::Graph(command) => command.run(),
             Self::Explain(command) => command.run(),
             Self::Register(command) => command.run(),
-            Self::Keygen(command) => local(Format::Text, |output| command.run(output)),
-            Self::Completions(command) => local(Format::Text, |output| command.run(output)),
-            Self::Man(command) => local(Format::Text, |_| command.run()),
+            Self::Keygen(command) => run_local(Format::Text, |output| command.run(output)),
+            Self::Completions(command) => run_local(Format::Text, |output| command.run(output)),
+            Self::Man(command) => run_local(Format::Text, |_| command.run()),
         }
     }
 }
@@ -397,8 +397,8 @@ impl ConfigCommand {
             Self::Delete(command) => command.run(),
             Self::Diff(command) => command.run(),
             Self::Export(command) => command.run(),
-            Self::Validate(command) => local(command.output, |output| command.run(output)),
-            Self::Schema { output: _ } => local(Format::Text, validate::write_schema),
+            Self::Validate(command) => run_local(command.output, |output| command.run(output)),
+            Self::Schema { output: _ } => run_local(Format::Text, validate::write_schema),
         }
     }
 }
@@ -426,9 +426,9 @@ impl<C: Args + MeshCommand> Remote<C> {
 }
 
 /// Runs a command that needs no mesh.
-pub(crate) fn local(
+pub(crate) fn run_local(
     format: Format,
-    command: impl FnOnce(&mut Output<'_>) -> Result<(), Failure>,
+    command: impl FnOnce(&mut Output<'_>) -> Result<(), CommandError>,
 ) -> ExitCode {
     let mut output = Output::standard(format);
     let result = command(&mut output);
@@ -436,9 +436,10 @@ pub(crate) fn local(
 }
 
 /// Shows help, or says what is wrong with the command line.
-pub(crate) fn explain_usage(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
-    if error.use_stderr() && asked_format(arguments) == Format::Json {
-        return Output::standard(Format::Json).finish(Err(Failure::usage(first_paragraph(error))));
+pub(crate) fn report_usage_error(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
+    if error.use_stderr() && requested_format(arguments) == Format::Json {
+        return Output::standard(Format::Json)
+            .finish(Err(CommandError::usage(first_paragraph(error))));
     }
     // Whether anybody reads it changes nothing about how the command ends.
     let _ = error.print();
@@ -448,29 +449,29 @@ pub(crate) fn explain_usage(error: &clap::Error, arguments: &[OsString]) -> Exit
 /// What is wrong, without the usage that follows.
 fn first_paragraph(error: &clap::Error) -> String {
     let text = error.render().to_string();
-    let fault = text.split("\n\n").next().unwrap_or_default();
-    fault
+    let paragraph = text.split("\n\n").next().unwrap_or_default();
+    paragraph
         .strip_prefix("error: ")
-        .unwrap_or(fault)
+        .unwrap_or(paragraph)
         .trim()
         .to_owned()
 }
 
 /// The format of errors when the command line could not be parsed as a whole.
-fn asked_format(arguments: &[OsString]) -> Format {
+fn requested_format(arguments: &[OsString]) -> Format {
     let options: Vec<&OsStr> = arguments
         .iter()
         .map(OsString::as_os_str)
         .take_while(|argument| *argument != "--")
         .collect();
-    let apart = options
+    let separate = options
         .windows(2)
         .any(|pair| (pair[0] == "-o" || pair[0] == "--output") && pair[1] == "json");
-    let together = ["-ojson", "-o=json", "--output=json"];
+    let spellings = ["-ojson", "-o=json", "--output=json"];
     let joined = options
         .iter()
-        .any(|option| together.iter().any(|form| option == form));
-    if apart || joined {
+        .any(|option| spellings.iter().any(|form| option == form));
+    if separate || joined {
         Format::Json
     } else {
         Format::Text

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use tempfile::TempDir;
 
-use crate::error::Failure;
+use crate::error::CommandError;
 use crate::output::Output;
-use deployment::Stage;
+use deployment::Deployment;
 use layout::Layout;
 use ports::Ports;
 
@@ -28,7 +28,7 @@ pub(crate) mod upstream;
 mod writer;
 
 /// How long the mesh may take to form and to apply its first config.
-const START_MAX: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The flags of `skein demo`.
 #[derive(Debug, Args)]
@@ -44,87 +44,93 @@ pub(crate) struct Demo {
 
 impl Demo {
     /// Runs the demo to its end.
-    pub(crate) fn run(self, output: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) fn run(self, output: &mut Output<'_>) -> Result<(), CommandError> {
         // The children are bound to the life of the thread that starts them: this one.
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        let (folder, _removed_at_the_end) = self.folder()?;
+        let (directory, _temp_dir) = self.work_dir()?;
         let ports = if self.smoke {
             Ports::Any
         } else {
             Ports::Documented
         };
-        let layout = Layout::in_folder(&folder, ports)?;
+        let layout = Layout::for_dir(&directory, ports)?;
         runtime.block_on(async {
-            let mut stage = Stage::set(layout)?;
-            let ended = tokio::select! {
-                ended = act(self.smoke, &mut stage, output) => ended,
+            let mut deployment = Deployment::prepare(layout)?;
+            let result = tokio::select! {
+                result = run_scenario(self.smoke, &mut deployment, output) => result,
                 signal = lifecycle::terminate_signal() => interrupted(self.smoke, signal?),
             };
-            let fallen = stage.fallen();
+            let crashed = deployment.crashed_node();
             output.note("ending the nodes and upstreams");
-            stage.stop().await?;
-            match (ended, fallen) {
-                (Err(_), Some(fallen)) => Err(fallen),
-                (ended, _) => ended,
+            deployment.stop().await?;
+            match (result, crashed) {
+                (Err(_), Some(crashed)) => Err(crashed),
+                (result, _) => result,
             }
         })
     }
 
     /// The folder of the run, and what removes a temporary one with all it holds when dropped.
-    fn folder(&self) -> Result<(PathBuf, Option<TempDir>), Failure> {
+    fn work_dir(&self) -> Result<(PathBuf, Option<TempDir>), CommandError> {
         let Some(dir) = &self.dir else {
             // It holds a gossip key and a store: nobody else's business.
-            let made = tempfile::Builder::new()
+            let created = tempfile::Builder::new()
                 .prefix("skein-demo-")
                 .permissions(Permissions::from_mode(0o700))
                 .tempdir();
-            let temporary = made.map_err(|fault| {
-                Failure::failed(format!("no temporary folder: {fault}; give a --dir"))
+            let temporary = created.map_err(|error| {
+                CommandError::failed(format!("no temporary folder: {error}; give a --dir"))
             })?;
             return Ok((temporary.path().to_owned(), Some(temporary)));
         };
         // The children start elsewhere or later: they need the whole path.
-        let made = std::fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
-        let dir = made.map_err(|fault| {
-            Failure::failed(format!("--dir {}: {fault}; give another", dir.display()))
+        let created = std::fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
+        let dir = created.map_err(|error| {
+            CommandError::failed(format!("--dir {}: {error}; give another", dir.display()))
         })?;
         Ok((dir, None))
     }
 }
 
-async fn act(smoke: bool, stage: &mut Stage, output: &mut Output<'_>) -> Result<(), Failure> {
+async fn run_scenario(
+    smoke: bool,
+    deployment: &mut Deployment,
+    output: &mut Output<'_>,
+) -> Result<(), CommandError> {
     if smoke {
-        smoke::play(stage, output).await?;
+        smoke::run(deployment, output).await?;
         output.note("the story went as it should");
         return Ok(());
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     output.note("starting two upstreams and three nodes");
-    stage.start_all()?;
-    ready(stage, begun, async |stage| stage.formed().await).await?;
-    stage.apply_quickstart().await?;
-    ready(stage, begun, async |stage| stage.synced(3).await).await?;
-    output.raw(screen::welcome(stage.layout(), &stage.pids(), begun.elapsed()).as_bytes())?;
+    deployment.start_all()?;
+    wait_until(deployment, started, async |stage| stage.is_formed().await).await?;
+    deployment.apply_quickstart().await?;
+    wait_until(deployment, started, async |stage| stage.is_synced(3).await).await?;
+    output.raw(
+        screen::welcome(deployment.layout(), &deployment.pids(), started.elapsed()).as_bytes(),
+    )?;
     // From here on people play; nodes that they kill are theirs to start again.
     std::future::pending().await
 }
 
-async fn ready(
-    stage: &mut Stage,
-    begun: Instant,
-    condition: impl AsyncFn(&Stage) -> bool,
-) -> Result<(), Failure> {
-    while !condition(stage).await {
-        if let Some(fallen) = stage.fallen() {
-            return Err(fallen);
+async fn wait_until(
+    deployment: &mut Deployment,
+    started: Instant,
+    condition: impl AsyncFn(&Deployment) -> bool,
+) -> Result<(), CommandError> {
+    while !condition(deployment).await {
+        if let Some(crashed) = deployment.crashed_node() {
+            return Err(crashed);
         }
-        if begun.elapsed() > START_MAX {
-            return Err(Failure::failed(format!(
+        if started.elapsed() > START_TIMEOUT {
+            return Err(CommandError::failed(format!(
                 "the mesh is not ready after {} s; the nodes' logs are in {}",
-                START_MAX.as_secs(),
-                stage.layout().dir.display()
+                START_TIMEOUT.as_secs(),
+                deployment.layout().dir.display()
             )));
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -132,10 +138,10 @@ async fn ready(
     Ok(())
 }
 
-fn interrupted(smoke: bool, signal: &str) -> Result<(), Failure> {
+fn interrupted(smoke: bool, signal: &str) -> Result<(), CommandError> {
     // For people, Ctrl-C is how the demo ends; a check that was cut short has shown nothing.
     if smoke {
-        Err(Failure::failed(format!(
+        Err(CommandError::failed(format!(
             "ended by {signal} before the story did"
         )))
     } else {

@@ -5,7 +5,7 @@
 use std::io;
 
 use control_api::REFUSAL_PREFIX;
-use proxy_config::Fault;
+use proxy_config::Diagnostic;
 use serde::Serialize;
 use store_api::errors;
 use store_client::ClientError;
@@ -14,7 +14,7 @@ use tonic::Code;
 /// The reasons that callers tell apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Kind {
+pub(crate) enum ErrorKind {
     /// Nothing more specific: the answer, or a file, was not what is needed.
     Failed,
     /// No endpoint answered.
@@ -33,7 +33,7 @@ pub(crate) enum Kind {
     OutputClosed,
 }
 
-impl Kind {
+impl ErrorKind {
     /// The process's exit code.
     pub(crate) fn exit_code(self) -> u8 {
         match self {
@@ -48,7 +48,7 @@ impl Kind {
 
 /// One thing that is wrong with a config.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct FaultLine {
+pub(crate) struct DiagnosticLine {
     /// Everything in one line, place and remedy included: what people read.
     pub(crate) text: String,
     /// The resource as `Kind/name`.
@@ -74,9 +74,9 @@ pub(crate) struct FaultLine {
     pub(crate) column: Option<usize>,
 }
 
-impl FaultLine {
+impl DiagnosticLine {
     /// One of which nothing but its text is known.
-    pub(crate) fn of(text: impl Into<String>) -> Self {
+    pub(crate) fn from_text(text: impl Into<String>) -> Self {
         Self {
             text: text.into(),
             ..Self::default()
@@ -84,16 +84,16 @@ impl FaultLine {
     }
 }
 
-impl From<&Fault> for FaultLine {
-    fn from(fault: &Fault) -> Self {
+impl From<&Diagnostic> for DiagnosticLine {
+    fn from(diagnostic: &Diagnostic) -> Self {
         let present = |part: &String| (!part.is_empty()).then(|| part.clone());
-        let location = fault.location.as_ref();
+        let location = diagnostic.location.as_ref();
         Self {
-            text: fault.to_string(),
-            resource: present(&fault.resource),
-            path: present(&fault.path),
-            message: present(&fault.message),
-            remedy: present(&fault.remedy),
+            text: diagnostic.to_string(),
+            resource: present(&diagnostic.resource),
+            path: present(&diagnostic.path),
+            message: present(&diagnostic.message),
+            remedy: present(&diagnostic.remedy),
             file: location.map(|location| location.file.to_string()),
             line: location.map(|location| location.line),
             column: location.map(|location| location.column),
@@ -104,77 +104,77 @@ impl From<&Fault> for FaultLine {
 /// Why a command did not do its work.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub(crate) struct Failure {
+pub(crate) struct CommandError {
     /// The reason.
-    pub(crate) kind: Kind,
+    pub(crate) kind: ErrorKind,
     /// What happened and what helps; without a final full stop, and without the faults.
     pub(crate) message: String,
-    /// With [`Kind::Refused`]: each thing that is wrong.
-    pub(crate) faults: Vec<FaultLine>,
+    /// With [`ErrorKind::Refused`]: each thing that is wrong.
+    pub(crate) diagnostics: Vec<DiagnosticLine>,
 }
 
-impl Failure {
+impl CommandError {
     /// A failure with nothing but a message.
-    pub(crate) fn new(kind: Kind, message: impl Into<String>) -> Self {
+    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self {
             kind,
             message: message.into(),
-            faults: Vec::new(),
+            diagnostics: Vec::new(),
         }
     }
 
-    /// A [`Kind::Failed`].
+    /// A [`ErrorKind::Failed`].
     pub(crate) fn failed(message: impl Into<String>) -> Self {
-        Self::new(Kind::Failed, message)
+        Self::new(ErrorKind::Failed, message)
     }
 
-    /// A [`Kind::Usage`] that the parser of the command line cannot see.
+    /// A [`ErrorKind::Usage`] that the parser of the command line cannot see.
     pub(crate) fn usage(message: impl Into<String>) -> Self {
-        Self::new(Kind::Usage, message)
+        Self::new(ErrorKind::Usage, message)
     }
 
-    /// A [`Kind::NotFound`].
+    /// A [`ErrorKind::NotFound`].
     pub(crate) fn not_found(message: impl Into<String>) -> Self {
-        Self::new(Kind::NotFound, message)
+        Self::new(ErrorKind::NotFound, message)
     }
 
     /// Documents that are not valid; `faults` holds at least one.
-    pub(crate) fn invalid(faults: &[Fault]) -> Self {
-        Self::invalid_lines(faults.iter().map(FaultLine::from).collect())
+    pub(crate) fn invalid(diagnostics: &[Diagnostic]) -> Self {
+        Self::invalid_lines(diagnostics.iter().map(DiagnosticLine::from).collect())
     }
 
     /// As [`Self::invalid`], for what is wrong before there is any document.
-    pub(crate) fn invalid_lines(faults: Vec<FaultLine>) -> Self {
+    pub(crate) fn invalid_lines(diagnostics: Vec<DiagnosticLine>) -> Self {
         let message = "the config is not valid; nothing was sent".to_owned();
         Self {
-            kind: Kind::Refused,
+            kind: ErrorKind::Refused,
             message,
-            faults,
+            diagnostics,
         }
     }
 
     /// A config that the mesh refused; `faults` holds at least one.
-    pub(crate) fn refused(faults: Vec<FaultLine>) -> Self {
+    pub(crate) fn refused(diagnostics: Vec<DiagnosticLine>) -> Self {
         Self {
-            kind: Kind::Refused,
+            kind: ErrorKind::Refused,
             message: "config refused; nothing was changed".into(),
-            faults,
+            diagnostics,
         }
     }
 }
 
-impl From<ClientError> for Failure {
+impl From<ClientError> for CommandError {
     fn from(error: ClientError) -> Self {
         let message = error.to_string();
         match error {
             ClientError::Refused { message } => {
-                let faults = message.strip_prefix(REFUSAL_PREFIX).unwrap_or(&message);
-                let lines = faults.lines().map(str::trim);
-                Self::refused(lines.map(FaultLine::of).collect())
+                let text = message.strip_prefix(REFUSAL_PREFIX).unwrap_or(&message);
+                let lines = text.lines().map(str::trim);
+                Self::refused(lines.map(DiagnosticLine::from_text).collect())
             }
             ClientError::NotFound { message } => Self::not_found(message),
-            ClientError::OutcomeUnknown { .. } => Self::new(Kind::OutcomeUnknown, message),
-            ClientError::Unavailable { .. } => Self::new(Kind::Unreachable, message),
+            ClientError::OutcomeUnknown { .. } => Self::new(ErrorKind::OutcomeUnknown, message),
+            ClientError::Unavailable { .. } => Self::new(ErrorKind::Unreachable, message),
             ClientError::BadEndpoint { .. } | ClientError::NoEndpoint => Self::usage(message),
             ClientError::Answered { code, message } => Self::failed(match code {
                 Code::Unimplemented => format!(
@@ -208,11 +208,11 @@ fn remedy(message: &str) -> Option<&'static str> {
     }
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for CommandError {
     /// For errors of writing our own output only: those of files name the file themselves.
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::BrokenPipe => Self::new(Kind::OutputClosed, "output closed"),
+            io::ErrorKind::BrokenPipe => Self::new(ErrorKind::OutputClosed, "output closed"),
             _ => Self::failed(format!("cannot write the output: {error}")),
         }
     }
@@ -225,14 +225,14 @@ mod tests {
     #[test]
     fn exit_codes_are_the_documented_ones() {
         let codes = [
-            (Kind::OutputClosed, 0),
-            (Kind::Failed, 1),
-            (Kind::Unreachable, 1),
-            (Kind::OutcomeUnknown, 1),
-            (Kind::NotInForce, 1),
-            (Kind::Usage, 2),
-            (Kind::Refused, 3),
-            (Kind::NotFound, 4),
+            (ErrorKind::OutputClosed, 0),
+            (ErrorKind::Failed, 1),
+            (ErrorKind::Unreachable, 1),
+            (ErrorKind::OutcomeUnknown, 1),
+            (ErrorKind::NotInForce, 1),
+            (ErrorKind::Usage, 2),
+            (ErrorKind::Refused, 3),
+            (ErrorKind::NotFound, 4),
         ];
         for (kind, code) in codes {
             assert_eq!(kind.exit_code(), code, "{kind:?}");
@@ -242,11 +242,15 @@ mod tests {
     #[test]
     fn a_refusal_of_the_mesh_becomes_one_fault_per_line() {
         let message = "skein: config refused: Listener edge: bind: bad; good\nCluster a: x: y; z";
-        let failure = Failure::from(ClientError::Refused {
+        let error = CommandError::from(ClientError::Refused {
             message: message.into(),
         });
-        assert_eq!(failure.kind, Kind::Refused);
-        let texts: Vec<_> = failure.faults.iter().map(|fault| &*fault.text).collect();
+        assert_eq!(error.kind, ErrorKind::Refused);
+        let texts: Vec<_> = error
+            .diagnostics
+            .iter()
+            .map(|diagnostic| &*diagnostic.text)
+            .collect();
         assert_eq!(
             texts,
             ["Listener edge: bind: bad; good", "Cluster a: x: y; z"]
@@ -262,39 +266,45 @@ mod tests {
         let unavailable = ClientError::Unavailable {
             tried: vec![tried("a:1"), tried("b:2")],
         };
-        let failure = Failure::from(unavailable);
-        assert_eq!(failure.kind, Kind::Unreachable);
-        assert!(failure.message.contains("a:1") && failure.message.contains("b:2"));
+        let error = CommandError::from(unavailable);
+        assert_eq!(error.kind, ErrorKind::Unreachable);
+        assert!(error.message.contains("a:1") && error.message.contains("b:2"));
 
         let unknown = ClientError::OutcomeUnknown {
             endpoint: "a:1".into(),
             reason: "reset".into(),
         };
-        assert_eq!(Failure::from(unknown).kind, Kind::OutcomeUnknown);
+        assert_eq!(CommandError::from(unknown).kind, ErrorKind::OutcomeUnknown);
         let missing = ClientError::NotFound {
             message: "no such thing".into(),
         };
-        assert_eq!(Failure::from(missing), Failure::not_found("no such thing"));
-        let answered = |code, message: &str| {
-            Failure::from(ClientError::Answered {
+        assert_eq!(
+            CommandError::from(missing),
+            CommandError::not_found("no such thing")
+        );
+        let rejected = |code, message: &str| {
+            CommandError::from(ClientError::Answered {
                 code,
                 message: message.into(),
             })
         };
-        let empty_key = answered(Code::InvalidArgument, "etcdserver: key is not provided");
+        let empty_key = rejected(Code::InvalidArgument, "etcdserver: key is not provided");
         assert_eq!(
             empty_key,
-            Failure::failed("etcdserver: key is not provided")
+            CommandError::failed("etcdserver: key is not provided")
         );
-        assert!(!answered(Code::Internal, "").message.is_empty());
-        assert_eq!(Failure::from(ClientError::NoEndpoint).kind, Kind::Usage);
+        assert!(!rejected(Code::Internal, "").message.is_empty());
+        assert_eq!(
+            CommandError::from(ClientError::NoEndpoint).kind,
+            ErrorKind::Usage
+        );
     }
 
     #[test]
     fn a_reader_that_has_gone_is_no_failure() {
-        let gone = Failure::from(io::Error::from(io::ErrorKind::BrokenPipe));
+        let gone = CommandError::from(io::Error::from(io::ErrorKind::BrokenPipe));
         assert_eq!(gone.kind.exit_code(), 0);
-        let full = Failure::from(io::Error::from(io::ErrorKind::StorageFull));
+        let full = CommandError::from(io::Error::from(io::ErrorKind::StorageFull));
         assert_eq!(full.kind.exit_code(), 1);
     }
 }

@@ -20,6 +20,6 @@ fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     match cli::Cli::try_parse_from(&arguments) {
         Ok(cli) => cli.command.run(),
-        Err(error) => cli::explain_usage(&error, &arguments),
+        Err(error) => cli::report_usage_error(&error, &arguments),
     }
 }

@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use serde::Serialize;
 
 use self::writer::{JsonWriter, TextWriter};
-use crate::error::{Failure, FaultLine, Kind};
+use crate::error::{CommandError, DiagnosticLine, ErrorKind};
 
 /// How results and errors are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -39,11 +39,11 @@ pub(crate) trait Report: Serialize {
 pub(crate) struct Output<'a> {
     format: Format,
     out: Box<dyn Write + 'a>,
-    notes: Box<dyn Write + 'a>,
+    err: Box<dyn Write + 'a>,
     /// Somebody watches the notes, on a terminal.
-    watched: bool,
+    err_is_terminal: bool,
     /// Results go to a terminal.
-    is_terminal: bool,
+    out_is_terminal: bool,
 }
 
 impl Output<'static> {
@@ -52,8 +52,8 @@ impl Output<'static> {
         let notes = io::stderr();
         let watched = notes.is_terminal();
         Self {
-            watched,
-            is_terminal: io::stdout().is_terminal(),
+            err_is_terminal: watched,
+            out_is_terminal: io::stdout().is_terminal(),
             ..Self::new(format, io::BufWriter::new(io::stdout()), notes)
         }
     }
@@ -65,9 +65,9 @@ impl<'a> Output<'a> {
         Self {
             format,
             out: Box::new(out),
-            notes: Box::new(notes),
-            watched: false,
-            is_terminal: false,
+            err: Box::new(notes),
+            err_is_terminal: false,
+            out_is_terminal: false,
         }
     }
 
@@ -78,11 +78,11 @@ impl<'a> Output<'a> {
 
     /// Whether results go to a terminal, not to a file or a pipe.
     pub(crate) fn is_terminal(&self) -> bool {
-        self.is_terminal
+        self.out_is_terminal
     }
 
     /// Shows a command's one result.
-    pub(crate) fn show(&mut self, report: &impl Report) -> Result<(), Failure> {
+    pub(crate) fn show(&mut self, report: &impl Report) -> Result<(), CommandError> {
         match self.format {
             Format::Text => report.text(&mut TextWriter(&mut self.out))?,
             Format::Json => {
@@ -95,7 +95,7 @@ impl<'a> Output<'a> {
     }
 
     /// Shows one of many results as soon as it is there: in JSON, one object per line.
-    pub(crate) fn stream(&mut self, report: &impl Report) -> Result<(), Failure> {
+    pub(crate) fn stream(&mut self, report: &impl Report) -> Result<(), CommandError> {
         match self.format {
             Format::Text => report.text(&mut TextWriter(&mut self.out))?,
             Format::Json => {
@@ -108,7 +108,7 @@ impl<'a> Output<'a> {
     }
 
     /// Writes bytes that have one form only (a schema, a raw value, a completion script).
-    pub(crate) fn raw(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+    pub(crate) fn raw(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
         self.out.write_all(bytes)?;
         Ok(self.out.flush()?)
     }
@@ -116,40 +116,40 @@ impl<'a> Output<'a> {
     /// Tells people about progress; programs hear nothing. That nobody listens is no failure.
     pub(crate) fn note(&mut self, line: &str) {
         if self.format == Format::Text {
-            let _ = writeln!(self.notes, "{}", escape::inline(line));
+            let _ = writeln!(self.err, "{}", escape::inline(line));
         }
     }
 
     /// Shows how far something is, in place of what was shown before; `""` removes it. Only on a
     /// terminal.
     pub(crate) fn progress(&mut self, line: &str) {
-        if self.format == Format::Text && self.watched {
-            let _ = write!(self.notes, "\r\x1b[K{}", escape::inline(line));
-            let _ = self.notes.flush();
+        if self.format == Format::Text && self.err_is_terminal {
+            let _ = write!(self.err, "\r\x1b[K{}", escape::inline(line));
+            let _ = self.err.flush();
         }
     }
 
     /// Ends a command: says why it failed, if it did, and gives the exit code.
-    pub(crate) fn finish(&mut self, result: Result<(), Failure>) -> ExitCode {
-        let Err(failure) = result else {
+    pub(crate) fn finish(&mut self, result: Result<(), CommandError>) -> ExitCode {
+        let Err(error) = result else {
             return ExitCode::SUCCESS;
         };
         // What was written before the failure still belongs to the reader, if there is one.
         let _ = self.out.flush();
-        if failure.kind != Kind::OutputClosed {
-            let _ = self.write_failure(&failure);
+        if error.kind != ErrorKind::OutputClosed {
+            let _ = self.write_error(&error);
         }
-        ExitCode::from(failure.kind.exit_code())
+        ExitCode::from(error.kind.exit_code())
     }
 
-    fn write_failure(&mut self, failure: &Failure) -> io::Result<()> {
+    fn write_error(&mut self, error: &CommandError) -> io::Result<()> {
         if self.format == Format::Json {
-            serde_json::to_writer(JsonWriter(&mut self.notes), &ErrorReport::of(failure))?;
-            return self.notes.write_all(b"\n");
+            serde_json::to_writer(JsonWriter(&mut self.err), &ErrorReport::new(error))?;
+            return self.err.write_all(b"\n");
         }
-        writeln!(self.notes, "skein: {}", escape::inline(&failure.message))?;
-        for fault in &failure.faults {
-            writeln!(self.notes, "  {}", escape::inline(&fault.text))?;
+        writeln!(self.err, "skein: {}", escape::inline(&error.message))?;
+        for diagnostic in &error.diagnostics {
+            writeln!(self.err, "  {}", escape::inline(&diagnostic.text))?;
         }
         Ok(())
     }
@@ -162,20 +162,20 @@ struct ErrorReport<'a> {
 
 #[derive(Serialize)]
 struct ErrorBody<'a> {
-    kind: Kind,
+    kind: ErrorKind,
     exit_code: u8,
     message: &'a str,
-    faults: &'a [FaultLine],
+    faults: &'a [DiagnosticLine],
 }
 
 impl<'a> ErrorReport<'a> {
-    fn of(failure: &'a Failure) -> Self {
+    fn new(error: &'a CommandError) -> Self {
         Self {
             error: ErrorBody {
-                kind: failure.kind,
-                exit_code: failure.kind.exit_code(),
-                message: &failure.message,
-                faults: &failure.faults,
+                kind: error.kind,
+                exit_code: error.kind.exit_code(),
+                message: &error.message,
+                faults: &error.diagnostics,
             },
         }
     }
@@ -196,9 +196,9 @@ pub(crate) fn rendered(report: &impl Report) -> (String, serde_json::Value) {
 mod tests {
     use super::*;
 
-    struct Gone;
+    struct BrokenPipe;
 
-    impl Write for Gone {
+    impl Write for BrokenPipe {
         fn write(&mut self, _: &[u8]) -> io::Result<usize> {
             Err(io::ErrorKind::BrokenPipe.into())
         }
@@ -208,18 +208,18 @@ mod tests {
     }
 
     #[derive(Serialize)]
-    struct Answer {
+    struct Sample {
         value: u8,
     }
 
-    impl Report for Answer {
+    impl Report for Sample {
         fn text(&self, out: &mut dyn Write) -> io::Result<()> {
             writeln!(out, "the answer is {}", self.value)
         }
     }
 
-    fn refused() -> Failure {
-        Failure::refused(vec![FaultLine {
+    fn refused() -> CommandError {
+        CommandError::refused(vec![DiagnosticLine {
             text: "a.yaml:3:1: Listener edge: bind: bad; good".into(),
             file: Some("a.yaml".into()),
             line: Some(3),
@@ -232,8 +232,8 @@ mod tests {
     fn a_broken_pipe_ends_quietly_in_both_formats() {
         for format in [Format::Text, Format::Json] {
             let mut notes = Vec::new();
-            let mut output = Output::new(format, Gone, &mut notes);
-            let result = output.show(&Answer { value: 42 });
+            let mut output = Output::new(format, BrokenPipe, &mut notes);
+            let result = output.show(&Sample { value: 42 });
             assert_eq!(output.finish(result), ExitCode::SUCCESS);
             drop(output);
             assert!(notes.is_empty());
@@ -280,8 +280,8 @@ mod tests {
     fn a_stream_has_one_object_per_line() {
         let mut out = Vec::new();
         let mut output = Output::new(Format::Json, &mut out, io::sink());
-        output.stream(&Answer { value: 1 }).unwrap();
-        output.stream(&Answer { value: 2 }).unwrap();
+        output.stream(&Sample { value: 1 }).unwrap();
+        output.stream(&Sample { value: 2 }).unwrap();
         drop(output);
         assert_eq!(out, b"{\"value\":1}\n{\"value\":2}\n");
     }

@@ -27,13 +27,13 @@ impl Proposed {
     /// Says so in the status.
     #[must_use]
     pub fn mark(self, mut status: Status) -> Status {
-        let word = match self {
+        let value = match self {
             Self::No => "no",
             Self::Unknown => "unknown",
         };
         status
             .metadata_mut()
-            .insert(PROPOSED_KEY, MetadataValue::from_static(word));
+            .insert(PROPOSED_KEY, MetadataValue::from_static(value));
         status
     }
 
@@ -83,11 +83,11 @@ mod tests {
 
     #[test]
     fn the_word_survives_the_wire_and_silence_stays_silence() {
-        for word in [Proposed::No, Proposed::Unknown] {
-            let status = word.mark(crate::errors::no_leader());
+        for proposed in [Proposed::No, Proposed::Unknown] {
+            let status = proposed.mark(crate::errors::no_leader());
             let (parts, ()) = status.into_http::<()>().into_parts();
             let read = Status::from_header_map(&parts.headers).expect("a status");
-            assert_eq!(Proposed::of(&read), Some(word));
+            assert_eq!(Proposed::of(&read), Some(proposed));
         }
         assert_eq!(Proposed::of(&crate::errors::no_leader()), None);
     }

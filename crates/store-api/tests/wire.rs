@@ -45,7 +45,7 @@ fn compare_range_end_is_field_64() {
 
 #[test]
 fn watch_events_are_field_11_and_rows_have_etcds_numbers() {
-    let row = mvccpb::KeyValue {
+    let kv = mvccpb::KeyValue {
         key: Bytes::from_static(b"k"),
         create_revision: 1,
         mod_revision: 2,
@@ -55,7 +55,7 @@ fn watch_events_are_field_11_and_rows_have_etcds_numbers() {
     };
     let event = mvccpb::Event {
         r#type: 1,
-        kv: Some(row),
+        kv: Some(kv),
         prev_kv: None,
     };
     let response = WatchResponse {

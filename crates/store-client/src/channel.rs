@@ -19,9 +19,9 @@ const TIMEOUT_KEY: &str = "grpc-timeout";
 pub(crate) const TOKEN_KEY: &str = "token";
 /// Told beyond the deadline. The transport enforces what is told, too, and would say less about
 /// it than the client.
-const BEYOND: Duration = Duration::from_millis(100);
+const TIMEOUT_MARGIN: Duration = Duration::from_millis(100);
 /// The longest time that the metadata has digits for, in milliseconds.
-const TOLD_MS_MAX: u128 = 99_999_999;
+const TIMEOUT_MS_MAX: u128 = 99_999_999;
 
 /// A channel whose calls tell the server until when the caller waits.
 #[derive(Debug, Clone)]
@@ -51,12 +51,12 @@ impl Service<http::Request<Body>> for CallChannel {
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let left = self.deadline.saturating_duration_since(Instant::now()) + BEYOND;
-        let told = format!("{}m", left.as_millis().min(TOLD_MS_MAX));
-        let told = told
+        let left = self.deadline.saturating_duration_since(Instant::now()) + TIMEOUT_MARGIN;
+        let timeout = format!("{}m", left.as_millis().min(TIMEOUT_MS_MAX));
+        let timeout = timeout
             .parse()
             .expect("digits and a letter are a header value");
-        request.headers_mut().insert(TIMEOUT_KEY, told);
+        request.headers_mut().insert(TIMEOUT_KEY, timeout);
         if let Some(token) = &self.token {
             request.headers_mut().insert(TOKEN_KEY, token.clone());
         }

@@ -13,9 +13,11 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use crate::channel::CallChannel;
-use crate::credentials::{Credentials, SignIn};
+use crate::credentials::{Authenticator, Credentials};
 use crate::endpoint::Endpoint;
-use crate::error::{ClientError, Tried, WriteFailure, read_elsewhere, reason, sort_write};
+use crate::error::{
+    ClientError, Tried, WriteFailure, classify_write_failure, is_retryable_read, reason,
+};
 use crate::selection::{CallKind, Selection};
 
 /// How a client connects, its times, and who calls.
@@ -60,7 +62,7 @@ pub struct Client {
     preferred: Arc<AtomicUsize>,
     last_failover: Arc<Mutex<Option<Failover>>>,
     options: ClientOptions,
-    sign_in: SignIn,
+    authenticator: Authenticator,
 }
 
 impl Client {
@@ -86,7 +88,7 @@ impl Client {
             endpoints,
             preferred: Arc::default(),
             last_failover: Arc::default(),
-            sign_in: SignIn::new(options.credentials.clone()),
+            authenticator: Authenticator::new(options.credentials.clone()),
             options,
         })
     }
@@ -113,14 +115,14 @@ impl Client {
             let share_end = Instant::now() + share;
             let attempt = self.attempt(&self.endpoints[index], share_end, &call);
             match timeout_at(share_end, attempt).await {
-                Ok(Err(status)) if read_elsewhere(&status) => {
+                Ok(Err(status)) if is_retryable_read(&status) => {
                     selection.fail(index, reason(&status));
                 }
                 Ok(result) => {
-                    self.settle(&selection, index);
-                    return result.map_err(|status| ClientError::from_answer(&status));
+                    self.record_response(&selection, index);
+                    return result.map_err(|status| ClientError::from_status(&status));
                 }
-                Err(_elapsed) => selection.fail(index, no_answer(share)),
+                Err(_elapsed) => selection.fail(index, timeout_reason(share)),
             }
         }
         let tried = selection.tried();
@@ -154,20 +156,20 @@ impl Client {
             };
             let attempt = self.attempt(endpoint, deadline, &call);
             match timeout_at(deadline, attempt).await {
-                Ok(Ok(answer)) => {
+                Ok(Ok(response)) => {
                     endpoint.set_verified(true);
-                    self.settle(&selection, index);
-                    return Ok(answer);
+                    self.record_response(&selection, index);
+                    return Ok(response);
                 }
-                Ok(Err(status)) => match sort_write(&status) {
-                    WriteFailure::Elsewhere => selection.fail(index, reason(&status)),
+                Ok(Err(status)) => match classify_write_failure(&status) {
+                    WriteFailure::TryNextEndpoint => selection.fail(index, reason(&status)),
                     WriteFailure::Final => {
-                        self.settle(&selection, index);
-                        return Err(ClientError::from_answer(&status));
+                        self.record_response(&selection, index);
+                        return Err(ClientError::from_status(&status));
                     }
                     WriteFailure::Unknown => return Err(unknown(reason(&status))),
                 },
-                Err(_elapsed) => return Err(unknown(no_answer(self.options.deadline))),
+                Err(_elapsed) => return Err(unknown(timeout_reason(self.options.deadline))),
             }
         }
         let tried = selection.tried();
@@ -196,7 +198,7 @@ impl Client {
     }
 
     /// Records that the endpoint `index` responded to a call.
-    fn settle(&self, selection: &Selection<'_>, index: usize) {
+    fn record_response(&self, selection: &Selection<'_>, index: usize) {
         self.prefer(index);
         let skipped = selection.skipped_before(index);
         if !skipped.is_empty() {
@@ -223,19 +225,24 @@ impl Client {
         F: Fn(CallChannel) -> Fut,
         Fut: Future<Output = Result<T, Status>>,
     {
-        let mut fresh = false;
+        let mut refresh = false;
         loop {
-            let token = self.sign_in.token(endpoint, deadline, fresh).await?;
+            let token = self
+                .authenticator
+                .token(endpoint, deadline, refresh)
+                .await?;
             let channel = CallChannel::new(endpoint.channel.clone(), deadline, token);
             match call(channel).await {
-                Err(status) if !fresh && self.sign_in.helps(&status) => fresh = true,
+                Err(status) if !refresh && self.authenticator.should_refresh(&status) => {
+                    refresh = true
+                }
                 done => return done,
             }
         }
     }
 
-    pub(crate) fn sign_in(&self) -> &SignIn {
-        &self.sign_in
+    pub(crate) fn authenticator(&self) -> &Authenticator {
+        &self.authenticator
     }
 
     /// Every endpoint's index once, the one that answered last first.
@@ -266,7 +273,7 @@ impl Endpoint {
     }
 }
 
-pub(crate) fn no_answer(waited: Duration) -> String {
+pub(crate) fn timeout_reason(waited: Duration) -> String {
     let seconds = waited.as_secs_f32();
     if seconds < 1.0 {
         format!("no answer within {:.0} ms", seconds * 1000.0)

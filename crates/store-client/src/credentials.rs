@@ -16,9 +16,9 @@ use tonic::codegen::http::HeaderValue;
 use tonic::{Request, Status};
 
 use crate::channel::{CallChannel, TOKEN_KEY};
-use crate::client::no_answer;
+use crate::client::timeout_reason;
 use crate::endpoint::Endpoint;
-use crate::error::{read_elsewhere, reason};
+use crate::error::{is_retryable_read, reason};
 
 /// A user and the password. Not shown.
 #[derive(Clone, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl fmt::Debug for Credentials {
 
 /// The standing of a client with the store. A clone shares it.
 #[derive(Debug, Clone)]
-pub(crate) struct SignIn {
+pub(crate) struct Authenticator {
     /// Without, calls come as nobody's.
     credentials: Option<Credentials>,
     state: Arc<Mutex<State>>,
@@ -51,11 +51,11 @@ pub(crate) struct SignIn {
 enum State {
     Unknown,
     /// Auth was off when it was tried.
-    NotAsked,
+    AuthDisabled,
     Token(HeaderValue),
 }
 
-impl SignIn {
+impl Authenticator {
     pub(crate) fn new(credentials: Option<Credentials>) -> Self {
         let state = Arc::new(Mutex::new(State::Unknown));
         Self {
@@ -66,12 +66,12 @@ impl SignIn {
     }
 
     /// Whether an error says that a newer token could help.
-    pub(crate) fn helps(&self, status: &Status) -> bool {
-        self.helps_with(status.message())
+    pub(crate) fn should_refresh(&self, status: &Status) -> bool {
+        self.should_refresh_for(status.message())
     }
 
     /// The same, by the error's text.
-    pub(crate) fn helps_with(&self, text: &str) -> bool {
+    pub(crate) fn should_refresh_for(&self, text: &str) -> bool {
         let known = [errors::invalid_auth_token(), errors::user_empty()];
         let is = |known: &Status| text.ends_with(known.message());
         // Once auth is enabled, a call without a token is judged by the client certificate.
@@ -88,41 +88,41 @@ impl SignIn {
         &self,
         endpoint: &Endpoint,
         deadline: Instant,
-        fresh: bool,
+        refresh: bool,
     ) -> Result<Option<HeaderValue>, Status> {
         let Some(credentials) = &self.credentials else {
             return Ok(None);
         };
         let known = self.lock().clone();
         match known {
-            State::Token(token) if !fresh => return Ok(Some(token)),
-            State::NotAsked if !fresh => return Ok(None),
+            State::Token(token) if !refresh => return Ok(Some(token)),
+            State::AuthDisabled if !refresh => return Ok(None),
             _ => {}
         }
         let request = AuthenticateRequest {
             name: credentials.user.clone(),
             password: credentials.password.clone(),
         };
-        let waits = deadline.saturating_duration_since(Instant::now());
+        let remaining = deadline.saturating_duration_since(Instant::now());
         // Ahead of the deadline of the call itself, so that it is clear that that was not made.
-        let by = deadline - waits / 8;
-        let channel = CallChannel::new(endpoint.channel.clone(), by, None);
+        let auth_deadline = deadline - remaining / 8;
+        let channel = CallChannel::new(endpoint.channel.clone(), auth_deadline, None);
         let mut client = AuthClient::new(channel);
-        let answer = match timeout_at(by, client.authenticate(request)).await {
-            Ok(answer) => answer,
-            Err(_elapsed) => Err(Status::unavailable(no_answer(waits))),
+        let response = match timeout_at(auth_deadline, client.authenticate(request)).await {
+            Ok(response) => response,
+            Err(_elapsed) => Err(Status::unavailable(timeout_reason(remaining))),
         };
-        let off = errors::auth_not_enabled();
-        let state = match answer {
-            Ok(answer) => {
-                let token = HeaderValue::from_str(&answer.into_inner().token);
+        let not_enabled = errors::auth_not_enabled();
+        let state = match response {
+            Ok(response) => {
+                let token = HeaderValue::from_str(&response.into_inner().token);
                 State::Token(token.map_err(|_| Status::internal("skein: the token is no text"))?)
             }
-            Err(status) if status.message() == off.message() => {
+            Err(status) if status.message() == not_enabled.message() => {
                 self.omitted_token.store(true, Ordering::Relaxed);
-                State::NotAsked
+                State::AuthDisabled
             }
-            Err(status) if read_elsewhere(&status) => {
+            Err(status) if is_retryable_read(&status) => {
                 return Err(Proposed::No.mark(Status::unavailable(reason(&status))));
             }
             Err(status) => return Err(Proposed::No.mark(status)),
@@ -130,23 +130,23 @@ impl SignIn {
         *self.lock() = state.clone();
         Ok(match state {
             State::Token(token) => Some(token),
-            State::NotAsked | State::Unknown => None,
+            State::AuthDisabled | State::Unknown => None,
         })
     }
 
     /// A request with the token, for a call through no [`CallChannel`].
     ///
     /// # Errors
-    /// As [`SignIn::token`].
+    /// As [`Authenticator::token`].
     pub(crate) async fn request<T>(
         &self,
         endpoint: &Endpoint,
         deadline: Instant,
-        fresh: bool,
+        refresh: bool,
         message: T,
     ) -> Result<Request<T>, Status> {
         let mut request = Request::new(message);
-        if let Some(token) = self.token(endpoint, deadline, fresh).await? {
+        if let Some(token) = self.token(endpoint, deadline, refresh).await? {
             let token = token.as_bytes().try_into();
             let token = token.map_err(|_| Status::internal("skein: the token is no text"))?;
             request.metadata_mut().insert(TOKEN_KEY, token);

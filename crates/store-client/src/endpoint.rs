@@ -14,13 +14,13 @@ use tonic::codegen::http::Uri;
 use tonic::codegen::{BoxFuture, Service};
 use tonic::transport::{Channel, Endpoint as Transport};
 
-use crate::client::no_answer;
+use crate::client::timeout_reason;
 use crate::error::ClientError;
 
 /// A silent connection is probed this often …
-const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// … and given up when a probe has no answer for this long.
-const KEEP_ALIVE_WAIT: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Response bytes that one stream may have unread.
 const STREAM_WINDOW: u32 = 1 << 20;
 /// The largest that HTTP/2 allows, so that stalled watchers hold up no other call. h2 also closes a
@@ -47,7 +47,7 @@ impl Endpoint {
         connect_timeout: Duration,
         tls: Option<&Dialer>,
     ) -> Result<Self, ClientError> {
-        let bad = |reason: &str| ClientError::BadEndpoint {
+        let invalid = |reason: &str| ClientError::BadEndpoint {
             endpoint: text.to_owned(),
             reason: reason.to_owned(),
         };
@@ -57,23 +57,25 @@ impl Endpoint {
             Some(("http", address)) => (None, address),
             Some(("https", address)) if tls.is_some() => (tls, address),
             Some(("https", _)) => {
-                return Err(bad("TLS needs the CA of its certificate; give --cacert"));
+                return Err(invalid(
+                    "TLS needs the CA of its certificate; give --cacert",
+                ));
             }
-            Some(_) => return Err(bad("write HOST:PORT, or https://HOST:PORT")),
+            Some(_) => return Err(invalid("write HOST:PORT, or https://HOST:PORT")),
         };
         let Some((host, port)) = address.rsplit_once(':') else {
-            return Err(bad("the port is missing; write HOST:PORT"));
+            return Err(invalid("the port is missing; write HOST:PORT"));
         };
         if host.is_empty() || port.parse::<u16>().is_err() {
-            return Err(bad("write HOST:PORT with a port from 1 to 65535"));
+            return Err(invalid("write HOST:PORT with a port from 1 to 65535"));
         }
         let scheme = if dialer.is_some() { "https" } else { "http" };
         let channel = Transport::from_shared(format!("{scheme}://{address}"))
-            .map_err(|_| bad("not an address; write HOST:PORT"))?
+            .map_err(|_| invalid("not an address; write HOST:PORT"))?
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
-            .http2_keep_alive_interval(KEEP_ALIVE_EVERY)
-            .keep_alive_timeout(KEEP_ALIVE_WAIT)
+            .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .connect_with_connector_lazy(Connector {
                 dialer: dialer.cloned().unwrap_or_else(Dialer::plain),
                 timeout: connect_timeout,
@@ -123,7 +125,7 @@ impl Service<Uri> for Connector {
         let (dial, wait) = (self.dialer.call(uri), self.timeout);
         Box::pin(async move {
             timeout(wait, dial).await.unwrap_or_else(|_elapsed| {
-                let text = format!("cannot connect: {}", no_answer(wait));
+                let text = format!("cannot connect: {}", timeout_reason(wait));
                 Err(io::Error::new(io::ErrorKind::TimedOut, text))
             })
         })

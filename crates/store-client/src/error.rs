@@ -88,7 +88,7 @@ fn list(tried: &[Tried]) -> String {
 
 impl ClientError {
     /// The error of an endpoint that did answer.
-    pub(crate) fn from_answer(status: &Status) -> Self {
+    pub(crate) fn from_status(status: &Status) -> Self {
         let message = status.message().to_owned();
         match status.code() {
             _ if message.starts_with(verdict::CONFIG_REFUSED) => Self::Refused { message },
@@ -101,7 +101,7 @@ impl ClientError {
 /// What a failed attempt at a write means.
 pub(crate) enum WriteFailure {
     /// Surely not proposed, and another endpoint may do better.
-    Elsewhere,
+    TryNextEndpoint,
     /// The store's final word; nothing was changed.
     Final,
     /// Perhaps done.
@@ -110,16 +110,16 @@ pub(crate) enum WriteFailure {
 
 /// Sorts a failed write. Where nothing is said, only codes that a store gives before it proposes
 /// count as final.
-pub(crate) fn sort_write(status: &Status) -> WriteFailure {
+pub(crate) fn classify_write_failure(status: &Status) -> WriteFailure {
     // Turned away in the handshake, it was sent and never read.
     if verdict::never_processed(status) || tls::was_refused(&reason(status)) {
-        return WriteFailure::Elsewhere;
+        return WriteFailure::TryNextEndpoint;
     }
     match (Proposed::of(status), status.code()) {
         (Some(Proposed::Unknown), _) => WriteFailure::Unknown,
-        (Some(Proposed::No), Code::Unavailable) => WriteFailure::Elsewhere,
+        (Some(Proposed::No), Code::Unavailable) => WriteFailure::TryNextEndpoint,
         (Some(Proposed::No), _) => WriteFailure::Final,
-        (None, _) if is_transport_fault(status) => WriteFailure::Unknown,
+        (None, _) if is_transport_error(status) => WriteFailure::Unknown,
         (
             None,
             Code::InvalidArgument
@@ -137,12 +137,12 @@ pub(crate) fn sort_write(status: &Status) -> WriteFailure {
 }
 
 /// True if another endpoint may answer the same read.
-pub(crate) fn read_elsewhere(status: &Status) -> bool {
-    status.code() == Code::Unavailable || is_transport_fault(status)
+pub(crate) fn is_retryable_read(status: &Status) -> bool {
+    status.code() == Code::Unavailable || is_transport_error(status)
 }
 
 /// A status that the transport made here, because no answer came: only those carry a source.
-fn is_transport_fault(status: &Status) -> bool {
+fn is_transport_error(status: &Status) -> bool {
     std::error::Error::source(status).is_some()
 }
 

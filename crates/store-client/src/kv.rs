@@ -13,7 +13,7 @@ use crate::client::Client;
 use crate::error::ClientError;
 
 /// The largest answer that is taken, in bytes: a range has no limit of its own.
-pub(crate) const ANSWER_MAX: usize = 512 << 20;
+pub(crate) const RESPONSE_BYTES_MAX: usize = 512 << 20;
 
 /// The end of the range of all keys that begin with `prefix`: etcd's convention, in which `\0`
 /// means "no end".
@@ -30,7 +30,7 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
 }
 
 fn kv(channel: CallChannel) -> KvClient<CallChannel> {
-    KvClient::new(channel).max_decoding_message_size(ANSWER_MAX)
+    KvClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
 impl Client {

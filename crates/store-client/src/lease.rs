@@ -16,12 +16,12 @@ use crate::client::Client;
 use crate::error::ClientError;
 
 /// A lease is kept alive so many times in its time to live, so that one may fail.
-const TIMES_PER_TTL: u32 = 3;
+const KEEP_ALIVES_PER_TTL: u32 = 3;
 /// The pause after no endpoint could do it.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// Whether the same call may succeed a little later.
-fn may_pass(error: &ClientError) -> bool {
+fn is_transient(error: &ClientError) -> bool {
     match error {
         ClientError::Unavailable { .. } => true,
         ClientError::Answered { code, .. } => *code == Code::ResourceExhausted,
@@ -69,8 +69,8 @@ impl Client {
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, ClientError> {
         self.read(|channel| async move {
-            let answer = lease(channel).lease_time_to_live(request).await?;
-            Ok(answer.into_inner())
+            let response = lease(channel).lease_time_to_live(request).await?;
+            Ok(response.into_inner())
         })
         .await
     }
@@ -94,13 +94,13 @@ impl Client {
     /// a keep-alive that was done twice did no harm.
     pub async fn lease_keep_alive(&self, id: i64) -> Result<Duration, ClientError> {
         let request = pb::LeaseKeepAliveRequest { id };
-        let answer = self.read(|channel| async move {
+        let response = self.read(|channel| async move {
             let requests = tokio_stream::once(request);
-            let answers = lease(channel).lease_keep_alive(requests).await?;
-            let answer = answers.into_inner().message().await?;
-            answer.ok_or_else(errors::stopped)
+            let responses = lease(channel).lease_keep_alive(requests).await?;
+            let response = responses.into_inner().message().await?;
+            response.ok_or_else(errors::stopped)
         });
-        match u64::try_from(answer.await?.ttl) {
+        match u64::try_from(response.await?.ttl) {
             Ok(seconds) if seconds > 0 => Ok(Duration::from_secs(seconds)),
             _ => Err(ClientError::NotFound {
                 message: errors::lease_not_found().message().to_owned(),
@@ -113,8 +113,8 @@ impl Client {
     pub async fn keep_lease(&self, id: i64) -> ClientError {
         loop {
             match self.lease_keep_alive(id).await {
-                Ok(ttl) => sleep(ttl / TIMES_PER_TTL).await,
-                Err(error) if may_pass(&error) => sleep(RETRY_AFTER).await,
+                Ok(ttl) => sleep(ttl / KEEP_ALIVES_PER_TTL).await,
+                Err(error) if is_transient(&error) => sleep(RETRY_AFTER).await,
                 Err(error) => return error,
             }
         }

@@ -12,7 +12,7 @@ use tonic::codegen::{Body as _, Service, http};
 use tonic::{Code, Status};
 
 use crate::channel::CallChannel;
-use crate::client::no_answer;
+use crate::client::timeout_reason;
 use crate::endpoint::Endpoint;
 use crate::error::reason;
 
@@ -38,7 +38,7 @@ pub(crate) async fn probe(endpoint: &Endpoint, deadline: Instant) -> Health {
     match timeout_at(deadline, check(channel)).await {
         Ok(Ok(health)) => health,
         Ok(Err(error)) => Health::Unreachable(reason(&Status::from_error(error.into()))),
-        Err(_elapsed) => Health::Unreachable(no_answer(wait)),
+        Err(_elapsed) => Health::Unreachable(timeout_reason(wait)),
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::client::{Client, no_answer};
+use crate::client::{Client, timeout_reason};
 use crate::error::Tried;
 use crate::probe::{Health, probe};
 
@@ -147,7 +147,7 @@ impl<'a> Selection<'a> {
     fn problem(&self, candidate: &Candidate) -> Option<Tried> {
         let reason = match &candidate.state {
             State::Unprobed | State::Ready => return None,
-            State::Probing(since) => no_answer(since.elapsed()),
+            State::Probing(since) => timeout_reason(since.elapsed()),
             State::NoQuorum(reason) | State::Failed(reason) => reason.clone(),
         };
         Some(self.client.endpoint(candidate.index).tried(reason))

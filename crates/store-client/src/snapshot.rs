@@ -10,18 +10,18 @@ use store_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use tokio::time::{Instant, timeout};
 use tonic::{Status, Streaming};
 
-use crate::client::{Client, no_answer};
-use crate::error::{ClientError, Tried, read_elsewhere, reason};
+use crate::client::{Client, timeout_reason};
+use crate::error::{ClientError, Tried, is_retryable_read, reason};
 
 /// The largest piece that is taken, in bytes.
-const PIECE_MAX: usize = 16 << 20;
+const CHUNK_BYTES_MAX: usize = 16 << 20;
 
 /// A snapshot that arrives. Ends when dropped.
 #[derive(Debug)]
 pub struct SnapshotStream {
     endpoint: String,
-    answers: Streaming<SnapshotResponse>,
-    patience: Duration,
+    responses: Streaming<SnapshotResponse>,
+    chunk_timeout: Duration,
 }
 
 impl Client {
@@ -31,28 +31,33 @@ impl Client {
     /// [`ClientError`]: `Unavailable` where another endpoint may do better.
     pub async fn snapshot(&self) -> Result<SnapshotStream, ClientError> {
         let endpoint = self.endpoint(0);
-        let patience = self.options().deadline;
+        let chunk_timeout = self.options().deadline;
         // Not through a channel that tells the deadline: the node would end the stream at it.
-        let mut client =
-            MaintenanceClient::new(endpoint.channel.clone()).max_decoding_message_size(PIECE_MAX);
-        let asked = async {
-            let mut fresh = false;
+        let mut client = MaintenanceClient::new(endpoint.channel.clone())
+            .max_decoding_message_size(CHUNK_BYTES_MAX);
+        let opening = async {
+            let mut refresh = false;
             loop {
-                let (sign_in, by) = (self.sign_in(), Instant::now() + patience);
-                let request = sign_in.request(endpoint, by, fresh, SnapshotRequest {});
+                let (authenticator, deadline) =
+                    (self.authenticator(), Instant::now() + chunk_timeout);
+                let request =
+                    authenticator.request(endpoint, deadline, refresh, SnapshotRequest {});
                 match client.snapshot(request.await?).await {
-                    Err(status) if !fresh && sign_in.helps(&status) => fresh = true,
+                    Err(status) if !refresh && authenticator.should_refresh(&status) => {
+                        refresh = true
+                    }
                     done => return done,
                 }
             }
         };
-        let asked = timeout(patience, asked).await;
-        let asked = asked.map_err(|_| unavailable(&endpoint.address, no_answer(patience)))?;
-        let answers = asked.map_err(|status| sort(&endpoint.address, &status))?;
+        let opened = timeout(chunk_timeout, opening).await;
+        let opened =
+            opened.map_err(|_| unavailable(&endpoint.address, timeout_reason(chunk_timeout)))?;
+        let responses = opened.map_err(|status| classify(&endpoint.address, &status))?;
         Ok(SnapshotStream {
             endpoint: endpoint.address.clone(),
-            answers: answers.into_inner(),
-            patience,
+            responses: responses.into_inner(),
+            chunk_timeout,
         })
     }
 }
@@ -63,19 +68,20 @@ impl SnapshotStream {
     /// # Errors
     /// [`ClientError`]: `Unavailable` where it may be begun anew at another endpoint.
     pub async fn next(&mut self) -> Result<Option<SnapshotResponse>, ClientError> {
-        let next = timeout(self.patience, self.answers.message()).await;
-        let next = next.map_err(|_| unavailable(&self.endpoint, no_answer(self.patience)))?;
-        next.map_err(|status| sort(&self.endpoint, &status))
+        let next = timeout(self.chunk_timeout, self.responses.message()).await;
+        let next =
+            next.map_err(|_| unavailable(&self.endpoint, timeout_reason(self.chunk_timeout)))?;
+        next.map_err(|status| classify(&self.endpoint, &status))
     }
 }
 
-fn sort(endpoint: &str, status: &Status) -> ClientError {
+fn classify(endpoint: &str, status: &Status) -> ClientError {
     // What ends a stream in the middle is no verdict on the request.
-    let ended = status.code() == tonic::Code::Aborted;
-    if ended || read_elsewhere(status) {
+    let aborted = status.code() == tonic::Code::Aborted;
+    if aborted || is_retryable_read(status) {
         unavailable(endpoint, reason(status))
     } else {
-        ClientError::from_answer(status)
+        ClientError::from_status(status)
     }
 }
 

@@ -16,14 +16,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Status, Streaming};
 
-use crate::client::{Client, no_answer};
-use crate::error::{ClientError, Tried, read_elsewhere, reason};
-use crate::kv::ANSWER_MAX;
+use crate::client::{Client, timeout_reason};
+use crate::error::{ClientError, Tried, is_retryable_read, reason};
+use crate::kv::RESPONSE_BYTES_MAX;
 
-/// The first pause after every endpoint failed; it doubles up to [`PAUSE_MAX`].
-const PAUSE_MIN: Duration = Duration::from_millis(50);
+/// The first pause after every endpoint failed; it doubles up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// The longest pause between two rounds over the endpoints.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Requests that wait to be sent; only the create request ever does.
 const REQUESTS_MAX: usize = 4;
 
@@ -65,29 +65,29 @@ pub enum WatchError {
 pub struct Watcher {
     client: Client,
     request: WatchCreateRequest,
-    live: Option<Live>,
+    stream: Option<OpenStream>,
     /// Where the next connection is tried, counted on from the preferred endpoint.
-    turn: usize,
+    next_offset: usize,
     /// Whether an endpoint will not do that hears of no leader, and so of no events.
     needs_leader: bool,
 }
 
 /// One stream on one endpoint.
 #[derive(Debug)]
-struct Live {
-    answers: Streaming<WatchResponse>,
+struct OpenStream {
+    responses: Streaming<WatchResponse>,
     /// Kept so that the stream is not half closed.
     _requests: mpsc::Sender<WatchRequest>,
     /// Something came after the watch was created.
-    answered: bool,
+    has_responded: bool,
     /// Events of a response that comes in fragments.
-    pieces: Vec<Event>,
+    fragments: Vec<Event>,
 }
 
 /// Why an endpoint did not take a watch.
-enum OpenFault {
+enum OpenError {
     /// Another one may.
-    Elsewhere(Tried),
+    TryNextEndpoint(Tried),
     /// The store's final word.
     Final(String),
 }
@@ -104,8 +104,8 @@ impl Client {
         Watcher {
             client: self.clone(),
             request,
-            live: None,
-            turn: 0,
+            stream: None,
+            next_offset: 0,
             needs_leader: true,
         }
     }
@@ -124,22 +124,24 @@ impl Watcher {
     /// [`WatchError`]; after `Unavailable` it can be called again.
     pub async fn next(&mut self) -> Result<WatchBatch, WatchError> {
         loop {
-            if self.live.is_none() {
+            if self.stream.is_none() {
                 self.connect().await?;
             }
-            let Some(live) = &mut self.live else { continue };
+            let Some(stream) = &mut self.stream else {
+                continue;
+            };
             // A lost stream is no error: the position is known, so go on elsewhere.
-            let Ok(Some(answer)) = live.answers.message().await else {
-                let said_nothing = !live.answered;
-                self.live = None;
-                if said_nothing {
+            let Ok(Some(response)) = stream.responses.message().await else {
+                let was_silent = !stream.has_responded;
+                self.stream = None;
+                if was_silent {
                     // An endpoint that takes every watch and drops it must not be asked in a spin.
-                    sleep(PAUSE_MIN).await;
+                    sleep(BACKOFF_MIN).await;
                 }
                 continue;
             };
-            live.answered = true;
-            if let Some(batch) = self.take(answer)? {
+            stream.has_responded = true;
+            if let Some(batch) = self.on_response(response)? {
                 return Ok(batch);
             }
         }
@@ -148,103 +150,107 @@ impl Watcher {
     /// Tries endpoints, round after round, until one takes the watch or the deadline passes.
     async fn connect(&mut self) -> Result<(), WatchError> {
         let deadline = Instant::now() + self.client.options().deadline;
-        let mut pause = PAUSE_MIN;
+        let mut backoff = BACKOFF_MIN;
         // Who has no choice waits where he is.
         self.needs_leader = self.client.order().count() > 1;
         loop {
             let order: Vec<usize> = self.client.order().collect();
             let mut tried = Vec::with_capacity(order.len());
             for _ in 0..order.len() {
-                let index = order[self.turn % order.len()];
-                self.turn = self.turn.wrapping_add(1);
+                let index = order[self.next_offset % order.len()];
+                self.next_offset = self.next_offset.wrapping_add(1);
                 match self.open(index).await {
-                    Ok(answer) => {
+                    Ok(response) => {
                         self.client.prefer(index);
                         // The preferred endpoint is now this one; when it fails, the one after it
                         // comes first.
-                        self.turn = 1;
-                        return self.begin(&answer);
+                        self.next_offset = 1;
+                        return self.on_created(&response);
                     }
-                    Err(OpenFault::Elsewhere(fault)) => tried.push(fault),
-                    Err(OpenFault::Final(reason)) => return Err(WatchError::Canceled { reason }),
+                    Err(OpenError::TryNextEndpoint(error)) => tried.push(error),
+                    Err(OpenError::Final(reason)) => return Err(WatchError::Canceled { reason }),
                 }
             }
-            if Instant::now() + pause >= deadline {
+            if Instant::now() + backoff >= deadline {
                 return Err(WatchError::Unavailable(ClientError::Unavailable { tried }));
             }
             // None has one: the first that answers will do.
             self.needs_leader = false;
-            sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            sleep(backoff).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 
     /// Asks one endpoint and waits until it says that the watch is created (or refused); asks once
     /// more if it came with an old token.
-    async fn open(&mut self, index: usize) -> Result<WatchResponse, OpenFault> {
-        let sign_in = self.client.sign_in().clone();
-        let helps = |asked: &Result<WatchResponse, OpenFault>| match asked {
-            Ok(first) => first.canceled && sign_in.helps_with(&first.cancel_reason),
-            Err(OpenFault::Final(reason)) => sign_in.helps_with(reason),
-            Err(OpenFault::Elsewhere(_)) => false,
+    async fn open(&mut self, index: usize) -> Result<WatchResponse, OpenError> {
+        let authenticator = self.client.authenticator().clone();
+        let should_refresh = |result: &Result<WatchResponse, OpenError>| match result {
+            Ok(first) => first.canceled && authenticator.should_refresh_for(&first.cancel_reason),
+            Err(OpenError::Final(reason)) => authenticator.should_refresh_for(reason),
+            Err(OpenError::TryNextEndpoint(_)) => false,
         };
-        let asked = self.open_with(index, false).await;
-        if helps(&asked) {
+        let result = self.open_with(index, false).await;
+        if should_refresh(&result) {
             return self.open_with(index, true).await;
         }
-        asked
+        result
     }
 
-    async fn open_with(&mut self, index: usize, fresh: bool) -> Result<WatchResponse, OpenFault> {
+    async fn open_with(&mut self, index: usize, refresh: bool) -> Result<WatchResponse, OpenError> {
         let endpoint = self.client.endpoint(index).clone();
         let wait = self.client.options().connect_timeout;
         let create = WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(self.request.clone())),
         };
-        let asked = async {
+        let opening = async {
             let (requests, outbound) = mpsc::channel(REQUESTS_MAX);
             requests
                 .send(create)
                 .await
                 .map_err(|_| Status::unavailable("the stream closed"))?;
-            let sign_in = self.client.sign_in();
+            let authenticator = self.client.authenticator();
             let messages = ReceiverStream::new(outbound);
-            let by = Instant::now() + wait;
-            let mut request = sign_in.request(&endpoint, by, fresh, messages).await?;
+            let deadline = Instant::now() + wait;
+            let mut request = authenticator
+                .request(&endpoint, deadline, refresh, messages)
+                .await?;
             if self.needs_leader {
                 let value = MetadataValue::from_static("true");
                 request.metadata_mut().insert("hasleader", value);
             }
-            let mut answers = WatchClient::new(endpoint.channel.clone())
-                .max_decoding_message_size(ANSWER_MAX)
+            let mut responses = WatchClient::new(endpoint.channel.clone())
+                .max_decoding_message_size(RESPONSE_BYTES_MAX)
                 .watch(request)
                 .await?
                 .into_inner();
-            let first = answers.message().await?;
+            let first = responses.message().await?;
             let first = first.ok_or_else(|| Status::unavailable("the stream ended at once"))?;
-            let live = Live {
-                answers,
+            let live = OpenStream {
+                responses,
                 _requests: requests,
-                answered: false,
-                pieces: Vec::new(),
+                has_responded: false,
+                fragments: Vec::new(),
             };
             Ok::<_, Status>((first, live))
         };
-        match timeout(wait, asked).await {
+        match timeout(wait, opening).await {
             Ok(Ok((first, live))) => {
-                self.live = Some(live);
+                self.stream = Some(live);
                 Ok(first)
             }
-            Ok(Err(status)) if read_elsewhere(&status) => {
-                Err(OpenFault::Elsewhere(endpoint.tried(reason(&status))))
+            Ok(Err(status)) if is_retryable_read(&status) => {
+                Err(OpenError::TryNextEndpoint(endpoint.tried(reason(&status))))
             }
-            Ok(Err(status)) => Err(OpenFault::Final(reason(&status))),
-            Err(_elapsed) => Err(OpenFault::Elsewhere(endpoint.tried(no_answer(wait)))),
+            Ok(Err(status)) => Err(OpenError::Final(reason(&status))),
+            Err(_elapsed) => Err(OpenError::TryNextEndpoint(
+                endpoint.tried(timeout_reason(wait)),
+            )),
         }
     }
 
     /// Takes the answer to the create request: it fixes the position of a watch from "now".
-    fn begin(&mut self, created: &WatchResponse) -> Result<(), WatchError> {
+    fn on_created(&mut self, created: &WatchResponse) -> Result<(), WatchError> {
         self.end_if_canceled(created)?;
         if self.request.start_revision == 0 {
             self.request.start_revision = revision_of(created) + 1;
@@ -253,23 +259,23 @@ impl Watcher {
     }
 
     /// Takes a response of a running watch; answers when it completes a batch.
-    fn take(&mut self, answer: WatchResponse) -> Result<Option<WatchBatch>, WatchError> {
-        self.end_if_canceled(&answer)?;
-        let Some(live) = &mut self.live else {
+    fn on_response(&mut self, response: WatchResponse) -> Result<Option<WatchBatch>, WatchError> {
+        self.end_if_canceled(&response)?;
+        let Some(stream) = &mut self.stream else {
             return Ok(None);
         };
-        let header_revision = revision_of(&answer);
+        let header_revision = revision_of(&response);
         let next = self.request.start_revision;
-        live.pieces.extend(
-            answer
+        stream.fragments.extend(
+            response
                 .events
                 .into_iter()
                 .filter(|event| mod_revision(event) >= next),
         );
-        if answer.fragment {
+        if response.fragment {
             return Ok(None);
         }
-        let events = std::mem::take(&mut live.pieces);
+        let events = std::mem::take(&mut stream.fragments);
         // The header of a response with events may be ahead of what is still to come; the header
         // of one without is a promise that everything up to it was sent.
         let revision = match events.last() {
@@ -283,26 +289,26 @@ impl Watcher {
         Ok(Some(WatchBatch { revision, events }))
     }
 
-    fn end_if_canceled(&mut self, answer: &WatchResponse) -> Result<(), WatchError> {
-        if !answer.canceled {
+    fn end_if_canceled(&mut self, response: &WatchResponse) -> Result<(), WatchError> {
+        if !response.canceled {
             return Ok(());
         }
-        self.live = None;
-        Err(match answer.compact_revision {
+        self.stream = None;
+        Err(match response.compact_revision {
             0 => WatchError::Canceled {
-                reason: answer.cancel_reason.clone(),
+                reason: response.cancel_reason.clone(),
             },
             compact_revision => WatchError::Compacted { compact_revision },
         })
     }
 }
 
-fn revision_of(answer: &WatchResponse) -> i64 {
-    answer.header.as_ref().map_or(0, |header| header.revision)
+fn revision_of(response: &WatchResponse) -> i64 {
+    response.header.as_ref().map_or(0, |header| header.revision)
 }
 
 fn mod_revision(event: &Event) -> i64 {
-    event.kv.as_ref().map_or(0, |row| row.mod_revision)
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
 #[cfg(test)]

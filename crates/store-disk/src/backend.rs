@@ -5,8 +5,8 @@
 //! sled 0.34 syncs rarely and is known to lose writes at a power cut, so nothing here is trusted
 //! because it was written, only because it adds up. Rows change together with the applied position;
 //! they are stored in sorted runs, each piece of which has a checksum and tells its place, so that a
-//! lost row shows as well as a changed one. Whoever gets [`RowsError::Damaged`] or [`RowsError::Unfinished`] wipes the rows, opens them again and
-//! rebuilds them from snapshot and log. [`RowsError::Newer`] is no damage: they are wiped only if these hold all that is in them.
+//! lost row shows as well as a changed one. Whoever gets [`BackendError::Corrupt`] or [`BackendError::Unfinished`] wipes the rows, opens them again and
+//! rebuilds them from snapshot and log. [`BackendError::Newer`] is no damage: they are wiped only if these hold all that is in them.
 
 use std::fmt;
 use std::fs;
@@ -28,40 +28,40 @@ mod run;
 mod tree;
 mod writer;
 
-use db::{LOOKS, Pulse};
+use db::{STALL_POLLS, Watchdog};
 use queue::Shared;
-use tree::{Fault, RowTree};
+use tree::{LsmTree, TreeError};
 
-pub use queue::ROWS_PENDING_BYTES_MAX;
+pub use queue::BACKEND_PENDING_BYTES_MAX;
 
-const FOLDER: &str = "rows";
+const DIR_NAME: &str = "rows";
 
 /// Exists while an opening is under way. sled may take for ever, or end the process, on files that
 /// it does not like; the next start then knows.
-const OPENING: &str = "rows.opening";
+const OPENING_FILE: &str = "rows.opening";
 
 /// Has a byte for each time that an opening which never finished was tried again.
-const AGAIN: &str = "rows.again";
+const RETRIES_FILE: &str = "rows.again";
 
 /// Where rows are put that cannot be opened.
-const UNREAD: &str = "rows.unread";
+const UNREADABLE_DIR: &str = "rows.unread";
 
 /// So often it is.
-const TRIES: usize = 3;
+const OPEN_ATTEMPTS_MAX: usize = 3;
 
 /// Exists once something was written: rows that are empty were lost then. sled takes files for new ones
 /// whose beginning is damaged.
-const WRITTEN: &str = "rows.written";
+const WRITTEN_FILE: &str = "rows.written";
 
 /// How long sled may take to tidy up in a folder that is to be removed.
-const TIDYING_MAX: Duration = Duration::from_secs(1);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The end of the first bucket of commit times, as in etcd.
 const COMMIT_BUCKET: Duration = Duration::from_millis(1);
 
 /// Why the rows cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum RowsError {
+pub enum BackendError {
     /// An earlier opening did not get to its end, or an earlier write failed.
     #[error(
         "the rows at {path} were left unfinished; they have to be wiped and rebuilt from snapshot and log"
@@ -72,13 +72,13 @@ pub enum RowsError {
     },
     /// The rows do not add up.
     #[error(
-        "the rows at {path} are damaged ({fault}); they have to be wiped and rebuilt from snapshot and log"
+        "the rows at {path} are damaged ({reason}); they have to be wiped and rebuilt from snapshot and log"
     )]
-    Damaged {
+    Corrupt {
         /// The folder.
         path: PathBuf,
         /// What is wrong.
-        fault: String,
+        reason: String,
     },
     /// A newer binary wrote them.
     #[error(
@@ -106,16 +106,16 @@ pub enum RowsError {
 
 /// What was in the rows when they were opened.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Loaded {
+pub struct BackendContents {
     /// The position that the rows are of; `None` if there are none yet.
     pub applied: Option<Bytes>,
     /// Key and value of every row, ordered by key.
-    pub rows: Vec<(Bytes, Bytes)>,
+    pub kvs: Vec<(Bytes, Bytes)>,
 }
 
 /// Changes that belong together.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RowsBatch {
+pub struct BackendBatch {
     /// Rows to set.
     pub puts: Vec<(Bytes, Bytes)>,
     /// Keys of rows to remove; removed ahead of the puts.
@@ -125,61 +125,61 @@ pub struct RowsBatch {
 }
 
 /// Rows in a stable order, made while they are written.
-pub(crate) type RowsIter = Box<dyn Iterator<Item = (Bytes, Bytes)> + Send>;
+pub(crate) type KvIter = Box<dyn Iterator<Item = (Bytes, Bytes)> + Send>;
 
 /// The open rows. Clones share them. When the last one is dropped, what is pending is written.
 #[derive(Clone)]
-pub struct Rows {
+pub struct Backend {
     shared: Arc<Shared>,
     commit_times: SharedHistogram,
     _thread: Arc<WriterThread>,
 }
 
-impl Rows {
+impl Backend {
     /// Opens the rows of a data directory and reads and checks all of them.
     ///
     /// # Errors
-    /// [`RowsError`] says whether to wipe and rebuild them.
-    pub fn open(data_dir: &DataDir) -> Result<(Self, Loaded), RowsError> {
-        let path = data_dir.path().join(FOLDER);
-        let marker = data_dir.path().join(OPENING);
+    /// [`BackendError`] says whether to wipe and rebuild them.
+    pub fn open(data_dir: &DataDir) -> Result<(Self, BackendContents), BackendError> {
+        let path = data_dir.path().join(DIR_NAME);
+        let marker = data_dir.path().join(OPENING_FILE);
         let fail = |action, path: &Path, source| {
-            Err(RowsError::Io {
+            Err(BackendError::Io {
                 action,
                 path: path.to_owned(),
                 source,
             })
         };
         if marker.exists() {
-            return Err(RowsError::Unfinished { path });
+            return Err(BackendError::Unfinished { path });
         }
-        if let Err(source) = durable::create_folder(&path) {
+        if let Err(source) = durable::create_dir(&path) {
             return fail("create", &path, source);
         }
         if let Err(source) = durable::replace_file(&marker, b"") {
             return fail("write", &marker, source);
         }
-        let written = data_dir.path().join(WRITTEN);
-        let pulse = Pulse::default();
-        let (tree, loaded) = match read(path.clone(), &pulse) {
+        let written = data_dir.path().join(WRITTEN_FILE);
+        let watchdog = Watchdog::default();
+        let (tree, loaded) = match read(path.clone(), &watchdog) {
             Ok((_, loaded)) if loaded.applied.is_none() && written.exists() => {
-                let fault = "all that was in them is gone".to_owned();
-                return Err(RowsError::Damaged { path, fault });
+                let reason = "all that was in them is gone".to_owned();
+                return Err(BackendError::Corrupt { path, reason });
             }
             Ok(opened) => opened,
-            Err(Fault::Damage(fault)) => return Err(RowsError::Damaged { path, fault }),
-            Err(Fault::Io(source)) => return fail("read", &path, source),
-            Err(Fault::Newer { found, known }) => {
+            Err(TreeError::Corrupt(reason)) => return Err(BackendError::Corrupt { path, reason }),
+            Err(TreeError::Io(source)) => return fail("read", &path, source),
+            Err(TreeError::Newer { found, known }) => {
                 // This opening did finish: the next one is to say the same.
                 if let Err(source) = durable::remove_file(&marker) {
                     return fail("remove", &marker, source);
                 }
-                return Err(RowsError::Newer { path, found, known });
+                return Err(BackendError::Newer { path, found, known });
             }
         };
-        for done in [marker.clone(), data_dir.path().join(AGAIN)] {
-            if let Err(source) = durable::remove_file(&done) {
-                return fail("remove", &done, source);
+        for file in [marker.clone(), data_dir.path().join(RETRIES_FILE)] {
+            if let Err(source) = durable::remove_file(&file) {
+                return fail("remove", &file, source);
             }
         }
         let shared = Arc::new(Shared::new());
@@ -189,14 +189,14 @@ impl Rows {
             shared: Arc::clone(&shared),
             tree,
             marker,
-            unwritten: (!written.exists()).then_some(written),
+            written_marker: (!written.exists()).then_some(written),
         };
         let locked = data_dir.clone();
         let handle = match thread::Builder::new()
             .name("skein-rows".to_owned())
             .spawn(move || {
-                lifecycle::yield_to_others();
-                writer.run(&pulse);
+                lifecycle::lower_thread_priority();
+                writer.run(&watchdog);
                 // The directory stays locked until the last write is done.
                 drop(locked);
             }) {
@@ -207,12 +207,12 @@ impl Rows {
             shared: Arc::clone(&shared),
             handle: Some(handle),
         });
-        let rows = Self {
+        let backend = Self {
             shared,
             commit_times,
             _thread,
         };
-        Ok((rows, loaded))
+        Ok((backend, loaded))
     }
 
     /// How long each write of changes takes. The handle does not keep the rows open.
@@ -226,21 +226,24 @@ impl Rows {
     ///
     /// # Errors
     /// What the system reports.
-    pub fn try_again(data_dir: &DataDir) -> io::Result<()> {
-        let (marker, again) = (data_dir.path().join(OPENING), data_dir.path().join(AGAIN));
-        let tried = fs::read(&again).unwrap_or_default();
+    pub fn allow_open_retry(data_dir: &DataDir) -> io::Result<()> {
+        let (marker, retries_file) = (
+            data_dir.path().join(OPENING_FILE),
+            data_dir.path().join(RETRIES_FILE),
+        );
+        let attempts = fs::read(&retries_file).unwrap_or_default();
         if !marker.exists() {
             return Ok(());
         }
-        if tried.len() < TRIES {
-            durable::replace_file(&again, &[&tried[..], b"."].concat())?;
+        if attempts.len() < OPEN_ATTEMPTS_MAX {
+            durable::replace_file(&retries_file, &[&attempts[..], b"."].concat())?;
         } else {
-            let aside = data_dir.path().join(UNREAD);
-            if aside.exists() {
-                fs::remove_dir_all(&aside)?;
+            let unreadable_dir = data_dir.path().join(UNREADABLE_DIR);
+            if unreadable_dir.exists() {
+                fs::remove_dir_all(&unreadable_dir)?;
             }
-            fs::rename(data_dir.path().join(FOLDER), aside)?;
-            durable::remove_file(&again)?;
+            fs::rename(data_dir.path().join(DIR_NAME), unreadable_dir)?;
+            durable::remove_file(&retries_file)?;
         }
         durable::remove_file(&marker)
     }
@@ -250,17 +253,17 @@ impl Rows {
     /// # Errors
     /// What the system reports.
     pub fn wipe(data_dir: &DataDir) -> io::Result<()> {
-        let folder = data_dir.path().join(FOLDER);
-        remove_patiently(|| fs::remove_dir_all(&folder))?;
-        durable::sync_folder(data_dir.path())?;
-        durable::remove_file(&data_dir.path().join(OPENING))?;
-        durable::remove_file(&data_dir.path().join(WRITTEN))
+        let dir = data_dir.path().join(DIR_NAME);
+        remove_with_retries(|| fs::remove_dir_all(&dir))?;
+        durable::sync_dir(data_dir.path())?;
+        durable::remove_file(&data_dir.path().join(OPENING_FILE))?;
+        durable::remove_file(&data_dir.path().join(WRITTEN_FILE))
     }
 
     /// Queues changes. They are merged with what is pending and written together with it, a
-    /// moment later. Blocks while [`ROWS_PENDING_BYTES_MAX`] bytes are pending. After a failure,
+    /// moment later. Blocks while [`BACKEND_PENDING_BYTES_MAX`] bytes are pending. After a failure,
     /// changes are dropped: the rows stay behind, and the next opening finds them unfinished.
-    pub fn write(&self, batch: RowsBatch) {
+    pub fn write(&self, batch: BackendBatch) {
         self.shared.write(batch);
     }
 
@@ -269,10 +272,10 @@ impl Rows {
     /// unfinished. A crash on the way leaves what was there before.
     pub fn rebuild(
         &self,
-        rows: impl Iterator<Item = (Bytes, Bytes)> + Send + 'static,
+        kvs: impl Iterator<Item = (Bytes, Bytes)> + Send + 'static,
         applied: Bytes,
     ) {
-        self.shared.rebuild(Box::new(rows), applied);
+        self.shared.rebuild(Box::new(kvs), applied);
     }
 
     /// Blocks until everything queued so far is in the rows' files.
@@ -289,36 +292,36 @@ impl Rows {
     }
 }
 
-fn read(path: PathBuf, pulse: &Pulse) -> Result<(RowTree, Loaded), Fault> {
-    let trees = pulse.clone();
+fn read(path: PathBuf, watchdog: &Watchdog) -> Result<(LsmTree, BackendContents), TreeError> {
+    let tree_watchdog = watchdog.clone();
     let work = move || {
         // sled's threads come from whoever opens it, and are as that one is.
-        let tree = lifecycle::background(|| RowTree::open(&path, trees))?;
+        let tree = lifecycle::run_low_priority(|| LsmTree::open(&path, tree_watchdog))?;
         let loaded = tree.load()?;
         Ok((tree, loaded))
     };
-    pulse.watch(|| LOOKS, work)
+    watchdog.watch(|| STALL_POLLS, work)
 }
 
 /// Removes a folder, if it is there. sled's threads may still tidy up in one that it has just let go of:
-/// then it is tried again for [`TIDYING_MAX`].
-fn remove_patiently(mut remove: impl FnMut() -> io::Result<()>) -> io::Result<()> {
-    let begin = Instant::now();
+/// then it is tried again for [`CLEANUP_TIMEOUT`].
+fn remove_with_retries(mut remove: impl FnMut() -> io::Result<()>) -> io::Result<()> {
+    let started = Instant::now();
     loop {
         match remove() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(error)
                 if error.kind() == io::ErrorKind::DirectoryNotEmpty
-                    && begin.elapsed() < TIDYING_MAX =>
+                    && started.elapsed() < CLEANUP_TIMEOUT =>
             {
                 thread::sleep(Duration::from_millis(10));
             }
-            done => return done,
+            result => return result,
         }
     }
 }
 
-impl fmt::Debug for Rows {
+impl fmt::Debug for Backend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Rows")
             .field("failure", &self.failure())

@@ -34,7 +34,7 @@ pub(crate) struct Format {
 pub(crate) enum CodecError {
     /// Not this kind of record at all.
     #[error("it is not a record of the expected kind")]
-    Foreign,
+    WrongMagic,
     /// Written by a newer binary.
     #[error("its format version {found} is newer than {known}, the newest that this binary reads")]
     Newer { found: u16, known: u16 },
@@ -61,7 +61,7 @@ pub(crate) fn encode<T: Encode>(format: Format, value: &T) -> Vec<u8> {
 /// Decodes what [`encode`] wrote.
 pub(crate) fn decode<T: Decode<()>>(format: Format, bytes: &[u8]) -> Result<T, CodecError> {
     if bytes.len() < FRAME_BYTES || bytes[..4] != format.magic {
-        return Err(CodecError::Foreign);
+        return Err(CodecError::WrongMagic);
     }
     // Ahead of the version: a damaged version must not send its reader to look for a newer binary.
     if bytes[6..FRAME_BYTES] != checksum(bytes).to_le_bytes() {

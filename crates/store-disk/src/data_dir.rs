@@ -13,7 +13,7 @@ use bincode::{Decode, Encode};
 use model::{MeshId, NodeId};
 
 use crate::codec::{self, CodecError, Format};
-use crate::data_dir::corruption_marker::DOUBT;
+use crate::data_dir::corruption_marker::CORRUPTION_MARKER_FILE;
 use crate::file::durable;
 
 pub(crate) mod corruption_marker;
@@ -21,28 +21,28 @@ mod error;
 mod replace;
 mod staging;
 
-pub use staging::{FreshDataDir, FreshError};
+pub use staging::{StagedDataDir, StagingError};
 
 pub use error::{OpenError, SaveError};
 
-const LOCK: &str = "LOCK";
-const IDENTITY: &str = "identity";
-const MESH: &str = "mesh";
-const PROMISE: &str = "promise";
+const LOCK_FILE: &str = "LOCK";
+const IDENTITY_FILE: &str = "identity";
+const MESH_FILE: &str = "mesh";
+const COMMITMENT_FILE: &str = "promise";
 /// Is there while the directory is being made.
-const MARKER: &str = "UNFINISHED";
+const UNFINISHED_FILE: &str = "UNFINISHED";
 /// Is there while its content is exchanged.
-const REPLACING: &str = "REPLACING";
+const REPLACING_FILE: &str = "REPLACING";
 
 /// What only ever appears in a directory that has an identity.
-const LATER_NAMES: [&str; 7] = [
-    MESH,
-    PROMISE,
+const STATE_FILES: [&str; 7] = [
+    MESH_FILE,
+    COMMITMENT_FILE,
     "log-begun",
     "wal",
     "snapshots",
     "rows",
-    DOUBT,
+    CORRUPTION_MARKER_FILE,
 ];
 
 const IDENTITY_FORMAT: Format = Format {
@@ -53,7 +53,7 @@ const MESH_FORMAT: Format = Format {
     magic: *b"SKms",
     version: 1,
 };
-const PROMISE_FORMAT: Format = Format {
+const COMMITMENT_FORMAT: Format = Format {
     magic: *b"SKpr",
     version: 1,
 };
@@ -67,7 +67,7 @@ pub struct Identity {
 
 /// The set of founding members that a node is promised to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Promise {
+pub struct BootstrapCommitment {
     /// Id and peer address (`host:port`) of every founding member.
     pub members: Vec<(NodeId, String)>,
 }
@@ -83,7 +83,7 @@ struct MeshRecord {
 }
 
 #[derive(Encode, Decode)]
-struct PromiseRecord {
+struct CommitmentRecord {
     members: Vec<(u64, String)>,
 }
 
@@ -98,15 +98,15 @@ pub struct DataDir {
 struct Inner {
     path: PathBuf,
     identity: Identity,
-    facts: Mutex<Facts>,
+    metadata: Mutex<Metadata>,
     /// Holds the lock; the system releases it with the last handle, also when the process dies.
     _lock: File,
 }
 
 #[derive(Debug)]
-struct Facts {
+struct Metadata {
     mesh: Option<MeshId>,
-    promise: Option<Promise>,
+    commitment: Option<BootstrapCommitment>,
 }
 
 impl DataDir {
@@ -117,7 +117,7 @@ impl DataDir {
     pub fn open(path: impl AsRef<Path>) -> Result<Self, OpenError> {
         let path = path.as_ref().to_owned();
         create(&path)?;
-        let lock = acquire(&path)?;
+        let lock = acquire_lock(&path)?;
         if let Some(unfinished) = OpenError::unfinished(&path) {
             return Err(unfinished);
         }
@@ -125,32 +125,35 @@ impl DataDir {
     }
 
     fn with_lock(path: PathBuf, lock: File) -> Result<Self, OpenError> {
-        let identity = match load(&path, IDENTITY, IDENTITY_FORMAT)? {
+        let identity = match load(&path, IDENTITY_FILE, IDENTITY_FORMAT)? {
             Some(IdentityRecord { node_id }) => Identity {
                 node_id: NodeId(node_id),
             },
-            None => mint(&path)?,
+            None => create_identity(&path)?,
         };
-        let mesh = load(&path, MESH, MESH_FORMAT)?.map(|r: MeshRecord| MeshId(r.mesh_id));
-        let promise = load(&path, PROMISE, PROMISE_FORMAT)?.map(|r: PromiseRecord| Promise {
-            members: r
-                .members
-                .into_iter()
-                .map(|(id, addr)| (NodeId(id), addr))
-                .collect(),
-        });
+        let mesh = load(&path, MESH_FILE, MESH_FORMAT)?.map(|r: MeshRecord| MeshId(r.mesh_id));
+        let commitment =
+            load(&path, COMMITMENT_FILE, COMMITMENT_FORMAT)?.map(|r: CommitmentRecord| {
+                BootstrapCommitment {
+                    members: r
+                        .members
+                        .into_iter()
+                        .map(|(id, addr)| (NodeId(id), addr))
+                        .collect(),
+                }
+            });
         // What was renamed just before a crash of the process may not be durable by name yet.
-        durable::sync_folder(&path).map_err(|source| OpenError::Io {
+        durable::sync_dir(&path).map_err(|source| OpenError::Io {
             action: "sync",
             path: path.clone(),
             source,
         })?;
-        let facts = Mutex::new(Facts { mesh, promise });
+        let metadata = Mutex::new(Metadata { mesh, commitment });
         Ok(Self {
             inner: Arc::new(Inner {
                 path,
                 identity,
-                facts,
+                metadata,
                 _lock: lock,
             }),
         })
@@ -168,7 +171,7 @@ impl DataDir {
 
     /// The mesh that this node belongs to, once it does.
     pub fn mesh(&self) -> Option<MeshId> {
-        self.facts().mesh
+        self.metadata().mesh
     }
 
     /// Joins this node to a mesh, durably and for good. Saving the same id again does nothing.
@@ -176,29 +179,29 @@ impl DataDir {
     /// # Errors
     /// [`SaveError::Conflict`] if the node belongs to another mesh, [`SaveError::Io`] otherwise.
     pub fn save_mesh(&self, mesh_id: MeshId) -> Result<(), SaveError> {
-        let mut facts = self.facts();
-        match facts.mesh {
-            Some(held) if held == mesh_id => return Ok(()),
-            Some(held) => {
+        let mut metadata = self.metadata();
+        match metadata.mesh {
+            Some(current) if current == mesh_id => return Ok(()),
+            Some(current) => {
                 return Err(SaveError::Conflict {
                     what: "mesh id",
-                    held: held.to_string(),
-                    wanted: mesh_id.to_string(),
+                    current: current.to_string(),
+                    requested: mesh_id.to_string(),
                 });
             }
             None => {}
         }
         self.save(
-            MESH,
+            MESH_FILE,
             &codec::encode(MESH_FORMAT, &MeshRecord { mesh_id: mesh_id.0 }),
         )?;
-        facts.mesh = Some(mesh_id);
+        metadata.mesh = Some(mesh_id);
         Ok(())
     }
 
     /// The founding members that this node is promised to, if any.
-    pub fn promise(&self) -> Option<Promise> {
-        self.facts().promise.clone()
+    pub fn commitment(&self) -> Option<BootstrapCommitment> {
+        self.metadata().commitment.clone()
     }
 
     /// Promises this node to one set of founding members, durably. A larger set takes the place of a
@@ -207,30 +210,30 @@ impl DataDir {
     ///
     /// # Errors
     /// [`SaveError::Conflict`] if another set that is no smaller was promised, [`SaveError::Io`] otherwise.
-    pub fn save_promise(&self, mut promise: Promise) -> Result<(), SaveError> {
-        promise.members.sort();
-        let mut facts = self.facts();
-        match &facts.promise {
-            Some(held) if *held == promise => return Ok(()),
-            Some(held) if held.members.len() >= promise.members.len() => {
+    pub fn save_commitment(&self, mut commitment: BootstrapCommitment) -> Result<(), SaveError> {
+        commitment.members.sort();
+        let mut metadata = self.metadata();
+        match &metadata.commitment {
+            Some(current) if *current == commitment => return Ok(()),
+            Some(current) if current.members.len() >= commitment.members.len() => {
                 return Err(SaveError::Conflict {
                     what: "promise",
-                    held: held.to_string(),
-                    wanted: promise.to_string(),
+                    current: current.to_string(),
+                    requested: commitment.to_string(),
                 });
             }
             _ => {}
         }
-        let members = promise
+        let members = commitment
             .members
             .iter()
             .map(|(id, addr)| (id.0, addr.clone()))
             .collect();
         self.save(
-            PROMISE,
-            &codec::encode(PROMISE_FORMAT, &PromiseRecord { members }),
+            COMMITMENT_FILE,
+            &codec::encode(COMMITMENT_FORMAT, &CommitmentRecord { members }),
         )?;
-        facts.promise = Some(promise);
+        metadata.commitment = Some(commitment);
         Ok(())
     }
 
@@ -239,20 +242,20 @@ impl DataDir {
         durable::replace_file(&path, bytes).map_err(|source| SaveError::Io { path, source })
     }
 
-    fn facts(&self) -> MutexGuard<'_, Facts> {
+    fn metadata(&self) -> MutexGuard<'_, Metadata> {
         // The facts change only after their file did, so a panic elsewhere leaves them whole.
         self.inner
-            .facts
+            .metadata
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl std::fmt::Display for Promise {
+impl std::fmt::Display for BootstrapCommitment {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("{")?;
-        for (at, (id, addr)) in self.members.iter().enumerate() {
-            let comma = if at == 0 { "" } else { ", " };
+        for (position, (id, addr)) in self.members.iter().enumerate() {
+            let comma = if position == 0 { "" } else { ", " };
             write!(f, "{comma}{id} at {addr}")?;
         }
         f.write_str("}")
@@ -261,27 +264,27 @@ impl std::fmt::Display for Promise {
 
 fn create(path: &Path) -> Result<(), OpenError> {
     match fs::metadata(path) {
-        Ok(found) if found.is_dir() => return Ok(()),
+        Ok(metadata) if metadata.is_dir() => return Ok(()),
         Ok(_) => {
             return Err(OpenError::NotADirectory {
                 path: path.to_owned(),
             });
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(classify("open", path, path, error)),
+        Err(error) => return Err(open_error("open", path, path, error)),
     }
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .and_then(|()| durable::sync_folder(durable::parent(path)))
-        .map_err(|error| classify("create", path, path, error))
+        .and_then(|()| durable::sync_dir(durable::parent(path)))
+        .map_err(|error| open_error("create", path, path, error))
 }
 
 /// Takes the lock and leaves this process's id in it; that write also proves the disk writable.
-fn acquire(dir: &Path) -> Result<File, OpenError> {
-    let path = dir.join(LOCK);
-    let fail = |error| classify("write", dir, &path, error);
+fn acquire_lock(dir: &Path) -> Result<File, OpenError> {
+    let path = dir.join(LOCK_FILE);
+    let fail = |error| open_error("write", dir, &path, error);
     let mut lock = OpenOptions::new()
         .read(true)
         .write(true)
@@ -293,8 +296,8 @@ fn acquire(dir: &Path) -> Result<File, OpenError> {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
             let mut holder = String::new();
-            let named = lock.read_to_string(&mut holder).is_ok() && !holder.trim().is_empty();
-            let holder = match named {
+            let has_pid = lock.read_to_string(&mut holder).is_ok() && !holder.trim().is_empty();
+            let holder = match has_pid {
                 true => format!("process {}", holder.trim()),
                 false => "another process".to_owned(),
             };
@@ -311,12 +314,12 @@ fn acquire(dir: &Path) -> Result<File, OpenError> {
     Ok(lock)
 }
 
-fn mint(dir: &Path) -> Result<Identity, OpenError> {
-    let path = dir.join(IDENTITY);
+fn create_identity(dir: &Path) -> Result<Identity, OpenError> {
+    let path = dir.join(IDENTITY_FILE);
     // A new id over an old log would let this node vote twice: once as each.
-    if let Some(relic) = LATER_NAMES.iter().find(|name| dir.join(name).exists()) {
-        let fault = format!("the file is gone, although `{relic}` is there");
-        return Err(OpenError::Damaged { path, fault });
+    if let Some(leftover) = STATE_FILES.iter().find(|name| dir.join(name).exists()) {
+        let reason = format!("the file is gone, although `{leftover}` is there");
+        return Err(OpenError::Corrupt { path, reason });
     }
     // Zero reads as "nobody" in too many protocols.
     let node_id = rand::random_range(1..=u64::MAX);
@@ -324,7 +327,7 @@ fn mint(dir: &Path) -> Result<Identity, OpenError> {
         &path,
         &codec::encode(IDENTITY_FORMAT, &IdentityRecord { node_id }),
     )
-    .map_err(|error| classify("write", dir, &path, error))?;
+    .map_err(|error| open_error("write", dir, &path, error))?;
     Ok(Identity {
         node_id: NodeId(node_id),
     })
@@ -346,14 +349,14 @@ fn load<T: Decode<()>>(dir: &Path, name: &str, format: Format) -> Result<Option<
     match codec::decode(format, &bytes) {
         Ok(value) => Ok(Some(value)),
         Err(CodecError::Newer { found, known }) => Err(OpenError::Newer { path, found, known }),
-        Err(error) => Err(OpenError::Damaged {
+        Err(error) => Err(OpenError::Corrupt {
             path,
-            fault: error.to_string(),
+            reason: error.to_string(),
         }),
     }
 }
 
-fn classify(action: &'static str, dir: &Path, path: &Path, source: io::Error) -> OpenError {
+fn open_error(action: &'static str, dir: &Path, path: &Path, source: io::Error) -> OpenError {
     match source.kind() {
         io::ErrorKind::NotADirectory => OpenError::NotADirectory {
             path: dir.to_owned(),

@@ -31,19 +31,19 @@ impl Encode for Raw<'_> {
 }
 
 /// A folder in memory, where there is such a place.
-pub(crate) fn folder() -> TempDir {
-    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-    folder.expect("a folder")
+pub(crate) fn temp_dir() -> TempDir {
+    let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+    dir.expect("a folder")
 }
 
 /// Takes a piece off the front that stands behind its length of one byte; all, if there is less.
-pub(crate) fn piece<'a>(script: &mut &'a [u8]) -> &'a [u8] {
+pub(crate) fn take_chunk<'a>(script: &mut &'a [u8]) -> &'a [u8] {
     let Some((&length, rest)) = script.split_first() else {
         return &[];
     };
-    let (piece, rest) = rest.split_at(rest.len().min(length.into()));
+    let (chunk, rest) = rest.split_at(rest.len().min(length.into()));
     *script = rest;
-    piece
+    chunk
 }
 
 /// The list of the runs of the rows: applied position, runs, next id.
@@ -58,14 +58,14 @@ fn record(bytes: &[u8]) {
         return;
     };
     match shape % 4 {
-        0 => reads::<u64>(body),
-        1 => reads::<Vec<(u64, String)>>(body),
-        2 => reads::<Manifest>(body),
-        _ => reads::<Chunk>(body),
+        0 => round_trip::<u64>(body),
+        1 => round_trip::<Vec<(u64, String)>>(body),
+        2 => round_trip::<Manifest>(body),
+        _ => round_trip::<Chunk>(body),
     }
 }
 
-fn reads<T: Decode<()> + Encode>(body: &[u8]) {
+fn round_trip<T: Decode<()> + Encode>(body: &[u8]) {
     const FORMAT: Format = Format {
         magic: *b"FUZZ",
         version: 1,

@@ -31,15 +31,19 @@ mod panics;
 mod snapshot;
 mod wal;
 
-pub use backend::{Loaded, ROWS_PENDING_BYTES_MAX, Rows, RowsBatch, RowsError};
-pub use data_dir::corruption_marker::Doubt;
-pub use data_dir::{DataDir, FreshDataDir, FreshError, Identity, OpenError, Promise, SaveError};
+pub use backend::{
+    BACKEND_PENDING_BYTES_MAX, Backend, BackendBatch, BackendContents, BackendError,
+};
+pub use data_dir::corruption_marker::CorruptionMarker;
+pub use data_dir::{
+    BootstrapCommitment, DataDir, Identity, OpenError, SaveError, StagedDataDir, StagingError,
+};
 pub use file::durable::replace_file;
-pub use file::partial::UnfinishedFile;
-pub use file::space::is_full;
+pub use file::partial::PartialFile;
+pub use file::space::is_disk_full;
 pub use histogram::{Histogram, SharedHistogram};
 pub use snapshot::{
-    Archive, ArchiveError, ArchiveWriter, DamagedSnapshot, SealedSnapshot, Snapshot,
+    Archive, ArchiveError, ArchiveWriter, CorruptSnapshot, SealedSnapshot, Snapshot,
     SnapshotBlocks, SnapshotStore, SnapshotWriter, archive_bytes,
 };
 pub use wal::{

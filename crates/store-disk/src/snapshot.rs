@@ -33,11 +33,11 @@ pub use archive::{Archive, ArchiveError, ArchiveWriter, archive_bytes};
 pub use reader::{Snapshot, SnapshotBlocks};
 pub use writer::{SealedSnapshot, SnapshotWriter};
 
-const FOLDER: &str = "snapshots";
+const DIR_NAME: &str = "snapshots";
 const EXTENSION: &str = "snap";
 
 /// Snapshots that are kept; older ones are removed when a new one is finished.
-const KEPT: usize = 2;
+const RETAINED: usize = 2;
 
 const HEAD_FORMAT: Format = Format {
     magic: *b"SKsn",
@@ -68,45 +68,45 @@ pub struct SnapshotStore {
 #[derive(Debug)]
 struct Inner {
     dir: PathBuf,
-    known: Mutex<Known>,
+    catalog: Mutex<Catalog>,
     /// Sets apart the temporary files of writers that are open at the same time.
     writers: AtomicU64,
     _data_dir: DataDir,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct Catalog {
     /// Newest first.
     intact: Vec<Snapshot>,
-    damaged: Vec<DamagedSnapshot>,
+    corrupt: Vec<CorruptSnapshot>,
 }
 
 /// A snapshot file that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DamagedSnapshot {
+pub struct CorruptSnapshot {
     /// The file.
     pub path: PathBuf,
     /// What is wrong with it.
-    pub fault: String,
+    pub reason: String,
 }
 
 impl SnapshotStore {
     /// Opens the snapshots of a data directory and reads all of them: damaged ones are logged,
-    /// listed by [`SnapshotStore::damaged`] and otherwise left alone.
+    /// listed by [`SnapshotStore::corrupt`] and otherwise left alone.
     ///
     /// # Errors
     /// What the system reports; `Unsupported`, if a newer binary wrote one.
     pub fn open(data_dir: &DataDir) -> io::Result<Self> {
-        let dir = data_dir.path().join(FOLDER);
-        durable::create_folder(&dir)?;
-        let mut known = Known::default();
+        let dir = data_dir.path().join(DIR_NAME);
+        durable::create_dir(&dir)?;
+        let mut catalog = Catalog::default();
         let found = list(&dir)?;
         // What is listed counts from now on: its name may not be durable yet, if the process died
         // between giving it and the sync.
-        durable::sync_folder(&dir)?;
+        durable::sync_dir(&dir)?;
         for path in found {
             match Snapshot::open(&path) {
-                Ok(snapshot) => known.intact.push(snapshot),
+                Ok(snapshot) => catalog.intact.push(snapshot),
                 // It is no damage, and must not be cleared away as such.
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                     let text = format!(
@@ -116,17 +116,17 @@ impl SnapshotStore {
                     return Err(io::Error::new(error.kind(), text));
                 }
                 // Nor is a limit that was reached, or a right that lacks. A disk that cannot read is.
-                Err(error) if is_passing(&error) => return Err(error),
+                Err(error) if is_transient(&error) => return Err(error),
                 Err(error) => {
-                    let fault = error.to_string();
-                    tracing::error!(path = %path.display(), fault, "skipped a damaged snapshot");
-                    known.damaged.push(DamagedSnapshot { path, fault });
+                    let reason = error.to_string();
+                    tracing::error!(path = %path.display(), fault = reason, "skipped a damaged snapshot");
+                    catalog.corrupt.push(CorruptSnapshot { path, reason });
                 }
             }
         }
         let inner = Inner {
             dir,
-            known: Mutex::new(known),
+            catalog: Mutex::new(catalog),
             writers: AtomicU64::new(0),
             _data_dir: data_dir.clone(),
         };
@@ -137,18 +137,18 @@ impl SnapshotStore {
 
     /// The intact snapshot with the highest index.
     pub fn newest(&self) -> Option<Snapshot> {
-        self.known().intact.first().cloned()
+        self.catalog().intact.first().cloned()
     }
 
     /// The intact snapshot before the newest: what a node starts from if the newest is damaged, so
     /// the log after it is worth keeping.
     pub fn older(&self) -> Option<Snapshot> {
-        self.known().intact.get(1).cloned()
+        self.catalog().intact.get(1).cloned()
     }
 
     /// The files that were damaged when the store was opened.
-    pub fn damaged(&self) -> Vec<DamagedSnapshot> {
-        self.known().damaged.clone()
+    pub fn corrupt(&self) -> Vec<CorruptSnapshot> {
+        self.catalog().corrupt.clone()
     }
 
     /// Begins a snapshot of the state at log position `index`. Nothing of it counts before
@@ -172,46 +172,52 @@ impl SnapshotStore {
     }
 
     /// Takes in a finished snapshot and removes those beyond the newest two.
-    fn admit(&self, snapshot: Snapshot) -> io::Result<()> {
-        let mut known = self.known();
-        known.intact.retain(|held| held.index() != snapshot.index());
-        known.damaged.retain(|held| held.path != snapshot.path());
-        known.intact.push(snapshot);
-        known
+    fn register(&self, snapshot: Snapshot) -> io::Result<()> {
+        let mut catalog = self.catalog();
+        catalog
             .intact
-            .sort_by_key(|held| std::cmp::Reverse(held.index()));
-        while known.intact.len() > KEPT {
-            let Some(old) = known.intact.pop() else { break };
+            .retain(|existing| existing.index() != snapshot.index());
+        catalog
+            .corrupt
+            .retain(|existing| existing.path != snapshot.path());
+        catalog.intact.push(snapshot);
+        catalog
+            .intact
+            .sort_by_key(|existing| std::cmp::Reverse(existing.index()));
+        while catalog.intact.len() > RETAINED {
+            let Some(old) = catalog.intact.pop() else {
+                break;
+            };
             durable::remove_file(old.path())?;
         }
         // A damaged file is evidence until there are as many good ones as there ever are.
-        if known.intact.len() == KEPT {
-            for old in known.damaged.drain(..) {
+        if catalog.intact.len() == RETAINED {
+            for old in catalog.corrupt.drain(..) {
                 durable::remove_file(&old.path)?;
             }
         }
         Ok(())
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn catalog(&self) -> MutexGuard<'_, Catalog> {
         // Each change leaves the list whole, so a panic elsewhere does no harm.
         self.inner
-            .known
+            .catalog
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Whether the system refused for a reason that may pass, and not for the file.
-fn is_passing(error: &io::Error) -> bool {
-    let passing = [
+fn is_transient(error: &io::Error) -> bool {
+    let transient = [
         Errno::MFILE,
         Errno::NFILE,
         Errno::NOMEM,
         Errno::ACCESS,
         Errno::PERM,
     ];
-    Errno::from_io_error(error).is_some_and(|errno| passing.contains(&errno))
+    Errno::from_io_error(error).is_some_and(|errno| transient.contains(&errno))
 }
 
 /// The snapshot files in a folder, the highest index first. What a crash left half made is removed.

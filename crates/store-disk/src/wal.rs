@@ -19,13 +19,13 @@ use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
 
-use self::index::{Ledger, Location, Source};
+use self::index::{Location, LogIndex, Source};
 use self::queue::{Failure, Shared};
 use self::record::{HEADER_BYTES, Header, Kind, Record};
 use self::recovery::Recovery;
-use self::segment::{Opening, Segment};
-use self::summary::Outline;
-use self::writer::{Active, Writer};
+use self::segment::{Segment, SegmentStart};
+use self::summary::Summary;
+use self::writer::{ActiveSegment, Writer};
 use crate::data_dir::DataDir;
 use crate::file::durable;
 
@@ -50,10 +50,10 @@ pub use summary::Purged;
 /// Payload bytes that one entry, vote or id may have. More is refused.
 pub const ENTRY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-const FOLDER: &str = "wal";
+const DIR_NAME: &str = "wal";
 
 /// Tells a directory that never had a log from one that lost it.
-const BEGUN: &str = "log-begun";
+const CREATED_FILE: &str = "log-begun";
 
 /// The bounds of [`WalOptions::segment_bytes`].
 const SEGMENT_BYTES: Range<u64> = 4096..(1 << 30) + 1;
@@ -135,53 +135,54 @@ impl Wal {
         if !SEGMENT_BYTES.contains(&options.segment_bytes) {
             return Err(WalError::SegmentBytes(options.segment_bytes));
         }
-        let dir = data_dir.path().join(FOLDER);
-        durable::create_folder(&dir).map_err(failing("create", &dir))?;
+        let dir = data_dir.path().join(DIR_NAME);
+        durable::create_dir(&dir).map_err(io_error("create", &dir))?;
         // Made by a process that may have died before the names were durable.
-        durable::sync_folder(&dir).map_err(failing("sync", &dir))?;
-        let begun = data_dir.path().join(BEGUN);
+        durable::sync_dir(&dir).map_err(io_error("sync", &dir))?;
+        let created_marker = data_dir.path().join(CREATED_FILE);
         let Recovery {
-            ledger,
+            log_index,
             active,
             batch,
             torn,
         } = match recovery::recover(&dir, options.cache_bytes)? {
             Some(recovery) => recovery,
-            None if begun.exists() => {
-                return Err(WalError::damaged(
+            None if created_marker.exists() => {
+                return Err(WalError::corrupt(
                     &dir,
                     0,
                     "its segments are gone".to_owned(),
                 ));
             }
-            None => begin(&dir, &options).map_err(failing("write", &dir))?,
+            None => create_first_segment(&dir, &options).map_err(io_error("write", &dir))?,
         };
-        if !begun.exists() {
-            durable::replace_file(&begun, b"").map_err(failing("write", &begun))?;
+        if !created_marker.exists() {
+            durable::replace_file(&created_marker, b"")
+                .map_err(io_error("write", &created_marker))?;
         }
-        let outline = ledger.outline().clone();
-        let shared = Arc::new(Shared::new(ledger));
+        let summary = log_index.summary().clone();
+        let shared = Arc::new(Shared::new(log_index));
         let writer = Writer {
             shared: Arc::clone(&shared),
             dir: dir.clone(),
             options,
             active,
-            outline,
+            summary,
             batch,
             buffer: Vec::new(),
             _data_dir: data_dir.clone(),
         };
-        writer.remove_purged().map_err(failing("clean", &dir))?;
+        writer.remove_purged().map_err(io_error("clean", &dir))?;
         let handle = thread::Builder::new()
             .name("skein-wal".to_owned())
             .spawn(move || writer.run())
-            .map_err(failing("start the writer of", &dir))?;
+            .map_err(io_error("start the writer of", &dir))?;
         let thread = WriterThread {
             shared: Arc::clone(&shared),
             handle: Some(handle),
         };
         let recovered = Recovered {
-            segments: shared.lock().ledger.segments().count(),
+            segments: shared.lock().log_index.segments().count(),
             torn,
         };
         Ok((
@@ -263,7 +264,7 @@ impl Wal {
                 return Err(failure.to_error());
             }
             let mut bytes = 0;
-            for (index, source) in state.ledger.sources(range) {
+            for (index, source) in state.log_index.sources(range) {
                 bytes += source.size();
                 if bytes > bytes_max && !sources.is_empty() {
                     break;
@@ -285,14 +286,14 @@ impl Wal {
     /// What the log holds, entries aside.
     pub fn state(&self) -> WalState {
         let state = self.shared.lock();
-        let outline = state.ledger.outline();
-        let held = !outline.is_empty();
+        let summary = state.log_index.summary();
+        let has_entries = !summary.is_empty();
         WalState {
-            first: held.then_some(outline.first),
-            last: held.then(|| outline.next - 1),
-            purged: outline.purged.clone(),
-            vote: outline.vote.clone(),
-            committed: outline.committed.clone(),
+            first: has_entries.then_some(summary.first),
+            last: has_entries.then(|| summary.next - 1),
+            purged: summary.purged.clone(),
+            vote: summary.vote.clone(),
+            committed: summary.committed.clone(),
         }
     }
 
@@ -347,13 +348,13 @@ impl Drop for WriterThread {
 }
 
 /// Makes the first segment.
-fn begin(dir: &Path, options: &WalOptions) -> io::Result<Recovery> {
-    let outline = Outline::default();
-    let active = Active::begin(dir, options, &Opening::new(1, &outline, 1), 0)?;
-    let mut ledger = Ledger::new(options.cache_bytes);
-    ledger.add_segment(Arc::clone(&active.segment));
+fn create_first_segment(dir: &Path, options: &WalOptions) -> io::Result<Recovery> {
+    let summary = Summary::default();
+    let active = ActiveSegment::create(dir, options, &SegmentStart::new(1, &summary, 1), 0)?;
+    let mut log_index = LogIndex::new(options.cache_bytes);
+    log_index.add_segment(Arc::clone(&active.segment));
     Ok(Recovery {
-        ledger,
+        log_index,
         active,
         batch: 2,
         torn: None,
@@ -366,18 +367,18 @@ fn read_entry(segment: &Segment, location: Location, index: u64) -> io::Result<B
     segment.file.read_exact_at(&mut bytes, offset)?;
     let header = bytes
         .first_chunk::<HEADER_BYTES>()
-        .and_then(|header| Header::decode(header, segment.place(offset)))
+        .and_then(|header| Header::decode(header, segment.position(offset)))
         .filter(|header| header.kind == Kind::Entry && header.index == index);
     let payload = Bytes::from(bytes).split_off(HEADER_BYTES);
-    if header.is_some_and(|header| header.admits(&payload)) {
+    if header.is_some_and(|header| header.matches_payload(&payload)) {
         return Ok(payload);
     }
-    let fault = "the entry does not match its checksum".to_owned();
-    let damaged = WalError::damaged(&segment.path, offset, fault);
-    Err(io::Error::new(io::ErrorKind::InvalidData, damaged))
+    let reason = "the entry does not match its checksum".to_owned();
+    let corrupt = WalError::corrupt(&segment.path, offset, reason);
+    Err(io::Error::new(io::ErrorKind::InvalidData, corrupt))
 }
 
-fn failing(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> WalError + use<> {
+fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> WalError + use<> {
     let path = path.to_owned();
     move |source| WalError::Io {
         action,

@@ -14,10 +14,10 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc;
 
 use bytes::Bytes;
-use store_disk::{DataDir, Rows, RowsBatch, RowsError, Wal, WalOptions};
+use store_disk::{Backend, BackendBatch, BackendError, DataDir, Wal, WalOptions};
 
 const DIR: &str = "SKEIN_TEST_KILL_DIR";
-const LIVES: u64 = 6;
+const RUNS: u64 = 6;
 
 fn options() -> WalOptions {
     WalOptions {
@@ -36,7 +36,7 @@ fn number(bytes: &[u8]) -> u64 {
 
 /// Runs the writer `test` of this file, lets it report `reports` times and kills it; returns the
 /// numbers it reported.
-fn live_and_die(test: &str, dir: &Path, reports: u64) -> Vec<u64> {
+fn run_and_kill(test: &str, dir: &Path, reports: u64) -> Vec<u64> {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", test, "--nocapture", "--ignored"])
         .env(DIR, dir)
@@ -50,28 +50,28 @@ fn live_and_die(test: &str, dir: &Path, reports: u64) -> Vec<u64> {
         line.strip_prefix("report ")
             .map(|text| number(text.as_bytes()))
     };
-    let mut heard = Vec::new();
-    while heard.len() < usize::try_from(reports).unwrap() {
+    let mut reported = Vec::new();
+    while reported.len() < usize::try_from(reports).unwrap() {
         let line = lines.next().expect("the writer never ends by itself");
-        heard.extend(report(line));
+        reported.extend(report(line));
     }
     child.kill().unwrap();
     child.wait().unwrap();
     // It said so ahead of its death.
-    heard.extend(lines.filter_map(report));
-    heard
+    reported.extend(lines.filter_map(report));
+    reported
 }
 
 #[test]
 fn entries_that_a_killed_process_acknowledged_are_there() {
     let temp = tempfile::tempdir().unwrap();
-    for life in 0..LIVES {
-        let heard = live_and_die("log_writer", temp.path(), 3 + life * 37);
+    for run in 0..RUNS {
+        let reported = run_and_kill("log_writer", temp.path(), 3 + run * 37);
         let data_dir = DataDir::open(temp.path()).unwrap();
         let (wal, _) = Wal::open(&data_dir, options()).unwrap();
         let state = wal.state();
         let (first, last) = (state.first.unwrap(), state.last.unwrap());
-        assert!(last >= *heard.last().unwrap(), "{last} < {heard:?}");
+        assert!(last >= *reported.last().unwrap(), "{last} < {reported:?}");
         // The last entry of each round is truncated again.
         assert!(number(&state.vote.unwrap()) <= last + 1);
         let entries = wal.read(first..last + 1).unwrap();
@@ -130,21 +130,21 @@ fn log_writer() {
 }
 
 /// The rows after so many batches.
-fn rows_at(batches: u64) -> BTreeMap<Bytes, Bytes> {
-    let mut rows = BTreeMap::new();
+fn contents_after(batches: u64) -> BTreeMap<Bytes, Bytes> {
+    let mut kvs = BTreeMap::new();
     for at in 1..=batches {
         let batch = batch(at);
         for key in batch.deletes {
-            rows.remove(&key);
+            kvs.remove(&key);
         }
-        rows.extend(batch.puts);
+        kvs.extend(batch.puts);
     }
-    rows
+    kvs
 }
 
-fn batch(at: u64) -> RowsBatch {
+fn batch(at: u64) -> BackendBatch {
     let value = |key: u64| Bytes::from(format!("{at}-{key}").repeat(20));
-    RowsBatch {
+    BackendBatch {
         puts: (0..5)
             .map(|step| (bytes(at * 11 % 300 + step), value(step)))
             .collect(),
@@ -157,18 +157,21 @@ fn batch(at: u64) -> RowsBatch {
 fn rows_of_a_killed_process_are_those_of_their_position_or_refused() {
     let temp = tempfile::tempdir().unwrap();
     let mut opened = 0;
-    for life in 0..LIVES {
-        live_and_die("rows_writer", temp.path(), 2 + life);
+    for run in 0..RUNS {
+        run_and_kill("rows_writer", temp.path(), 2 + run);
         let data_dir = DataDir::open(temp.path()).unwrap();
-        match Rows::open(&data_dir) {
+        match Backend::open(&data_dir) {
             Ok((_, loaded)) => {
                 let batches = loaded.applied.map_or(0, |applied| number(&applied));
-                let found: BTreeMap<_, _> = loaded.rows.into_iter().collect();
-                assert!(found == rows_at(batches), "not the rows of {batches}");
+                let found: BTreeMap<_, _> = loaded.kvs.into_iter().collect();
+                assert!(
+                    found == contents_after(batches),
+                    "not the rows of {batches}"
+                );
                 opened += 1;
             }
-            Err(RowsError::Damaged { .. } | RowsError::Unfinished { .. }) => {
-                Rows::wipe(&data_dir).unwrap();
+            Err(BackendError::Corrupt { .. } | BackendError::Unfinished { .. }) => {
+                Backend::wipe(&data_dir).unwrap();
             }
             Err(error) => panic!("{error}"),
         }
@@ -182,12 +185,12 @@ fn rows_writer() {
     let Some(dir) = std::env::var_os(DIR) else {
         return;
     };
-    let (rows, loaded) = Rows::open(&DataDir::open(dir).unwrap()).unwrap();
+    let (backend, loaded) = Backend::open(&DataDir::open(dir).unwrap()).unwrap();
     let first = loaded.applied.map_or(0, |applied| number(&applied)) + 1;
     for at in first.. {
-        rows.write(batch(at));
+        backend.write(batch(at));
         if at % 50 == 0 {
-            rows.flush().unwrap();
+            backend.flush().unwrap();
             println!("report {at}");
         }
     }

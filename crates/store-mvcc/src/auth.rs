@@ -17,7 +17,7 @@ use imbl::OrdMap;
 use self::key_set::KeySet;
 use crate::KeyRange;
 
-pub use self::ops::{AuthOp, Hash};
+pub use self::ops::{AuthOp, PasswordHash};
 pub use self::permissions::Caller;
 
 /// The user without whom auth cannot be enabled, and the role that may do everything.
@@ -138,35 +138,34 @@ impl Role {
         &self.permissions
     }
 
-    fn place(&self, range: &KeyRange) -> Result<usize, usize> {
+    fn position(&self, range: &KeyRange) -> Result<usize, usize> {
         let wanted = range.to_etcd();
         self.permissions
-            .binary_search_by(|one| one.range.to_etcd().cmp(&wanted))
+            .binary_search_by(|permission| permission.range.to_etcd().cmp(&wanted))
     }
 
     fn set(&mut self, permission: Permission) {
-        match self.place(&permission.range) {
-            Ok(place) => self.permissions[place] = permission,
-            Err(place) => self.permissions.insert(place, permission),
+        match self.position(&permission.range) {
+            Ok(position) => self.permissions[position] = permission,
+            Err(position) => self.permissions.insert(position, permission),
         }
     }
 
     fn merge(&mut self) {
-        let may = |wanted: Access| {
-            let able = self
-                .permissions
-                .iter()
-                .filter(move |one| one.access == wanted || one.access == Access::ReadWrite);
+        let keys_with = |wanted: Access| {
+            let granting = self.permissions.iter().filter(move |permission| {
+                permission.access == wanted || permission.access == Access::ReadWrite
+            });
             let mut keys = KeySet::default();
-            able.for_each(|one| keys.add(&one.range));
+            granting.for_each(|permission| keys.add(&permission.range));
             keys
         };
-        (self.readable, self.writable) = (may(Access::Read), may(Access::Write));
+        (self.readable, self.writable) = (keys_with(Access::Read), keys_with(Access::Write));
     }
 
     fn bytes(&self) -> usize {
-        let keys = self.permissions.iter().map(|one| {
-            let (key, end) = one.range.to_etcd();
+        let keys = self.permissions.iter().map(|permission| {
+            let (key, end) = permission.range.to_etcd();
             // In the list, and again in what it comes to.
             2 * (key.len() + end.len() + size_of::<Permission>())
         });
@@ -258,7 +257,7 @@ impl Auth {
 
     /// Gives the user `root` this password and the role `root`, adding the user if needed, and
     /// invalidates all tokens. For offline recovery: no command in the log does this.
-    pub fn reset_root_password(&mut self, hash: Hash, key: TokenKey) {
+    pub fn reset_root_password(&mut self, hash: PasswordHash, key: TokenKey) {
         // Tokens from after this state was saved have higher revisions; only a new key ends those.
         self.token_key = self.token_key.map(|_| key);
         let mut root = self.user(ROOT).cloned().unwrap_or_default();

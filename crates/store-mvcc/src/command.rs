@@ -248,15 +248,15 @@ impl Proposal {
     pub fn new(command: Command) -> Self {
         Self {
             command,
-            caller: Caller::Nobody,
+            caller: Caller::Anonymous,
             config_guard: None,
         }
     }
 
     /// A proposal without a guard, by the mesh itself: no right is asked for.
-    pub fn own(command: Command) -> Self {
+    pub fn internal(command: Command) -> Self {
         Self {
-            caller: Caller::Own,
+            caller: Caller::Internal,
             ..Self::new(command)
         }
     }

@@ -15,7 +15,7 @@ pub enum CommandError {
     EmptyKey,
     /// `ignore_value` or `ignore_lease` on a key that does not exist.
     #[error("key not found: `ignore_value` and `ignore_lease` need a key that exists")]
-    KeyMissing,
+    KeyNotFound,
     /// `ignore_value` together with a value.
     #[error("value is provided: leave it out, or unset `ignore_value`")]
     ValueProvided,
@@ -63,7 +63,7 @@ pub enum CommandError {
     },
     /// The cluster version cannot go there from where it is.
     #[error("the mesh is at version {now} by now: look again")]
-    VersionMoved {
+    VersionConflict {
         /// The version that the mesh agreed on.
         now: Version,
     },
@@ -79,13 +79,13 @@ pub struct Compacted {
 
 /// The rows are not those of one image: the snapshot or the row files are damaged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RowsError {
+pub enum RebuildError {
     /// A row breaks the order, or claims a revision that cannot be.
     #[error(
         "row {sub} of revision {revision} is out of place: these rows are damaged; \
          rebuild from a snapshot or from another member"
     )]
-    OutOfPlace {
+    OutOfOrder {
         /// The row's revision.
         revision: i64,
         /// Its place within it.

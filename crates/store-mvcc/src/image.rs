@@ -23,7 +23,8 @@ use model::{ConfigRevision, Version};
 
 use crate::lease::Leases;
 use crate::{
-    Auth, Changes, CommandError, Compacted, KeyRange, KeyValue, RangeEnd, RangeOp, RangeResult, Row,
+    Auth, Changes, CommandError, Compacted, KeyRange, KeyValue, RangeEnd, RangeOp, RangeResult,
+    SharedKeyValue,
 };
 
 /// The revision of an empty store, as etcd counts: the first write makes revision 2.
@@ -34,7 +35,7 @@ const NEVER_COMPACTED: i64 = -1;
 
 /// Every so many versions of a key, one is a milestone. A read in the past takes fewer steps than this on either side
 /// of one.
-pub(crate) const MILESTONE_VERSIONS: i64 = 64;
+pub(crate) const MILESTONE_INTERVAL: i64 = 64;
 
 /// One state of the store. Cloning is cheap (constant time) and readers never block writers.
 #[derive(Debug, Clone)]
@@ -44,12 +45,12 @@ pub struct Image {
     /// The part of them that the current rows take.
     pub(crate) live_bytes: u64,
     /// The rows that exist now.
-    pub(crate) live: OrdMap<Bytes, Row>,
+    pub(crate) live: OrdMap<Bytes, SharedKeyValue>,
     /// The tombstones after the compact revision.
-    pub(crate) graves: OrdMap<KeyAt, Row>,
-    /// One of [`MILESTONE_VERSIONS`] versions of each key, of those after the compact revision. Not counted as memory:
+    pub(crate) tombstones: OrdMap<KeyAt, SharedKeyValue>,
+    /// One of [`MILESTONE_INTERVAL`] versions of each key, of those after the compact revision. Not counted as memory:
     /// it is about a byte for each version.
-    pub(crate) milestones: OrdMap<KeyAt, Row>,
+    pub(crate) milestones: OrdMap<KeyAt, SharedKeyValue>,
     /// One entry for each revision from [`ImageMeta::history_start`] to the newest.
     pub(crate) history: Vector<Arc<Changes>>,
     pub(crate) leases: Leases,
@@ -88,10 +89,10 @@ pub(crate) struct KeyAt {
 }
 
 impl KeyAt {
-    pub(crate) fn of(row: &KeyValue) -> Self {
+    pub(crate) fn of(kv: &KeyValue) -> Self {
         Self {
-            key: row.key.clone(),
-            revision: row.mod_revision,
+            key: kv.key.clone(),
+            revision: kv.mod_revision,
         }
     }
 }
@@ -118,7 +119,7 @@ impl Default for Image {
             resident_bytes: 0,
             live_bytes: 0,
             live: OrdMap::new(),
-            graves: OrdMap::new(),
+            tombstones: OrdMap::new(),
             milestones: OrdMap::new(),
             history: Vector::new(),
             leases: Leases::default(),
@@ -187,14 +188,14 @@ impl Image {
     }
 
     /// The row of `key`, now.
-    pub fn get(&self, key: &[u8]) -> Option<&Row> {
+    pub fn get(&self, key: &[u8]) -> Option<&SharedKeyValue> {
         self.live.get(key)
     }
 
     /// The rows of `range`, now, by key.
-    pub fn live(&self, range: &KeyRange) -> impl Iterator<Item = &Row> {
+    pub fn live(&self, range: &KeyRange) -> impl Iterator<Item = &SharedKeyValue> {
         // One key is by far the most frequent range, and a look-up is half the price of a scan.
-        let (one, many) = match range.end() {
+        let (single, scan) = match range.end() {
             RangeEnd::Only => (self.live.get(range.start()), None),
             _ => (
                 None,
@@ -203,8 +204,9 @@ impl Image {
                     .map(|bounds| self.live.range::<_, [u8]>(bounds)),
             ),
         };
-        one.into_iter()
-            .chain(many.into_iter().flatten().map(|(_, row)| row))
+        single
+            .into_iter()
+            .chain(scan.into_iter().flatten().map(|(_, kv)| kv))
     }
 
     /// Reads a range, now or in the past.
@@ -214,12 +216,15 @@ impl Image {
     /// # Errors
     /// The revision is compacted or in the future, or the key is empty.
     pub fn range(&self, op: &RangeOp) -> Result<RangeResult, CommandError> {
-        op.check()?;
+        op.validate()?;
         if op.revision <= 0 || op.revision == self.meta.revision {
             return Ok(query::run(op, self.live(&op.range)));
         }
         self.check_revision(op.revision)?;
-        Ok(query::run(op, self.past(op.revision, &[]).rows(&op.range)))
+        Ok(query::run(
+            op,
+            self.view_at(op.revision, &[]).kvs(&op.range),
+        ))
     }
 
     /// The changes of `from_revision` and of every later revision, oldest first. None if

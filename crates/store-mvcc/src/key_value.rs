@@ -8,15 +8,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::image::MILESTONE_VERSIONS;
+use crate::image::MILESTONE_INTERVAL;
 
 /// A shared row: history, the current keys and readers hold the same one.
-pub type Row = Arc<KeyValue>;
+pub type SharedKeyValue = Arc<KeyValue>;
 
 /// What a row costs besides its key and value: itself, its reference counts, its slot among the
 /// current keys or the graves (a handle of the key, a pointer, and the tree's slack), and the
 /// headers of its two buffers.
-const ROW_OVERHEAD: u64 = (size_of::<KeyValue>() + 2 * size_of::<usize>() + 64 + 64) as u64;
+const KV_OVERHEAD: u64 = (size_of::<KeyValue>() + 2 * size_of::<usize>() + 64 + 64) as u64;
 
 /// One version of one key. A tombstone (the version that a delete leaves) has `version` 0, no
 /// value, no lease and `create_revision` 0.
@@ -40,7 +40,7 @@ pub struct KeyValue {
 
 /// A row's identity: no two rows of a store ever share it. Orders rows as they were written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RowId {
+pub struct KeyValueId {
     /// The revision that wrote the row.
     pub revision: i64,
     /// Its place among the changes of that revision, from 0.
@@ -55,12 +55,12 @@ impl KeyValue {
 
     /// Whether a read in the past may begin at this version. No tombstone is one.
     pub(crate) fn is_milestone(&self) -> bool {
-        self.version > 0 && self.version % MILESTONE_VERSIONS == 0
+        self.version > 0 && self.version % MILESTONE_INTERVAL == 0
     }
 
     /// The row's identity.
-    pub fn id(&self) -> RowId {
-        RowId {
+    pub fn id(&self) -> KeyValueId {
+        KeyValueId {
             revision: self.mod_revision,
             sub: self.sub,
         }
@@ -74,6 +74,6 @@ impl KeyValue {
 
     /// The same for a row of this key and value.
     pub(crate) fn bytes_of(key: &[u8], value: &[u8]) -> u64 {
-        ROW_OVERHEAD + key.len() as u64 + value.len() as u64
+        KV_OVERHEAD + key.len() as u64 + value.len() as u64
     }
 }

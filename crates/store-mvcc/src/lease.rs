@@ -35,13 +35,13 @@ pub struct LeaseDelta {
     /// The leases that the older image has not, or has with another end.
     pub renewed: Vec<Lease>,
     /// The ids that only the older image has.
-    pub ended: Vec<i64>,
+    pub removed: Vec<i64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Leases {
     by_id: OrdMap<i64, Lease>,
-    by_end: OrdSet<Lease>,
+    by_expiry: OrdSet<Lease>,
     /// Lease and key of every current row that has a lease.
     attached: OrdSet<(i64, Bytes)>,
 }
@@ -56,20 +56,20 @@ impl Leases {
     }
 
     /// All of them, the next to end first.
-    pub(crate) fn by_end(&self) -> impl Iterator<Item = &Lease> {
-        self.by_end.iter()
+    pub(crate) fn by_expiry(&self) -> impl Iterator<Item = &Lease> {
+        self.by_expiry.iter()
     }
 
-    pub(crate) fn first_to_end(&self) -> Option<&Lease> {
-        self.by_end.get_min()
+    pub(crate) fn first_to_expire(&self) -> Option<&Lease> {
+        self.by_expiry.get_min()
     }
 
     /// Sets a lease, in place of one of the same id.
     pub(crate) fn set(&mut self, lease: Lease) {
         if let Some(old) = self.by_id.insert(lease.id, lease) {
-            self.by_end.remove(&old);
+            self.by_expiry.remove(&old);
         }
-        self.by_end.insert(lease);
+        self.by_expiry.insert(lease);
     }
 
     /// Moves the end of the lease `id` on, unless it is as late already. Returns its time to live.
@@ -77,8 +77,8 @@ impl Leases {
         let lease = self.by_id.get_mut(&id)?;
         let renewed = lease.renewed_at(now_ms);
         if renewed > *lease {
-            self.by_end.remove(lease);
-            self.by_end.insert(renewed);
+            self.by_expiry.remove(lease);
+            self.by_expiry.insert(renewed);
             *lease = renewed;
         }
         Some(renewed.ttl)
@@ -87,7 +87,7 @@ impl Leases {
     /// Forgets a lease. Its keys must be detached before or after.
     pub(crate) fn remove(&mut self, id: i64) {
         if let Some(lease) = self.by_id.remove(&id) {
-            self.by_end.remove(&lease);
+            self.by_expiry.remove(&lease);
         }
     }
 
@@ -126,11 +126,11 @@ impl Leases {
     /// What changed since `older`. The cost follows the changes: what both share is skipped.
     pub(crate) fn delta_since(&self, older: &Self) -> LeaseDelta {
         let mut delta = LeaseDelta::default();
-        for change in older.by_end.diff(&self.by_end) {
+        for change in older.by_expiry.diff(&self.by_expiry) {
             match change {
                 DiffItem::Add(lease) => delta.renewed.push(*lease),
                 DiffItem::Remove(lease) if self.get(lease.id).is_none() => {
-                    delta.ended.push(lease.id);
+                    delta.removed.push(lease.id);
                 }
                 DiffItem::Remove(_) => {}
             }

@@ -16,8 +16,10 @@ mod key_value;
 mod lease;
 mod machine;
 
-pub use auth::{Access, Auth, AuthError, AuthOp, Caller, Hash, Permission, Role, TokenKey, User};
-pub use changes::{ChangedRow, Changes};
+pub use auth::{
+    Access, Auth, AuthError, AuthOp, Caller, PasswordHash, Permission, Role, TokenKey, User,
+};
+pub use changes::{Changes, KeyEvent};
 pub use command::response::{
     DeleteResult, GrantResult, KeepAliveResult, Outcome, PutResult, RangeResult, Response,
     TickResult, TxnResult,
@@ -27,13 +29,13 @@ pub use command::{
     Command, Compare, CompareResult, CompareTarget, DeleteOp, GrantOp, KeepAliveOp, Op, Proposal,
     PutOp, RangeOp, SetVersionOp, SortOrder, SortTarget, TickOp, TxnOp, touches_config,
 };
-pub use error::{CommandError, Compacted, RowsError};
+pub use error::{CommandError, Compacted, RebuildError};
 pub use image::builder::ImageBuilder;
-pub use image::cost::LONG_ROWS;
+pub use image::cost::SCAN_BUDGET;
 pub use image::delta::Delta;
 pub use image::{AgreedVersion, Image, ImageMeta};
 pub use key_range::{KeyRange, RangeEnd};
-pub use key_value::{KeyValue, Row, RowId};
+pub use key_value::{KeyValue, KeyValueId, SharedKeyValue};
 pub use lease::{Lease, LeaseDelta};
 pub use machine::Machine;
 pub use machine::leases::{LEASE_STEP_MAX_MS, LEASE_TTL_MAX, TICK_LEASES_MAX};

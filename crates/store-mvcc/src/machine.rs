@@ -37,9 +37,9 @@ impl Machine {
     }
 
     /// How many of `left` rows may still be looked at when `command` is applied; `None`: it looks at more of them.
-    /// Others should wait for no more than [`LONG_ROWS`](crate::LONG_ROWS).
-    pub fn left_after(&self, left: usize, command: &Command) -> Option<usize> {
-        self.image.after_command(left, command)
+    /// Others should wait for no more than [`SCAN_BUDGET`](crate::SCAN_BUDGET).
+    pub fn budget_after(&self, budget: usize, command: &Command) -> Option<usize> {
+        self.image.charge_command(budget, command)
     }
 
     /// Applies one proposal. Deterministic: the same proposals in the same order give the same
@@ -65,11 +65,11 @@ impl Machine {
 
     fn check_guard(&self, proposal: &Proposal) -> Result<(), CommandError> {
         let now = self.image.config_revision();
-        let holds = match proposal.config_guard {
+        let matches = match proposal.config_guard {
             Some(guard) => guard == now,
             None => !touches_config(&proposal.command),
         };
-        if holds {
+        if matches {
             Ok(())
         } else {
             Err(CommandError::ConfigGuardMismatch { now })
@@ -90,7 +90,7 @@ impl Image {
     fn execute(&mut self, command: &Command) -> Result<Response, CommandError> {
         match command {
             Command::Put(op) => {
-                op.check()?;
+                op.validate()?;
                 self.check_lease(op)?;
                 self.check_exists(op)?;
                 let mut edit = Edit::begin(self);
@@ -99,7 +99,7 @@ impl Image {
                 Ok(Response::Put(result))
             }
             Command::Delete(op) => {
-                op.check()?;
+                op.validate()?;
                 let mut edit = Edit::begin(self);
                 let result = edit.delete(op);
                 edit.commit();
@@ -128,7 +128,7 @@ impl Image {
     fn execute_txn(&mut self, txn: &TxnOp) -> Result<TxnResult, CommandError> {
         // How many operations a transaction may have is a setting of each node, so it must not
         // decide here, where all nodes have to agree.
-        txn.check(usize::MAX)?;
+        txn.validate(usize::MAX)?;
         let mut path = Vec::new();
         self.plan(txn, &mut path)?;
         let mut edit = Edit::begin(self);
@@ -141,7 +141,7 @@ impl Image {
     /// against the state before the first of them. `path` gets one entry for each transaction on
     /// the way, in the order in which they are done.
     fn plan(&self, txn: &TxnOp, path: &mut Vec<bool>) -> Result<(), CommandError> {
-        let succeeded = txn.compares.iter().all(|compare| self.holds(compare));
+        let succeeded = txn.compares.iter().all(|compare| self.evaluate(compare));
         path.push(succeeded);
         for op in if succeeded {
             &txn.success
@@ -163,7 +163,7 @@ impl Image {
 
     fn check_exists(&self, op: &PutOp) -> Result<(), CommandError> {
         if (op.ignore_value || op.ignore_lease) && self.get(&op.key).is_none() {
-            return Err(CommandError::KeyMissing);
+            return Err(CommandError::KeyNotFound);
         }
         Ok(())
     }
@@ -182,25 +182,25 @@ impl Image {
         Ok(())
     }
 
-    fn holds(&self, compare: &Compare) -> bool {
-        let mut rows = self.live(&compare.range).peekable();
-        if rows.peek().is_none() {
+    fn evaluate(&self, compare: &Compare) -> bool {
+        let mut kvs = self.live(&compare.range).peekable();
+        if kvs.peek().is_none() {
             // An absent value is not an empty one, so nothing can be said about it.
             let value = matches!(compare.target, CompareTarget::Value(_));
-            return !value && compare.holds_for(&KeyValue::default());
+            return !value && compare.matches(&KeyValue::default());
         }
-        rows.all(|row| compare.holds_for(row))
+        kvs.all(|kv| compare.matches(kv))
     }
 }
 
 impl Compare {
-    fn holds_for(&self, row: &KeyValue) -> bool {
+    fn matches(&self, kv: &KeyValue) -> bool {
         let order = match &self.target {
-            CompareTarget::Version(version) => row.version.cmp(version),
-            CompareTarget::Create(revision) => row.create_revision.cmp(revision),
-            CompareTarget::Mod(revision) => row.mod_revision.cmp(revision),
-            CompareTarget::Value(value) => row.value.cmp(value),
-            CompareTarget::Lease(lease) => row.lease.cmp(lease),
+            CompareTarget::Version(version) => kv.version.cmp(version),
+            CompareTarget::Create(revision) => kv.create_revision.cmp(revision),
+            CompareTarget::Mod(revision) => kv.mod_revision.cmp(revision),
+            CompareTarget::Value(value) => kv.value.cmp(value),
+            CompareTarget::Lease(lease) => kv.lease.cmp(lease),
         };
         match self.result {
             CompareResult::Equal => order.is_eq(),

@@ -60,7 +60,7 @@ fn pass(machine: &mut Machine, time: Duration) -> usize {
     let millis = u64::try_from(time.as_millis()).expect("tests are short");
     let steps = millis.div_ceil(LEASE_STEP_MAX_MS);
     let step = |n: u64| (millis - n * LEASE_STEP_MAX_MS).min(LEASE_STEP_MAX_MS);
-    (0..steps).map(|n| tick(machine, step(n)).ended).sum()
+    (0..steps).map(|n| tick(machine, step(n)).expired).sum()
 }
 
 fn keys(image: &Image, lease: i64) -> Vec<&Bytes> {
@@ -85,13 +85,13 @@ fn a_lease_ends_on_time_and_takes_its_keys_in_one_revision() {
     );
     let changes = image.changes(6).expect("it is the newest");
     let gone: Vec<_> = changes
-        .rows
+        .events
         .iter()
-        .map(|change| &change.row.key[..])
+        .map(|change| &change.kv.key[..])
         .collect();
     assert_eq!(gone, [b"a", b"c", b"d"], "in the order of the keys");
-    for change in &changes.rows {
-        assert!(change.row.is_tombstone());
+    for change in &changes.events {
+        assert!(change.kv.is_tombstone());
         assert_eq!(change.prev.as_ref().map(|prev| prev.lease), Some(1));
     }
     assert_eq!(keep_alive(&mut machine, &[1]), [0]);
@@ -116,9 +116,9 @@ fn leases_end_in_the_order_of_their_ends_then_of_their_ids() {
         put(&mut machine, leased(key, id));
     }
     tick(&mut machine, 1_000);
-    assert_eq!(tick(&mut machine, 1_000).ended, 1);
+    assert_eq!(tick(&mut machine, 1_000).expired, 1);
     let image = machine.image();
-    let gone = (5..=7).map(|at| &image.changes(at).expect("three ended").rows[0].row.key);
+    let gone = (5..=7).map(|at| &image.changes(at).expect("three ended").events[0].kv.key);
     assert!(gone.eq(["minus", "three", "nine"]));
 }
 
@@ -154,7 +154,7 @@ fn a_keep_alive_gives_the_whole_time_again_and_never_less() {
 fn no_step_is_longer_than_the_longest() {
     let mut machine = Machine::new();
     grant(&mut machine, 1, 2);
-    assert_eq!(tick(&mut machine, 3_600_000).ended, 0, "a paused leader");
+    assert_eq!(tick(&mut machine, 3_600_000).expired, 0, "a paused leader");
     assert_eq!(machine.image().meta().lease_clock_ms, LEASE_STEP_MAX_MS);
     let op = GrantOp {
         id: 2,
@@ -176,9 +176,9 @@ fn one_tick_ends_so_many_and_leaves_the_rest() {
         grant(&mut machine, id, 1);
     }
     let result = tick(&mut machine, 1_000);
-    assert_eq!((result.ended, result.more), (TICK_LEASES_MAX, true));
+    assert_eq!((result.expired, result.more), (TICK_LEASES_MAX, true));
     let result = tick(&mut machine, 0);
-    assert_eq!((result.ended, result.more), (1, false));
+    assert_eq!((result.expired, result.more), (1, false));
 }
 
 #[test]
@@ -195,8 +195,8 @@ fn leases_of_many_keys_do_not_end_all_at_once() {
         }
     }
     let result = tick(&mut machine, 1_000);
-    assert_eq!((result.ended, result.more), (2, true));
-    assert_eq!(tick(&mut machine, 0).ended, 1);
+    assert_eq!((result.expired, result.more), (2, true));
+    assert_eq!(tick(&mut machine, 0).expired, 1);
     assert!(machine.image().is_empty());
 }
 
@@ -230,7 +230,7 @@ fn a_key_hangs_on_the_lease_it_was_last_put_with() {
     let left: Vec<_> = machine
         .image()
         .live(&KeyRange::all())
-        .map(|row| row.key.clone())
+        .map(|kv| kv.key.clone())
         .collect();
     assert_eq!(left, ["deleted", "freed", "moves"]);
     assert!(image.get(b"kept").is_some(), "a reader's image changed");
@@ -257,7 +257,7 @@ fn what_cannot_be_granted_or_used_is_refused_and_changes_nothing() {
     }
     assert_eq!(machine.image(), before);
     assert_eq!(
-        grant_of(2, LEASE_TTL_MAX + 1).check(1),
+        grant_of(2, LEASE_TTL_MAX + 1).validate(1),
         Err(CommandError::LeaseTtlTooLarge)
     );
 }

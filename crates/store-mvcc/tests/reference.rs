@@ -15,8 +15,8 @@ use proptest::prelude::*;
 use reference::commands;
 use reference::model::Model;
 use store_mvcc::{
-    Command, Image, ImageBuilder, KeyRange, Lease, Machine, Proposal, RangeOp, Row, RowId,
-    RowsError,
+    Command, Image, ImageBuilder, KeyRange, KeyValueId, Lease, Machine, Proposal, RangeOp,
+    RebuildError, SharedKeyValue,
 };
 
 /// Applies `proposals` to both and compares every answer and every readable state.
@@ -57,8 +57,12 @@ fn agree(proposals: &[Proposal]) -> Result<Machine, TestCaseError> {
     Ok(machine)
 }
 
-fn rebuilt(image: &Image) -> Result<Image, RowsError> {
-    Image::from_rows(image.meta(), image.rows().cloned(), image.leases().copied())
+fn rebuilt(image: &Image) -> Result<Image, RebuildError> {
+    Image::from_key_values(
+        image.meta(),
+        image.key_values().cloned(),
+        image.leases().copied(),
+    )
 }
 
 /// The leases, the next to end first, and the keys of each.
@@ -67,8 +71,10 @@ fn leases(image: &Image) -> Vec<(Lease, Vec<Bytes>)> {
     image.leases().map(|lease| (*lease, keys(lease))).collect()
 }
 
-fn by_id<'a>(rows: impl Iterator<Item = &'a Row>) -> BTreeMap<RowId, Row> {
-    rows.map(|row| (row.id(), row.clone())).collect()
+fn by_id<'a>(
+    kvs: impl Iterator<Item = &'a SharedKeyValue>,
+) -> BTreeMap<KeyValueId, SharedKeyValue> {
+    kvs.map(|kv| (kv.id(), kv.clone())).collect()
 }
 
 proptest! {
@@ -101,10 +107,10 @@ proptest! {
         let image = machine.image();
         let again = rebuilt(&image).expect("the rows are an image's own");
         prop_assert_eq!(&again, &image);
-        prop_assert!(again.rows().eq(image.rows()), "the order of the stream is the same");
+        prop_assert!(again.key_values().eq(image.key_values()), "the order of the stream is the same");
         // The base may come in any order, as from a table sorted by the time of writing.
-        let (rows, leases) = (by_id(image.rows()).into_values(), image.leases().copied());
-        let sorted = Image::from_rows(image.meta(), rows, leases);
+        let (kvs, leases) = (by_id(image.key_values()).into_values(), image.leases().copied());
+        let sorted = Image::from_key_values(image.meta(), kvs, leases);
         prop_assert_eq!(sorted, Ok(image));
 
         let mut other = Machine::from_image(again);
@@ -121,12 +127,12 @@ proptest! {
         for proposal in &proposals {
             let outcome = left.apply(proposal);
             // One machine publishes after each command, as with one client; the other never does.
-            kept.push((left.image(), left.image().rows().cloned().collect::<Vec<_>>()));
+            kept.push((left.image(), left.image().key_values().cloned().collect::<Vec<_>>()));
             prop_assert_eq!(outcome, right.apply(proposal));
         }
         prop_assert_eq!(left.image(), right.image());
-        for (image, rows) in kept {
-            prop_assert!(image.rows().eq(&rows), "a reader's image changed");
+        for (image, kvs) in kept {
+            prop_assert!(image.key_values().eq(&kvs), "a reader's image changed");
         }
     }
 
@@ -142,19 +148,19 @@ proptest! {
         }
         let later = machine.image();
         let delta = later.delta_since(&older);
-        let mut rows = by_id(older.rows());
+        let mut kvs = by_id(older.key_values());
         for id in &delta.removed {
-            prop_assert!(rows.remove(id).is_some(), "removes a row that was there: {:?}", id);
+            prop_assert!(kvs.remove(id).is_some(), "removes a row that was there: {:?}", id);
         }
-        for row in &delta.added {
-            prop_assert!(rows.insert(row.id(), row.clone()).is_none(), "adds a new row");
+        for kv in &delta.added {
+            prop_assert!(kvs.insert(kv.id(), kv.clone()).is_none(), "adds a new row");
         }
-        prop_assert_eq!(rows, by_id(later.rows()));
+        prop_assert_eq!(kvs, by_id(later.key_values()));
         prop_assert_eq!(delta.meta, later.meta());
 
         let mut leases: BTreeMap<i64, Lease> = older.leases().map(|it| (it.id, *it)).collect();
         let delta = later.leases_since(&older);
-        for id in delta.ended {
+        for id in delta.removed {
             prop_assert!(leases.remove(&id).is_some(), "ends a lease that was there: {}", id);
         }
         for lease in delta.renewed {
@@ -170,12 +176,12 @@ proptest! {
         let image = agree(&proposals)?.image();
         for gone in image.leases().map(|lease| lease.id) {
             let kept = image.leases().copied().filter(|lease| lease.id != gone);
-            let rebuilt = Image::from_rows(image.meta(), image.rows().cloned(), kept);
+            let rebuilt = Image::from_key_values(image.meta(), image.key_values().cloned(), kept);
             let needed = image.lease_keys(gone).next().is_some();
-            prop_assert_eq!(rebuilt.err(), needed.then_some(RowsError::Lease { id: gone }));
+            prop_assert_eq!(rebuilt.err(), needed.then_some(RebuildError::Lease { id: gone }));
         }
         let twice = image.leases().chain(image.leases().take(1)).copied();
-        let rebuilt = Image::from_rows(image.meta(), image.rows().cloned(), twice);
+        let rebuilt = Image::from_key_values(image.meta(), image.key_values().cloned(), twice);
         prop_assert_eq!(rebuilt.is_err(), image.lease_count() > 0);
     }
 
@@ -205,20 +211,20 @@ proptest! {
     fn rows_with_a_hole_are_refused(proposals in commands::history(30), hole in any::<prop::sample::Index>()) {
         let image = agree(&proposals)?.image();
         let start = image.compact_revision().max(2);
-        let mut rows: Vec<Row> = image.rows().cloned().collect();
-        let history = rows.iter().filter(|row| row.mod_revision >= start).count();
+        let mut kvs: Vec<SharedKeyValue> = image.key_values().cloned().collect();
+        let history = kvs.iter().filter(|kv| kv.mod_revision >= start).count();
         prop_assume!(history > 0);
-        let base = rows.len() - history;
-        let gone = rows.remove(base + hole.index(history));
-        let alone = image.changes(gone.mod_revision).is_some_and(|it| it.rows.len() == 1);
+        let base = kvs.len() - history;
+        let gone = kvs.remove(base + hole.index(history));
+        let alone = image.changes(gone.mod_revision).is_some_and(|it| it.events.len() == 1);
         let last_of_several = image
             .changes(gone.mod_revision)
-            .is_some_and(|it| it.rows.len() > 1 && gone.sub as usize == it.rows.len() - 1);
+            .is_some_and(|it| it.events.len() > 1 && gone.sub as usize == it.events.len() - 1);
         let mut builder = ImageBuilder::new(image.meta());
         for lease in image.leases() {
             builder.push_lease(*lease).expect("the leases are the image's own");
         }
-        let refused = rows.into_iter().try_for_each(|row| builder.push(row)).is_err()
+        let refused = kvs.into_iter().try_for_each(|kv| builder.push(kv)).is_err()
             || builder.finish().is_err();
         // A revision's last row of several is missed by nobody but a checksum.
         prop_assert!(refused || last_of_several, "alone: {}", alone);

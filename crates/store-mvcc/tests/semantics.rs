@@ -5,7 +5,7 @@ use model::ConfigRevision;
 use store_mvcc::{
     Command, CommandError, Compacted, Compare, CompareResult, CompareTarget, DeleteOp,
     DeleteResult, Image, KeyRange, Machine, Op, Outcome, Proposal, PutOp, PutResult, RangeOp,
-    Response, Row, SortOrder, SortTarget, TxnOp, TxnResult, touches_config,
+    Response, SharedKeyValue, SortOrder, SortTarget, TxnOp, TxnResult, touches_config,
 };
 
 fn apply(machine: &mut Machine, command: Command) -> Outcome {
@@ -34,15 +34,15 @@ fn at(revision: i64) -> RangeOp {
     RangeOp { revision, ..all() }
 }
 
-fn shown(rows: &[Row]) -> Vec<String> {
+fn shown(kvs: &[SharedKeyValue]) -> Vec<String> {
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-    rows.iter()
-        .map(|row| format!("{}={}", text(&row.key), text(&row.value)))
+    kvs.iter()
+        .map(|kv| format!("{}={}", text(&kv.key), text(&kv.value)))
         .collect()
 }
 
 fn seen(image: &Image, op: &RangeOp) -> Vec<String> {
-    shown(&image.range(op).expect("the revision is readable").rows)
+    shown(&image.range(op).expect("the revision is readable").kvs)
 }
 
 fn compare(key: &'static str, result: CompareResult, target: CompareTarget) -> Compare {
@@ -83,19 +83,13 @@ fn versions_count_up_and_begin_anew_after_a_delete() {
     let mut machine = Machine::new();
     put(&mut machine, "a", "1");
     put(&mut machine, "a", "2");
-    let row = machine.image().get(b"a").cloned().expect("it was put");
-    assert_eq!(
-        (row.create_revision, row.mod_revision, row.version),
-        (2, 3, 2)
-    );
+    let kv = machine.image().get(b"a").cloned().expect("it was put");
+    assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (2, 3, 2));
     delete(&mut machine, "a");
     assert_eq!(machine.image().get(b"a"), None);
     put(&mut machine, "a", "3");
-    let row = machine.image().get(b"a").cloned().expect("it was put");
-    assert_eq!(
-        (row.create_revision, row.mod_revision, row.version),
-        (5, 5, 1)
-    );
+    let kv = machine.image().get(b"a").cloned().expect("it was put");
+    assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (5, 5, 1));
 }
 
 #[test]
@@ -132,12 +126,12 @@ fn ignore_value_keeps_the_value_and_needs_the_key() {
     let refused = apply(&mut machine, Command::Put(keep.clone()));
     assert_eq!(
         (refused.revision, refused.result),
-        (1, Err(CommandError::KeyMissing))
+        (1, Err(CommandError::KeyNotFound))
     );
     put(&mut machine, "a", "1");
     assert_eq!(apply(&mut machine, Command::Put(keep)).revision, 3);
-    let row = machine.image().get(b"a").cloned().expect("it was put");
-    assert_eq!((&row.value[..], row.version), (&b"1"[..], 2));
+    let kv = machine.image().get(b"a").cloned().expect("it was put");
+    assert_eq!((&kv.value[..], kv.version), (&b"1"[..], 2));
 }
 
 #[test]
@@ -202,7 +196,7 @@ fn four_keys() -> impl Fn(RangeOp) -> (String, bool, usize) {
     let image = machine.image();
     move |op| {
         let result = image.range(&op).expect("now is readable");
-        (shown(&result.rows).join(" "), result.more, result.count)
+        (shown(&result.kvs).join(" "), result.more, result.count)
     }
 }
 
@@ -385,16 +379,16 @@ fn a_watch_from_the_past_sees_each_revision_once_and_in_order() {
     assert_eq!(revisions(&image, 4), Ok(vec![]), "it has not happened yet");
     let changes = image.changes(3).expect("it is kept");
     let keys: Vec<_> = changes
-        .rows
+        .events
         .iter()
-        .map(|change| &change.row.key[..])
+        .map(|change| &change.kv.key[..])
         .collect();
     assert_eq!(keys, [b"b", b"a", b"c"], "in the order of the operations");
     assert_eq!(
-        changes.rows[1].prev.as_ref().map(|row| &row.value[..]),
+        changes.events[1].prev.as_ref().map(|kv| &kv.value[..]),
         Some(&b"1"[..])
     );
-    assert!(changes.rows[1].row.is_tombstone());
+    assert!(changes.events[1].kv.is_tombstone());
 
     compact(&mut machine, 3).expect("3 is not compacted yet");
     let image = machine.image();
@@ -409,9 +403,9 @@ fn a_watch_from_the_past_sees_each_revision_once_and_in_order() {
         Ok(vec![3]),
         "the tombstone is still told"
     );
-    let first = &image.changes(3).expect("it is kept").rows[1];
+    let first = &image.changes(3).expect("it is kept").events[1];
     assert!(
-        first.row.is_tombstone() && first.prev.is_none(),
+        first.kv.is_tombstone() && first.prev.is_none(),
         "what it deleted is gone"
     );
 }
@@ -460,7 +454,7 @@ fn a_transaction_is_one_revision_and_sees_its_own_writes() {
     let found: Vec<String> = responses
         .iter()
         .filter_map(|response| match response {
-            Response::Range(range) => Some(shown(&range.rows).join(" ")),
+            Response::Range(range) => Some(shown(&range.kvs).join(" ")),
             _ => None,
         })
         .collect();
@@ -631,7 +625,7 @@ fn a_long_history_of_one_key_is_read_compacted_and_dropped_on_a_small_stack() {
         let last = (0..30_000).map(|_| put(&mut machine, "hot", "v")).last();
         let last = last.expect("some were put");
         let image = machine.image();
-        let long_ago = image.range(&at(3)).expect("nothing is compacted").rows;
+        let long_ago = image.range(&at(3)).expect("nothing is compacted").kvs;
         assert_eq!(long_ago[0].version, 2);
         let full = image.resident_bytes();
         compact(&mut machine, last - 1).expect("it is below the newest");

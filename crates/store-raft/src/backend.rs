@@ -12,8 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use store_api::skeinpb as pb;
-use store_disk::{Loaded, Rows, RowsBatch};
-use store_mvcc::{ImageBuilder, KeyValue, Row, RowId};
+use store_disk::{Backend, BackendBatch, BackendContents};
+use store_mvcc::{ImageBuilder, KeyValue, KeyValueId, SharedKeyValue};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinError;
 use tokio::time::Instant;
@@ -21,54 +21,54 @@ use tokio::time::Instant;
 use crate::backend::auth as auth_row;
 use crate::backend::leases::{LeasePages, PageReader};
 use crate::convert;
-use crate::log::Durable;
+use crate::log::DurableIndex;
 use crate::snapshot::{image_meta_from_pb, image_meta_to_pb};
 use crate::state_machine::State;
 use crate::types::LogId;
 use crate::wire;
 
 /// Changes gather until nothing new was applied for so long,
-const QUIET: Duration = Duration::from_millis(500);
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// or until their batches have so many bytes,
-const GATHER_BYTES: u64 = 16 << 20;
+const BATCH_BYTES: u64 = 16 << 20;
 /// or for so long at most. Whatever the rows lack, a start reads from the log, which is quick; sled
 /// writes each byte several times, on the disk that acknowledgements wait for.
-const GATHER: Duration = Duration::from_secs(10);
+const BATCH_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Between two looks whether the log holds what is applied.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Keeps the rows close behind the newest state.
-pub(crate) struct RowsTask {
-    rows: Rows,
+pub(crate) struct BackendTask {
+    backend: Backend,
     states: watch::Receiver<State>,
-    durable: Arc<Durable>,
+    durable: Arc<DurableIndex>,
     /// What the rows hold, once the queue is written; `None`: not what any state holds.
-    written: Option<InRows>,
+    written: Option<BackendState>,
     /// Asks to write what there is and to end.
-    end: mpsc::Receiver<()>,
+    stop: mpsc::Receiver<()>,
 }
 
 /// What the rows hold.
 #[derive(Clone)]
-pub(crate) struct InRows {
+pub(crate) struct BackendState {
     pub(crate) state: State,
     pages: LeasePages,
 }
 
-impl RowsTask {
+impl BackendTask {
     pub(crate) fn new(
-        rows: Rows,
+        backend: Backend,
         states: watch::Receiver<State>,
-        durable: Arc<Durable>,
-        written: Option<InRows>,
-        end: mpsc::Receiver<()>,
+        durable: Arc<DurableIndex>,
+        written: Option<BackendState>,
+        stop: mpsc::Receiver<()>,
     ) -> Self {
         Self {
-            rows,
+            backend,
             states,
             durable,
             written,
-            end,
+            stop,
         }
     }
 
@@ -78,40 +78,41 @@ impl RowsTask {
         loop {
             let state = self.states.borrow_and_update().clone();
             tokio::select! {
-                () = held_by(&self.durable, &state) => {}
-                _ = self.end.recv() => break,
+                () = wait_until_durable(&self.durable, &state) => {}
+                _ = self.stop.recv() => break,
             }
             let bytes = state.bytes;
             self.catch_up(state).await;
             tokio::select! {
-                more = gather(&mut self.states, bytes) => if !more {
+                more = wait_for_batch(&mut self.states, bytes) => if !more {
                     return;
                 },
-                _ = self.end.recv() => break,
+                _ = self.stop.recv() => break,
             }
         }
         let state = self.states.borrow_and_update().clone();
         // What is applied is about to be durable, unless the disk failed.
-        let held = tokio::time::timeout(QUIET, held_by(&self.durable, &state));
-        if held.await.is_ok() {
+        let durable =
+            tokio::time::timeout(IDLE_INTERVAL, wait_until_durable(&self.durable, &state));
+        if durable.await.is_ok() {
             self.catch_up(state).await;
         }
-        let rows = self.rows.clone();
+        let backend = self.backend.clone();
         // Only a runtime that ends cancels it.
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || rows.flush()).await {
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || backend.flush()).await {
             tracing::warn!(%error, "the applied rows are behind");
         }
     }
 
     /// Queues a state that the log holds, unless it is what the rows have.
     async fn catch_up(&mut self, state: State) {
-        if !self.lacks(&state) {
+        if !self.is_behind(&state) {
             return;
         }
-        let rows = self.rows.clone();
+        let backend = self.backend.clone();
         let from = self.written.take();
         // Off the runtime: it blocks while too much is pending.
-        let write = move || lifecycle::background(|| write(&rows, from, state));
+        let write = move || lifecycle::run_low_priority(|| write(&backend, from, state));
         let write = tokio::task::spawn_blocking(write);
         match write.await.map_err(JoinError::try_into_panic) {
             Ok(written) => self.written = Some(written),
@@ -121,72 +122,72 @@ impl RowsTask {
         }
     }
 
-    fn lacks(&self, newest: &State) -> bool {
+    fn is_behind(&self, newest: &State) -> bool {
         let written = self
             .written
             .as_ref()
-            .map(|InRows { state, .. }| (state.applied, state.installs));
-        written != Some((newest.applied, newest.installs)) && newest.applied.is_some()
+            .map(|BackendState { state, .. }| (state.applied, state.generation));
+        written != Some((newest.applied, newest.generation)) && newest.applied.is_some()
     }
 }
 
 /// Waits until the log holds what this state is made of. One that was applied here may be durable on
 /// the others only, as long as this disk is the slowest.
-async fn held_by(log: &Durable, state: &State) {
+async fn wait_until_durable(log: &DurableIndex, state: &State) {
     while log.index() < state.applied_index() {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Waits for news, and then for more while more comes. `written`: the count of bytes up to which all
 /// is written. False when none will come.
-async fn gather(states: &mut watch::Receiver<State>, written: u64) -> bool {
+async fn wait_for_batch(states: &mut watch::Receiver<State>, written: u64) -> bool {
     if states.changed().await.is_err() {
         return false;
     }
-    let mut gathering = Gathering {
+    let mut window = BatchWindow {
         written,
         last: states.borrow().applied,
-        until: Instant::now() + GATHER,
+        deadline: Instant::now() + BATCH_INTERVAL_MAX,
     };
     loop {
-        tokio::time::sleep(QUIET).await;
-        if gathering.is_over(&states.borrow(), Instant::now()) {
+        tokio::time::sleep(IDLE_INTERVAL).await;
+        if window.is_over(&states.borrow(), Instant::now()) {
             return true;
         }
     }
 }
 
 /// Changes that gather.
-struct Gathering {
+struct BatchWindow {
     /// The count of bytes up to which all is written.
     written: u64,
-    /// What was applied at the last look, [`QUIET`] ago.
+    /// What was applied at the last look, [`IDLE_INTERVAL`] ago.
     last: Option<LogId>,
-    until: Instant,
+    deadline: Instant,
 }
 
-impl Gathering {
+impl BatchWindow {
     fn is_over(&mut self, newest: &State, now: Instant) -> bool {
-        let is_quiet = std::mem::replace(&mut self.last, newest.applied) == newest.applied;
-        let is_much = newest.bytes.saturating_sub(self.written) >= GATHER_BYTES;
-        is_quiet || is_much || now >= self.until
+        let is_idle = std::mem::replace(&mut self.last, newest.applied) == newest.applied;
+        let is_full = newest.bytes.saturating_sub(self.written) >= BATCH_BYTES;
+        is_idle || is_full || now >= self.deadline
     }
 }
 
 /// Queues the way from one state to another, or all of the other.
-fn write(rows: &Rows, from: Option<InRows>, to: State) -> InRows {
+fn write(backend: &Backend, from: Option<BackendState>, to: State) -> BackendState {
     let applied = applied_bytes(&to);
-    let pages = match from.filter(|from| from.state.installs == to.installs) {
-        Some(InRows { state, mut pages }) => {
+    let pages = match from.filter(|from| from.state.generation == to.generation) {
+        Some(BackendState { state, mut pages }) => {
             let delta = to.image.delta_since(&state.image);
-            let leases = pages.follow(&state.image, &to.image);
-            let auth = auth_row::follow(&state.image, &to.image);
+            let leases = pages.update(&state.image, &to.image);
+            let auth = auth_row::encode_if_changed(&state.image, &to.image);
             let puts = delta.added.iter().map(encode).chain(leases.puts);
             let puts = puts.chain(auth).collect();
             let deletes = delta.removed.into_iter().map(key);
             let deletes = deletes.chain(leases.deletes).collect();
-            rows.write(RowsBatch {
+            backend.write(BackendBatch {
                 puts,
                 deletes,
                 applied,
@@ -195,15 +196,15 @@ fn write(rows: &Rows, from: Option<InRows>, to: State) -> InRows {
         }
         None => {
             let mut pages = LeasePages::default();
-            let leases = pages.tell_anew(&to.image).puts;
-            let all: Vec<Row> = to.image.rows().cloned().collect();
-            let all = all.into_iter().map(|row| encode(&row));
-            let auth = auth_row::tell(&to.image);
-            rows.rebuild(all.chain(leases).chain(auth), applied);
+            let leases = pages.rewrite(&to.image).puts;
+            let all: Vec<SharedKeyValue> = to.image.key_values().cloned().collect();
+            let all = all.into_iter().map(|kv| encode(&kv));
+            let auth = auth_row::encode(&to.image);
+            backend.rebuild(all.chain(leases).chain(auth), applied);
             pages
         }
     };
-    InRows { state: to, pages }
+    BackendState { state: to, pages }
 }
 
 fn applied_bytes(state: &State) -> Bytes {
@@ -214,13 +215,13 @@ fn applied_bytes(state: &State) -> Bytes {
     applied.encode_to_vec().into()
 }
 
-fn encode(row: &Arc<KeyValue>) -> (Bytes, Bytes) {
-    let value = convert::row_with_place_to_pb(row).encode_to_vec();
-    (key(row.id()), value.into())
+fn encode(kv: &Arc<KeyValue>) -> (Bytes, Bytes) {
+    let value = convert::stored_kv_to_pb(kv).encode_to_vec();
+    (key(kv.id()), value.into())
 }
 
 /// Orders as rows were written, which is the order that a rebuild needs.
-fn key(id: RowId) -> Bytes {
+fn key(id: KeyValueId) -> Bytes {
     // Revisions are positive, so their bytes order as they do.
     [&id.revision.to_be_bytes()[..], &id.sub.to_be_bytes()[..]]
         .concat()
@@ -228,7 +229,7 @@ fn key(id: RowId) -> Bytes {
 }
 
 /// The state that loaded rows hold; `None` if there are none. The error says what is wrong.
-pub(crate) fn state_of(loaded: Loaded) -> Result<Option<InRows>, String> {
+pub(crate) fn decode_state(loaded: BackendContents) -> Result<Option<BackendState>, String> {
     let Some(applied) = loaded.applied else {
         return Ok(None);
     };
@@ -239,8 +240,8 @@ pub(crate) fn state_of(loaded: Loaded) -> Result<Option<InRows>, String> {
     let image = image_meta_from_pb(applied.image.ok_or_else(missing)?).map_err(|e| text(&e))?;
     let mut builder = ImageBuilder::new(image);
     let mut pages = PageReader::default();
-    for (key, value) in loaded.rows {
-        if auth_row::is(&key) {
+    for (key, value) in loaded.kvs {
+        if auth_row::is_key(&key) {
             builder.set_auth(auth_row::read(value).map_err(|error| text(&error))?);
             continue;
         }
@@ -248,23 +249,23 @@ pub(crate) fn state_of(loaded: Loaded) -> Result<Option<InRows>, String> {
             pages.push(&key, value).map_err(|error| text(&error))?;
             continue;
         }
-        let row = pb::Row::decode(value).map_err(|error| text(&error))?;
-        let row = convert::row_from_pb(row).map_err(|error| text(&error))?;
-        builder.push(row).map_err(|error| text(&error))?;
+        let stored = pb::Row::decode(value).map_err(|error| text(&error))?;
+        let kv = convert::stored_kv_from_pb(stored).map_err(|error| text(&error))?;
+        builder.push(kv).map_err(|error| text(&error))?;
     }
     let (leases, pages) = pages.finish();
     for lease in leases {
         builder.push_lease(lease).map_err(|error| text(&error))?;
     }
     let state = State {
-        origin: meta.last_log_id.map_or(0, |id| id.index),
+        base_index: meta.last_log_id.map_or(0, |id| id.index),
         image: builder.finish().map_err(|error| text(&error))?,
         applied: meta.last_log_id,
         membership: Arc::new(meta.last_membership),
         bytes: 0,
-        installs: 0,
+        generation: 0,
     };
-    Ok(Some(InRows { state, pages }))
+    Ok(Some(BackendState { state, pages }))
 }
 
 #[cfg(test)]
@@ -284,20 +285,20 @@ mod tests {
     #[test]
     fn changes_gather_while_more_comes_but_not_without_end() {
         let now = Instant::now();
-        let gathering = || Gathering {
+        let window = || BatchWindow {
             written: 100,
             last: state(1, 0).applied,
-            until: now + GATHER,
+            deadline: now + BATCH_INTERVAL_MAX,
         };
-        let mut trickle = gathering();
+        let mut trickle = window();
         assert!(!trickle.is_over(&state(2, 101), now));
         assert!(!trickle.is_over(&state(3, 102), now));
         assert!(trickle.is_over(&state(3, 102), now), "nothing new came");
         assert!(
-            gathering().is_over(&state(2, 101), now + GATHER),
+            window().is_over(&state(2, 101), now + BATCH_INTERVAL_MAX),
             "a start would read too much"
         );
-        assert!(!gathering().is_over(&state(2, 99 + GATHER_BYTES), now));
-        assert!(gathering().is_over(&state(2, 100 + GATHER_BYTES), now));
+        assert!(!window().is_over(&state(2, 99 + BATCH_BYTES), now));
+        assert!(window().is_over(&state(2, 100 + BATCH_BYTES), now));
     }
 }

@@ -52,7 +52,7 @@ impl Default for SnapshotLimits {
 
 /// How often the members compare their states, unless told otherwise: often enough that damage is
 /// found long before it gets into all backups, and seldom enough to cost nothing.
-pub const COMPARE_EVERY: Duration = Duration::from_secs(600);
+pub const CORRUPTION_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// What a store needs to start.
 #[derive(Debug, Clone)]
@@ -70,7 +70,7 @@ pub struct StoreConfig {
     /// How the other members are called; `None`: in plain text.
     pub peer_tls: Option<Dialer>,
     /// How often the members compare their states while this one leads; `None`: never.
-    pub compare_every: Option<Duration>,
+    pub corruption_check_interval: Option<Duration>,
 }
 
 impl StoreConfig {
@@ -81,16 +81,16 @@ impl StoreConfig {
             timings: Timings::default(),
             snapshots: SnapshotLimits::default(),
             wal: WalOptions::default(),
-            version: Version::THIS,
+            version: Version::CURRENT,
             peer_tls: None,
-            compare_every: Some(COMPARE_EVERY),
+            corruption_check_interval: Some(CORRUPTION_CHECK_INTERVAL),
         }
     }
 
     /// Keeps the log in files of so many bytes. As by default, one file's worth of it is kept, and a
     /// snapshot is written after four, or later if the state is large.
     #[must_use]
-    pub fn with_log_files_of(mut self, bytes: u64) -> Self {
+    pub fn with_segment_bytes(mut self, bytes: u64) -> Self {
         self.wal.segment_bytes = bytes;
         self.snapshots.every_bytes = 4 * bytes;
         self.snapshots.keep_bytes = bytes;

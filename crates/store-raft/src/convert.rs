@@ -10,7 +10,7 @@ use store_api::mvccpb;
 use store_api::skeinpb as pb;
 use store_mvcc::{
     Command, Compare, CompareResult, CompareTarget, DeleteOp, KeyRange, KeyValue, Op, Proposal,
-    PutOp, RangeOp, Row, SetVersionOp, SortOrder, SortTarget, TxnOp,
+    PutOp, RangeOp, SetVersionOp, SharedKeyValue, SortOrder, SortTarget, TxnOp,
 };
 
 pub(crate) mod auth;
@@ -20,7 +20,7 @@ pub use auth::{permission_from_pb, permission_to_pb};
 
 /// Why a request, or an entry of the log, cannot be taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Misread {
+pub enum ConvertError {
     /// This version does not understand it.
     #[error("the request has an unknown or missing {0}; send it to a node of a newer version")]
     Unknown(&'static str),
@@ -63,9 +63,9 @@ pub fn proposal_to_pb(proposal: &Proposal) -> pb::Proposal {
 }
 
 /// Reads a proposal. The buffers of keys and values are shared with the message.
-pub fn proposal_from_pb(proposal: pb::Proposal) -> Result<Proposal, Misread> {
+pub fn proposal_from_pb(proposal: pb::Proposal) -> Result<Proposal, ConvertError> {
     use pb::proposal::Command as Encoded;
-    let command = match proposal.command.ok_or(Misread::Unknown("command"))? {
+    let command = match proposal.command.ok_or(ConvertError::Unknown("command"))? {
         Encoded::Put(request) => Command::Put(put_from_pb(request)),
         Encoded::DeleteRange(request) => Command::Delete(delete_from_pb(request)),
         Encoded::Txn(request) => Command::Txn(txn_from_pb(request)?),
@@ -73,7 +73,7 @@ pub fn proposal_from_pb(proposal: pb::Proposal) -> Result<Proposal, Misread> {
             revision: request.revision,
         },
         Encoded::SetClusterVersion(request) => Command::SetClusterVersion(SetVersionOp {
-            version: version_from_pb(request.version.ok_or(Misread::Unknown("version"))?)?,
+            version: version_from_pb(request.version.ok_or(ConvertError::Unknown("version"))?)?,
             downgrade: request.downgrade,
         }),
         Encoded::LeaseGrant(request) => Command::Grant(leases::grant_from_pb(request)),
@@ -98,8 +98,8 @@ pub fn version_to_pb(version: Version) -> pb::Version {
 }
 
 /// A version.
-pub fn version_from_pb(version: pb::Version) -> Result<Version, Misread> {
-    let number = |number| u16::try_from(number).map_err(|_| Misread::Unknown("version"));
+pub fn version_from_pb(version: pb::Version) -> Result<Version, ConvertError> {
+    let number = |number| u16::try_from(number).map_err(|_| ConvertError::Unknown("version"));
     Ok(Version {
         major: number(version.major)?,
         minor: number(version.minor)?,
@@ -186,22 +186,24 @@ pub fn range_to_pb(op: &RangeOp) -> etcd::RangeRequest {
 }
 
 /// Reads keys. Whether the read is serializable is not part of the operation.
-pub fn range_from_pb(request: etcd::RangeRequest) -> Result<RangeOp, Misread> {
+pub fn range_from_pb(request: etcd::RangeRequest) -> Result<RangeOp, ConvertError> {
     use etcd::range_request::{SortOrder as Order, SortTarget as Target};
-    let target =
-        match Target::try_from(request.sort_target).map_err(|_| Misread::Unknown("sort target"))? {
-            Target::Key => SortTarget::Key,
-            Target::Version => SortTarget::Version,
-            Target::Create => SortTarget::Create,
-            Target::Mod => SortTarget::Mod,
-            Target::Value => SortTarget::Value,
-        };
-    let order =
-        match Order::try_from(request.sort_order).map_err(|_| Misread::Unknown("sort order"))? {
-            Order::None => SortOrder::None,
-            Order::Ascend => SortOrder::Ascend,
-            Order::Descend => SortOrder::Descend,
-        };
+    let target = match Target::try_from(request.sort_target)
+        .map_err(|_| ConvertError::Unknown("sort target"))?
+    {
+        Target::Key => SortTarget::Key,
+        Target::Version => SortTarget::Version,
+        Target::Create => SortTarget::Create,
+        Target::Mod => SortTarget::Mod,
+        Target::Value => SortTarget::Value,
+    };
+    let order = match Order::try_from(request.sort_order)
+        .map_err(|_| ConvertError::Unknown("sort order"))?
+    {
+        Order::None => SortOrder::None,
+        Order::Ascend => SortOrder::Ascend,
+        Order::Descend => SortOrder::Descend,
+    };
     let by_key = (target, order) == (SortTarget::Key, SortOrder::None);
     Ok(RangeOp {
         range: KeyRange::from_etcd(request.key, request.range_end),
@@ -229,7 +231,7 @@ pub fn txn_to_pb(op: &TxnOp) -> etcd::TxnRequest {
 }
 
 /// Whether no transaction nests deeper than [`TXN_DEPTH_MAX`]: what does would not be read back.
-pub(crate) fn is_shallow(command: &Command) -> bool {
+pub(crate) fn is_within_depth_limit(command: &Command) -> bool {
     fn fits(txn: &TxnOp, depth: usize) -> bool {
         depth > 0
             && txn.success.iter().chain(&txn.failure).all(|op| match op {
@@ -245,13 +247,13 @@ pub(crate) fn is_shallow(command: &Command) -> bool {
 
 /// Compares, then does one of two lists of operations. Refuses what nests deeper than
 /// [`TXN_DEPTH_MAX`].
-pub fn txn_from_pb(request: etcd::TxnRequest) -> Result<TxnOp, Misread> {
+pub fn txn_from_pb(request: etcd::TxnRequest) -> Result<TxnOp, ConvertError> {
     txn_at_depth(request, TXN_DEPTH_MAX)
 }
 
-fn txn_at_depth(request: etcd::TxnRequest, depth: usize) -> Result<TxnOp, Misread> {
-    let depth = depth.checked_sub(1).ok_or(Misread::TooDeep)?;
-    let ops = |ops: Vec<etcd::RequestOp>| -> Result<Vec<Op>, Misread> {
+fn txn_at_depth(request: etcd::TxnRequest, depth: usize) -> Result<TxnOp, ConvertError> {
+    let depth = depth.checked_sub(1).ok_or(ConvertError::TooDeep)?;
+    let ops = |ops: Vec<etcd::RequestOp>| -> Result<Vec<Op>, ConvertError> {
         ops.into_iter().map(|op| op_from_pb(op, depth)).collect()
     };
     Ok(TxnOp {
@@ -278,12 +280,12 @@ fn op_to_pb(op: &Op) -> etcd::RequestOp {
     }
 }
 
-fn op_from_pb(op: etcd::RequestOp, depth: usize) -> Result<Op, Misread> {
+fn op_from_pb(op: etcd::RequestOp, depth: usize) -> Result<Op, ConvertError> {
     use etcd::request_op::Request;
     Ok(
         match op
             .request
-            .ok_or(Misread::Unknown("operation in a transaction"))?
+            .ok_or(ConvertError::Unknown("operation in a transaction"))?
         {
             Request::RequestRange(request) => Op::Range(range_from_pb(request)?),
             Request::RequestPut(request) => Op::Put(put_from_pb(request)),
@@ -319,10 +321,10 @@ fn compare_to_pb(compare: &Compare) -> etcd::Compare {
 }
 
 /// A target whose value is left out compares with 0 or the empty value, as in etcd.
-fn compare_from_pb(compare: etcd::Compare) -> Result<Compare, Misread> {
+fn compare_from_pb(compare: etcd::Compare) -> Result<Compare, ConvertError> {
     use etcd::compare::{CompareResult as Encoded, CompareTarget as Target, TargetUnion};
     let result =
-        match Encoded::try_from(compare.result).map_err(|_| Misread::Unknown("comparison"))? {
+        match Encoded::try_from(compare.result).map_err(|_| ConvertError::Unknown("comparison"))? {
             Encoded::Equal => CompareResult::Equal,
             Encoded::NotEqual => CompareResult::NotEqual,
             Encoded::Greater => CompareResult::Greater,
@@ -330,7 +332,7 @@ fn compare_from_pb(compare: etcd::Compare) -> Result<Compare, Misread> {
         };
     let value = compare.target_union;
     let target =
-        Target::try_from(compare.target).map_err(|_| Misread::Unknown("comparison target"))?;
+        Target::try_from(compare.target).map_err(|_| ConvertError::Unknown("comparison target"))?;
     let target = match (target, value) {
         (Target::Version, Some(TargetUnion::Version(n))) => CompareTarget::Version(n),
         (Target::Version, _) => CompareTarget::Version(0),
@@ -354,21 +356,21 @@ fn compare_from_pb(compare: etcd::Compare) -> Result<Compare, Misread> {
 // ---- rows
 
 /// A row as etcd's clients see it.
-pub fn row_to_pb(row: &KeyValue) -> mvccpb::KeyValue {
+pub fn kv_to_pb(kv: &KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
-        key: row.key.clone(),
-        create_revision: row.create_revision,
-        mod_revision: row.mod_revision,
-        version: row.version,
-        value: row.value.clone(),
-        lease: row.lease,
+        key: kv.key.clone(),
+        create_revision: kv.create_revision,
+        mod_revision: kv.mod_revision,
+        version: kv.version,
+        value: kv.value.clone(),
+        lease: kv.lease,
     }
 }
 
 /// A row of a snapshot or of the row files: etcd's row and its place within its revision.
-pub(crate) fn row_from_pb(row: pb::Row) -> Result<Row, Misread> {
-    let kv = row.kv.ok_or(Misread::Unknown("row"))?;
-    Ok(Row::new(KeyValue {
+pub(crate) fn stored_kv_from_pb(stored: pb::Row) -> Result<SharedKeyValue, ConvertError> {
+    let kv = stored.kv.ok_or(ConvertError::Unknown("row"))?;
+    Ok(SharedKeyValue::new(KeyValue {
         // Copies, so that a small row does not pin the large buffer that it was read from.
         key: Bytes::copy_from_slice(&kv.key),
         value: Bytes::copy_from_slice(&kv.value),
@@ -376,15 +378,15 @@ pub(crate) fn row_from_pb(row: pb::Row) -> Result<Row, Misread> {
         mod_revision: kv.mod_revision,
         version: kv.version,
         lease: kv.lease,
-        sub: row.sub,
+        sub: stored.sub,
     }))
 }
 
-/// The inverse of [`row_from_pb`].
-pub(crate) fn row_with_place_to_pb(row: &KeyValue) -> pb::Row {
+/// The inverse of [`stored_kv_from_pb`].
+pub(crate) fn stored_kv_to_pb(kv: &KeyValue) -> pb::Row {
     pb::Row {
-        kv: Some(row_to_pb(row)),
-        sub: row.sub,
+        kv: Some(kv_to_pb(kv)),
+        sub: kv.sub,
     }
 }
 

@@ -8,7 +8,7 @@ use std::io;
 use bytes::Bytes;
 use prost::Message;
 use store_api::{etcdserverpb as etcd, skeinpb as pb};
-use store_disk::Loaded;
+use store_disk::BackendContents;
 use store_mvcc::{Image, Machine};
 
 use crate::snapshot::{read_records, write_records};
@@ -21,13 +21,13 @@ pub const TARGETS: &[(&str, Feed)] = &[
     ("raft_calls", call),
     ("log_batch", batch),
     ("etcd_requests", request),
-    ("stored_rows", stored_rows),
+    ("stored_rows", stored_backend),
     ("stored_image", stored_image),
 ];
 
 /// A message that is understood says the same when it is written again. `read` and `write` are the two
 /// directions of ours.
-fn again<M: Message + Default + Clone + PartialEq + Debug, T, E: Debug>(
+fn round_trip<M: Message + Default + Clone + PartialEq + Debug, T, E: Debug>(
     bytes: &[u8],
     read: impl Fn(M) -> Result<T, E>,
     write: impl Fn(T) -> M,
@@ -35,10 +35,10 @@ fn again<M: Message + Default + Clone + PartialEq + Debug, T, E: Debug>(
     let Ok(message) = M::decode(bytes) else {
         return;
     };
-    let Ok(understood) = read(message) else {
+    let Ok(decoded) = read(message) else {
         return;
     };
-    let written = write(understood);
+    let written = write(decoded);
     let same = write(read(written.clone()).expect("it was written so"));
     assert_eq!(written, same);
 }
@@ -49,36 +49,36 @@ fn call(bytes: &[u8]) {
         return;
     };
     match kind % 10 {
-        0 => again(bytes, wire::append_from_pb, wire::append_to_pb),
-        1 => again(
+        0 => round_trip(bytes, wire::append_from_pb, wire::append_to_pb),
+        1 => round_trip(
             bytes,
-            wire::stream_answer_from_pb,
-            wire::stream_answer_to_pb,
+            wire::stream_response_from_pb,
+            wire::stream_response_to_pb,
         ),
-        2 => again(bytes, wire::append_reply_from_pb, wire::append_reply_to_pb),
-        3 => again(
+        2 => round_trip(bytes, wire::append_reply_from_pb, wire::append_reply_to_pb),
+        3 => round_trip(
             bytes,
             |request| wire::vote_request_from_pb(&request),
             |request| wire::vote_request_to_pb(&request),
         ),
-        4 => again(
+        4 => round_trip(
             bytes,
             |reply| wire::vote_reply_from_pb(&reply),
             |reply| wire::vote_reply_to_pb(&reply),
         ),
-        5 => again(
+        5 => round_trip(
             bytes,
             |request| wire::transfer_from_pb(&request),
             |request| wire::transfer_to_pb(&request),
         ),
-        6 => again(
+        6 => round_trip(
             bytes,
             wire::transfer_reply_from_pb,
             wire::transfer_reply_to_pb,
         ),
-        7 => again(bytes, wire::meta_from_pb, |meta| wire::meta_to_pb(&meta)),
-        8 => again(bytes, wire::entry_from_pb, wire::entry_to_pb),
-        _ => again(
+        7 => round_trip(bytes, wire::meta_from_pb, |meta| wire::meta_to_pb(&meta)),
+        8 => round_trip(bytes, wire::entry_from_pb, wire::entry_to_pb),
+        _ => round_trip(
             bytes,
             |digest| wire::digest_from_pb(Some(digest)).ok_or(()),
             |digest| wire::digest_to_pb(&digest),
@@ -101,10 +101,10 @@ fn batch(bytes: &[u8]) {
         assert_eq!(written, convert::proposal_to_pb(&same));
         machine.apply(&proposal);
     }
-    survives(&machine.image());
+    assert_round_trips(&machine.image());
 }
 
-fn survives(image: &Image) {
+fn assert_round_trips(image: &Image) {
     let mut written = Vec::new();
     write_records(image, &mut written).expect("into memory");
     let image = read_records(blocks(&written)).expect("it was written so");
@@ -116,7 +116,7 @@ fn survives(image: &Image) {
 fn blocks(bytes: &[u8]) -> impl Iterator<Item = io::Result<Bytes>> {
     bytes
         .chunks(100)
-        .map(|piece| Ok(Bytes::copy_from_slice(piece)))
+        .map(|chunk| Ok(Bytes::copy_from_slice(chunk)))
 }
 
 /// What etcd's clients ask for; the first byte says which request it is. What else they may change, leases and users
@@ -126,50 +126,50 @@ fn request(bytes: &[u8]) {
         return;
     };
     match kind % 5 {
-        0 => again(bytes, convert::range_from_pb, |op| {
+        0 => round_trip(bytes, convert::range_from_pb, |op| {
             convert::range_to_pb(&op)
         }),
-        1 => again::<etcd::PutRequest, _, _>(
+        1 => round_trip::<etcd::PutRequest, _, _>(
             bytes,
-            |request| Ok::<_, convert::Misread>(convert::put_from_pb(request)),
+            |request| Ok::<_, convert::ConvertError>(convert::put_from_pb(request)),
             |op| convert::put_to_pb(&op),
         ),
-        2 => again::<etcd::DeleteRangeRequest, _, _>(
+        2 => round_trip::<etcd::DeleteRangeRequest, _, _>(
             bytes,
-            |request| Ok::<_, convert::Misread>(convert::delete_from_pb(request)),
+            |request| Ok::<_, convert::ConvertError>(convert::delete_from_pb(request)),
             |op| convert::delete_to_pb(&op),
         ),
-        3 => again(bytes, convert::txn_from_pb, |op| convert::txn_to_pb(&op)),
-        _ => again(bytes, convert::permission_from_pb, |permission| {
+        3 => round_trip(bytes, convert::txn_from_pb, |op| convert::txn_to_pb(&op)),
+        _ => round_trip(bytes, convert::permission_from_pb, |permission| {
             convert::permission_to_pb(&permission)
         }),
     }
 }
 
 /// The rows on the disk, as pieces behind their lengths: the position, then keys and values in turn.
-fn stored_rows(bytes: &[u8]) {
+fn stored_backend(bytes: &[u8]) {
     let mut script = bytes;
-    let mut piece = || -> Option<Bytes> {
+    let mut chunk = || -> Option<Bytes> {
         let (&[high, low], rest) = script.split_first_chunk()?;
         let length = usize::from(u16::from_be_bytes([high, low])).min(rest.len());
-        let (piece, rest) = rest.split_at(length);
+        let (chunk, rest) = rest.split_at(length);
         script = rest;
-        Some(Bytes::copy_from_slice(piece))
+        Some(Bytes::copy_from_slice(chunk))
     };
-    let applied = piece();
-    let mut rows = Vec::new();
-    while let (Some(key), Some(value)) = (piece(), piece()) {
-        rows.push((key, value));
+    let applied = chunk();
+    let mut kvs = Vec::new();
+    while let (Some(key), Some(value)) = (chunk(), chunk()) {
+        kvs.push((key, value));
     }
-    if let Ok(Some(found)) = backend::state_of(Loaded { applied, rows }) {
-        survives(&found.state.image);
+    if let Ok(Some(found)) = backend::decode_state(BackendContents { applied, kvs }) {
+        assert_round_trips(&found.state.image);
     }
 }
 
 /// The records of a snapshot.
 fn stored_image(bytes: &[u8]) {
     if let Ok(image) = read_records(blocks(bytes)) {
-        survives(&image);
+        assert_round_trips(&image);
     }
 }
 

@@ -26,17 +26,19 @@ mod transport;
 mod types;
 mod wire;
 
-pub use backup::archive::{ArchiveInfo, ArchiveReadError, Outgoing, read_archive};
-pub use backup::recover::{Left, RecoverError, Uncertain};
-pub use backup::restore::{RenewError, Renewed, restore, restore_with};
+pub use backup::archive::{ArchiveInfo, ArchiveReadError, PendingArchive, read_archive};
+pub use backup::recover::{RecoverError, SurvivingState, UncommittedEntry};
+pub use backup::restore::{NewCluster, RestoreError, restore, restore_with};
 pub use config::timings::{Timings, TimingsError};
-pub use config::{COMPARE_EVERY, SnapshotLimits, StoreConfig};
-pub use corruption_check::Soundness;
+pub use config::{CORRUPTION_CHECK_INTERVAL, SnapshotLimits, StoreConfig};
+pub use corruption_check::Integrity;
 pub use membership::MembershipError;
 pub use peer_service::PeerService;
-pub use proposal::{PROPOSAL_BYTES_MAX, PROPOSALS_MAX, ProposeError, Unfit, check_fit};
+pub use proposal::{
+    InvalidProposal, PROPOSAL_BYTES_MAX, PROPOSALS_MAX, ProposeError, validate_proposal,
+};
 pub use read_index::{READERS_MAX, ReadError};
-pub use recovery::{Recovery, Source};
+pub use recovery::{Recovery, RecoverySource};
 pub use state_machine::uncompacted::Uncompacted;
 pub use status::counters::{Counters, SyncTimes};
 pub use status::{Leader, Member, RaftStatus, Role};

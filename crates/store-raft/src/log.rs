@@ -33,7 +33,7 @@ const APPLY_BYTES: usize = 4 * 1024 * 1024;
 pub(crate) struct LogStore {
     wal: Wal,
     snapshots: SnapshotStore,
-    durable: Arc<Durable>,
+    durable: Arc<DurableIndex>,
     /// How long the last vote took to become durable.
     vote_time: Arc<Mutex<Duration>>,
 }
@@ -43,17 +43,17 @@ pub(crate) struct LogStore {
 /// A leader applies what a quorum has, perhaps before its own disk has it. What is written about
 /// the applied state must not run ahead of the log, so it asks here first.
 #[derive(Debug, Default)]
-pub(crate) struct Durable(Mutex<DurableTo>);
+pub(crate) struct DurableIndex(Mutex<DurableState>);
 
 #[derive(Debug, Default)]
-struct DurableTo {
+struct DurableState {
     index: u64,
     /// Counts truncations: an append from before one says nothing about what came after it.
-    era: u64,
+    epoch: u64,
 }
 
-impl Durable {
-    fn lock(&self) -> MutexGuard<'_, DurableTo> {
+impl DurableIndex {
+    fn lock(&self) -> MutexGuard<'_, DurableState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -64,31 +64,31 @@ impl Durable {
 
     /// The state up to `index` is durable in another way: in a snapshot.
     pub(crate) fn raise(&self, index: u64) {
-        let mut to = self.lock();
-        to.index = to.index.max(index);
+        let mut state = self.lock();
+        state.index = state.index.max(index);
     }
 
-    fn era(&self) -> u64 {
-        self.lock().era
+    fn epoch(&self) -> u64 {
+        self.lock().epoch
     }
 
-    fn appended(&self, index: u64, era: u64) {
-        let mut to = self.lock();
-        if to.era == era {
-            to.index = to.index.max(index);
+    fn appended(&self, index: u64, epoch: u64) {
+        let mut state = self.lock();
+        if state.epoch == epoch {
+            state.index = state.index.max(index);
         }
     }
 
     fn truncated(&self, index: u64) {
-        let mut to = self.lock();
-        to.index = to.index.min(index);
-        to.era += 1;
+        let mut state = self.lock();
+        state.index = state.index.min(index);
+        state.epoch += 1;
     }
 }
 
 impl LogStore {
     pub(crate) fn new(wal: Wal, snapshots: SnapshotStore) -> Self {
-        let durable = Durable::default();
+        let durable = DurableIndex::default();
         durable.raise(wal.state().last.unwrap_or(0));
         Self {
             wal,
@@ -106,13 +106,13 @@ impl LogStore {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn durable(&self) -> Arc<Durable> {
+    pub(crate) fn durable(&self) -> Arc<DurableIndex> {
         self.durable.clone()
     }
 
     /// Notes durably that a snapshot of entry `last`, which another member sent, is about to count:
     /// the log may end before it then. Everything that was asked of the log before is durable, too.
-    pub(crate) async fn announce(&self, last: Option<LogId>) -> io::Result<()> {
+    pub(crate) async fn announce_snapshot(&self, last: Option<LogId>) -> io::Result<()> {
         let Some(last) = last else {
             return self.barrier().await;
         };
@@ -140,9 +140,9 @@ impl LogStore {
         }
         let Some(older) = self.snapshots.older() else {
             // What no snapshot holds only openraft's test suite lets go of.
-            let only = self.snapshots.newest();
-            let is_held = only.is_some_and(|only| upto.index <= only.index());
-            return Ok((!is_held).then_some(upto));
+            let newest = self.snapshots.newest();
+            let is_covered = newest.is_some_and(|only| upto.index <= only.index());
+            return Ok((!is_covered).then_some(upto));
         };
         if upto.index <= older.index() {
             return Ok(Some(upto));
@@ -177,7 +177,7 @@ impl LogStore {
     }
 
     /// The first entries of a range: as many as should be in memory at once.
-    pub(crate) fn piece(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
+    pub(crate) fn read_batch(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
         self.read(range, APPLY_BYTES)
     }
 
@@ -191,29 +191,29 @@ impl LogStore {
 }
 
 /// The last entry that a log holds or held.
-pub(crate) fn reach(state: &WalState) -> u64 {
+pub(crate) fn last_index(state: &WalState) -> u64 {
     let purged = state.purged.as_ref().map(|purged| purged.index);
     state.last.or(purged).unwrap_or(0)
 }
 
 /// Where a log ends, if that is before entry `applied`, which it must have held: rows and own snapshots
 /// are written only of what is durable in it, and the snapshots of others are announced in it.
-pub(crate) fn cut_short(wal: &Wal, applied: u64) -> io::Result<Option<u64>> {
+pub(crate) fn truncated_at(wal: &Wal, applied: u64) -> io::Result<Option<u64>> {
     let state = wal.state();
-    let end = reach(&state);
+    let end = last_index(&state);
     let announced = state.committed.map(decode_log_id).transpose()?;
     let explained = end.max(announced.map_or(0, |id| id.index));
     Ok((explained < applied).then_some(end))
 }
 
 /// Has an empty log go on after entry `last`, which a snapshot holds. Blocks.
-pub(crate) fn begin_after(wal: &Wal, last: &LogId) -> io::Result<()> {
+pub(crate) fn start_after(wal: &Wal, last: &LogId) -> io::Result<()> {
     let (sender, done) = mpsc::channel();
-    let tell = move |result| {
+    let notify = move |result| {
         let _ = sender.send(result);
     };
     let id = encode(&wire::log_id_to_pb(last));
-    wal.purge_to(last.index, id, Box::new(tell));
+    wal.purge_to(last.index, id, Box::new(notify));
     done.recv().map_err(io::Error::other)?
 }
 
@@ -244,7 +244,7 @@ async fn completed(start: impl FnOnce(store_disk::Done)) -> io::Result<()> {
 
 /// A callback for what openraft need not wait for: the log refuses everything after a failure, so
 /// the failure is not lost.
-fn logged(action: &'static str) -> store_disk::Done {
+fn log_on_error(action: &'static str) -> store_disk::Done {
     Box::new(move |result| {
         if let Err(error) = result {
             tracing::error!(%error, action, "the log failed");
@@ -286,14 +286,14 @@ impl RaftLogReader<Types> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let pieces = stream::unfold(
+        let chunks = stream::unfold(
             (self.clone(), half_open(&range)),
             |(log, range)| async move {
                 if range.is_empty() {
                     return None;
                 }
                 let end = range.end;
-                let (piece, start) = match log.read(range, APPLY_BYTES) {
+                let (chunk, start) = match log.read(range, APPLY_BYTES) {
                     // The log ends before the range does.
                     Ok(entries) if entries.is_empty() => return None,
                     Ok(entries) => {
@@ -302,10 +302,10 @@ impl RaftLogReader<Types> for LogStore {
                     }
                     Err(error) => (vec![Err(error)], end),
                 };
-                Some((stream::iter(piece), (log, start..end)))
+                Some((stream::iter(chunk), (log, start..end)))
             },
         );
-        pieces.flatten().boxed()
+        chunks.flatten().boxed()
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteId>> {
@@ -369,7 +369,7 @@ impl RaftLogStorage<Types> for LogStore {
         let state = self.wal.state();
         let committed = state.committed.clone().map(decode_log_id).transpose()?;
         // Beyond the log: a snapshot was announced. What of the log is committed is not known then.
-        Ok(committed.filter(|committed| committed.index <= reach(&state)))
+        Ok(committed.filter(|committed| committed.index <= last_index(&state)))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
@@ -380,10 +380,10 @@ impl RaftLogStorage<Types> for LogStore {
         let encoded = |entry: Entry| (entry.log_id.index, encode(&wire::entry_to_pb(entry)));
         let entries: Vec<_> = entries.into_iter().map(encoded).collect();
         let last = entries.last().map(|(index, _)| *index);
-        let (durable, era) = (self.durable.clone(), self.durable.era());
+        let (durable, epoch) = (self.durable.clone(), self.durable.epoch());
         let done = Box::new(move |result: io::Result<()>| {
             if let (Ok(()), Some(last)) = (&result, last) {
-                durable.appended(last, era);
+                durable.appended(last, epoch);
             }
             callback.io_completed(result);
         });
@@ -394,7 +394,7 @@ impl RaftLogStorage<Types> for LogStore {
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let last = last.map(|id| id.index);
         self.durable.truncated(last.unwrap_or(0));
-        self.wal.truncate_after(last, logged("truncate"));
+        self.wal.truncate_after(last, log_on_error("truncate"));
         Ok(())
     }
 
@@ -405,7 +405,7 @@ impl RaftLogStorage<Types> for LogStore {
         self.wal.purge_to(
             upto.index,
             encode(&wire::log_id_to_pb(&upto)),
-            logged("purge"),
+            log_on_error("purge"),
         );
         Ok(())
     }

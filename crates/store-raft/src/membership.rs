@@ -20,7 +20,7 @@ use crate::status::{Leader, Member};
 use crate::types::{MemberInfo, Types};
 
 /// Between two looks at whether another change of members has ended.
-const RETRY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Why membership or leadership did not change.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -36,7 +36,7 @@ pub enum MembershipError {
     AlreadyFormed(String),
     /// The change makes no sense as asked, or another is under way. Nothing changed.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     /// No quorum answered in time. The change may still happen.
     #[error("{0} did not finish in time; see which members are down, then look at the members")]
     TimedOut(&'static str),
@@ -58,7 +58,7 @@ impl Store {
         members: Vec<Member>,
         mesh_id: MeshId,
     ) -> Result<(), MembershipError> {
-        let adopted = self.seat().adopt(mesh_id);
+        let adopted = self.identity().adopt(mesh_id);
         adopted.map_err(|error| MembershipError::AlreadyFormed(error.to_string()))?;
         let nodes: BTreeMap<NodeId, MemberInfo> = members
             .into_iter()
@@ -70,7 +70,7 @@ impl Store {
                 Err(MembershipError::AlreadyFormed(error.to_string()))
             }
             Err(RaftError::APIError(InitializeError::NotInMembers(error))) => {
-                Err(MembershipError::Refused(error.to_string()))
+                Err(MembershipError::Rejected(error.to_string()))
             }
             Err(RaftError::Fatal(_)) => Err(MembershipError::Stopped),
         }
@@ -83,7 +83,7 @@ impl Store {
     /// # Errors
     /// [`MembershipError`].
     pub async fn add_learner(&self, member: Member) -> Result<(), MembershipError> {
-        let mesh_id = self.own_mesh()?;
+        let mesh_id = self.require_mesh_id()?;
         let (id, info) = (member.id, info(member, mesh_id));
         self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, info)])))
             .await
@@ -95,39 +95,39 @@ impl Store {
     /// # Errors
     /// [`MembershipError`]; refused if it is no member, lest one that is removed meanwhile came back.
     pub async fn update_member(&self, member: Member) -> Result<(), MembershipError> {
-        let mesh_id = self.own_mesh()?;
+        let mesh_id = self.require_mesh_id()?;
         let (id, info) = (member.id, info(member, mesh_id));
-        let until = Instant::now() + self.deadline();
+        let deadline = Instant::now() + self.request_timeout();
         loop {
-            let known = self.raft().metrics().borrow_watched().clone();
-            let known = known.membership_config;
-            if known.get_node(&id).is_none() {
-                return Err(MembershipError::Refused(format!("{id} is no member")));
+            let metrics = self.raft().metrics().borrow_watched().clone();
+            let membership = metrics.membership_config;
+            if membership.get_node(&id).is_none() {
+                return Err(MembershipError::Rejected(format!("{id} is no member")));
             }
             // openraft would add a node that is not there any more.
             let unchanged = Precondition::LastMembershipLogId {
-                last_membership_log_id: *known.log_id(),
+                last_membership_log_id: *membership.log_id(),
             };
             let nodes = ChangeMembers::SetNodes(BTreeMap::from([(id, info.clone())]));
             let attempt = self.raft().change_membership_if(nodes, false, [unchanged]);
-            let late = |_| MembershipError::TimedOut("the change of a member");
-            let error = match tokio::time::timeout_at(until, attempt)
+            let timed_out = |_| MembershipError::TimedOut("the change of a member");
+            let error = match tokio::time::timeout_at(deadline, attempt)
                 .await
-                .map_err(late)?
+                .map_err(timed_out)?
             {
                 Ok(_) => return Ok(()),
                 Err(RaftError::APIError(error)) => error,
                 Err(RaftError::Fatal(_)) => return Err(MembershipError::Stopped),
             };
             let moved_on = matches!(error, ClientWriteError::PreconditionFailed(_));
-            if !(moved_on || under_way(&error)) || Instant::now() + RETRY > until {
-                return Err(refusal(error));
+            if !(moved_on || is_in_progress(&error)) || Instant::now() + RETRY_INTERVAL > deadline {
+                return Err(membership_error(error));
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    fn own_mesh(&self) -> Result<MeshId, MembershipError> {
+    fn require_mesh_id(&self) -> Result<MeshId, MembershipError> {
         self.mesh_id()
             .ok_or(MembershipError::NotLeader { leader: None })
     }
@@ -148,7 +148,7 @@ impl Store {
     /// [`MembershipError`]; refused if `new` is no member or `old` no voter.
     pub async fn replace_voter(&self, old: NodeId, new: NodeId) -> Result<(), MembershipError> {
         if !self.status().voters.iter().any(|voter| voter.id == old) {
-            return Err(MembershipError::Refused(format!("{old} does not vote")));
+            return Err(MembershipError::Rejected(format!("{old} does not vote")));
         }
         // What goes and what comes, and not who votes in the end: that set would be made from what
         // this node knew before, and undo what was changed meanwhile.
@@ -192,7 +192,7 @@ impl Store {
     ///
     /// # Errors
     /// [`MembershipError`]; refused if nobody else votes.
-    pub async fn transfer_leadership(&self, asked: Option<NodeId>) -> Result<(), MembershipError> {
+    pub async fn transfer_leadership(&self, target: Option<NodeId>) -> Result<(), MembershipError> {
         let status = self.status();
         let votes = |id: &NodeId| status.voters.iter().any(|voter| voter.id == *id);
         let best = status
@@ -200,8 +200,8 @@ impl Store {
             .iter()
             .filter(|(id, _)| votes(id))
             // One that is dead may have all there is.
-            .max_by_key(|(id, at)| (status.answering.contains(id), *at));
-        let to = asked
+            .max_by_key(|(id, at)| (status.responsive.contains(id), *at));
+        let to = target
             .or_else(|| best.map(|(id, _)| *id))
             .filter(|id| votes(id) && *id != status.id);
         if status.role != crate::Role::Leader {
@@ -209,17 +209,17 @@ impl Store {
                 leader: status.leader,
             });
         }
-        if asked == Some(status.id) {
+        if target == Some(status.id) {
             return Ok(());
         }
         let to = to.ok_or_else(|| {
-            MembershipError::Refused("there is no such other voter to hand over to".to_owned())
+            MembershipError::Rejected("there is no such other voter to hand over to".to_owned())
         })?;
         let triggered = self.raft().trigger().transfer_leader(to).await;
         triggered.map_err(|_| MembershipError::Stopped)?;
         let mut status = self.status_watch();
         let moved = status.wait_for(|status| status.role != crate::Role::Leader);
-        match tokio::time::timeout(self.deadline(), moved).await {
+        match tokio::time::timeout(self.request_timeout(), moved).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(MembershipError::Stopped),
             Err(_) => Err(MembershipError::TimedOut("the hand-over")),
@@ -231,7 +231,7 @@ impl Store {
         &self,
         change: ChangeMembers<NodeId, MemberInfo>,
     ) -> Result<(), MembershipError> {
-        let until = Instant::now() + self.deadline();
+        let deadline = Instant::now() + self.request_timeout();
         let newest = || {
             let metrics = self.raft().metrics();
             *metrics.borrow_watched().membership_config.log_id()
@@ -239,10 +239,10 @@ impl Store {
         loop {
             let before = newest();
             let attempt = self.raft().change_membership(change.clone(), false);
-            let late = |_| MembershipError::TimedOut("the change of members");
-            let error = match tokio::time::timeout_at(until, attempt)
+            let timed_out = |_| MembershipError::TimedOut("the change of members");
+            let error = match tokio::time::timeout_at(deadline, attempt)
                 .await
-                .map_err(late)?
+                .map_err(timed_out)?
             {
                 Ok(_) => return Ok(()),
                 // The only condition is openraft's, for the second step: that nothing came after
@@ -257,23 +257,23 @@ impl Store {
                 Err(RaftError::APIError(error)) => error,
                 Err(RaftError::Fatal(_)) => return Err(MembershipError::Stopped),
             };
-            if !under_way(&error) || Instant::now() + RETRY > until {
-                return Err(refusal(error));
+            if !is_in_progress(&error) || Instant::now() + RETRY_INTERVAL > deadline {
+                return Err(membership_error(error));
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
 /// Whether another change of members has to end first.
-fn under_way(error: &ClientWriteError<Types>) -> bool {
+fn is_in_progress(error: &ClientWriteError<Types>) -> bool {
     matches!(
         error,
         ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))
     )
 }
 
-fn refusal(error: ClientWriteError<Types>) -> MembershipError {
+fn membership_error(error: ClientWriteError<Types>) -> MembershipError {
     match error {
         ClientWriteError::ForwardToLeader(forward) => MembershipError::NotLeader {
             leader: leader(forward),
@@ -282,7 +282,7 @@ fn refusal(error: ClientWriteError<Types>) -> MembershipError {
             MembershipError::TimedOut("the change of members")
         }
         ClientWriteError::ChangeMembershipError(_) | ClientWriteError::PreconditionFailed(_) => {
-            MembershipError::Refused(error.to_string())
+            MembershipError::Rejected(error.to_string())
         }
     }
 }

@@ -20,10 +20,10 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::Raft;
-use crate::corruption_check::rounds::BEYOND;
-use crate::corruption_check::{Keeper, repair};
+use crate::corruption_check::rounds::PAST_CHECKPOINT;
+use crate::corruption_check::{IntegrityMonitor, repair};
 use crate::election::follower_lease;
-use crate::election::leader_liveness::Pulse;
+use crate::election::leader_liveness::LeaderLiveness;
 use crate::snapshot;
 use crate::transport::acks::NO_QUORUM_KEY;
 use crate::transport::{Links, RAFT_MESSAGE_MAX};
@@ -35,11 +35,11 @@ use crate::wire;
 pub struct PeerService {
     raft: Raft,
     links: Arc<Links>,
-    pulse: Arc<Pulse>,
+    liveness: Arc<LeaderLiveness>,
     snapshots: SnapshotStore,
-    keeper: Arc<Keeper>,
+    monitor: Arc<IntegrityMonitor>,
     /// Requested when streams shall end.
-    hang_up: Shutdown,
+    close_streams: Shutdown,
     /// One snapshot comes in at a time; a second sender is told to come back.
     receiving: Arc<Semaphore>,
 }
@@ -48,18 +48,18 @@ impl PeerService {
     pub(crate) fn new(
         raft: Raft,
         links: Arc<Links>,
-        pulse: Arc<Pulse>,
+        liveness: Arc<LeaderLiveness>,
         snapshots: SnapshotStore,
-        keeper: Arc<Keeper>,
-        hang_up: Shutdown,
+        monitor: Arc<IntegrityMonitor>,
+        close_streams: Shutdown,
     ) -> Self {
         Self {
             raft,
             links,
-            pulse,
+            liveness,
             snapshots,
-            keeper,
-            hang_up,
+            monitor,
+            close_streams,
             receiving: Arc::new(Semaphore::new(1)),
         }
     }
@@ -72,7 +72,7 @@ impl PeerService {
     }
 
     fn checked<T>(&self, request: Request<T>) -> Result<T, Status> {
-        self.links.seat.check(request.metadata())?;
+        self.links.identity.check(request.metadata())?;
         Ok(request.into_inner())
     }
 
@@ -81,7 +81,7 @@ impl PeerService {
     fn running(&self) -> Result<&Raft, Status> {
         match &self.raft.metrics().borrow_watched().running_state {
             Ok(()) => Ok(&self.raft),
-            Err(fatal) => Err(halted(fatal)),
+            Err(fatal) => Err(fatal_status(fatal)),
         }
     }
 
@@ -96,10 +96,10 @@ impl PeerService {
         let candidate = request.vote.leader_id.node_id;
         self.links.received(candidate, &message);
         let (raft, lease) = (self.running()?, self.links.timings.election_min);
-        let response = match follower_lease::refusal(raft, &self.pulse, lease, &request) {
+        let response = match follower_lease::reject_vote(raft, &self.liveness, lease, &request) {
             Some(refusal) => refusal,
-            None if is_pre_vote => raft.pre_vote(request).await.map_err(stopped)?,
-            None => raft.vote(request).await.map_err(stopped)?,
+            None if is_pre_vote => raft.pre_vote(request).await.map_err(raft_error_status)?,
+            None => raft.vote(request).await.map_err(raft_error_status)?,
         };
         Ok(self.respond(candidate, wire::vote_reply_to_pb(&response)))
     }
@@ -111,11 +111,11 @@ impl PeerService {
     }
 }
 
-fn stopped<E: std::error::Error>(error: RaftError<Types, E>) -> Status {
+fn raft_error_status<E: std::error::Error>(error: RaftError<Types, E>) -> Status {
     Status::unavailable(format!("skein: raft does not answer: {error}"))
 }
 
-fn halted(fatal: &Fatal<Types>) -> Status {
+fn fatal_status(fatal: &Fatal<Types>) -> Status {
     Status::unavailable(format!("skein: raft has stopped: {fatal}"))
 }
 
@@ -130,13 +130,13 @@ impl RaftCalls for PeerService {
         let quorum_lost = request.metadata().contains_key(NO_QUORUM_KEY);
         let request = read_append(&self.links, self.checked(request)?)?;
         let leader = request.vote.leader_id;
-        self.pulse.report_quorum(leader, quorum_lost);
-        listen(&self.pulse, &request);
+        self.liveness.report_quorum(leader, quorum_lost);
+        record_contact(&self.liveness, &request);
         let response = self
             .running()?
             .append_entries(request)
             .await
-            .map_err(stopped)?;
+            .map_err(raft_error_status)?;
         Ok(self.respond(leader.node_id, wire::append_reply_to_pb(response)))
     }
 
@@ -145,22 +145,22 @@ impl RaftCalls for PeerService {
         request: Request<Streaming<pb::AppendEntriesRequest>>,
     ) -> Result<Response<Self::StreamAppendStream>, Status> {
         let requests = self.checked(request)?;
-        let caller = Arc::new(Caller {
-            pulse: self.pulse.clone(),
+        let caller = Arc::new(AppendStream {
+            liveness: self.liveness.clone(),
             links: self.links.clone(),
             id: OnceLock::new(),
         });
-        let requests = incoming(requests, caller.clone(), self.hang_up.clone());
-        let answers = self.running()?.stream_append(requests);
-        let replies = answers.map(move |answer| match answer {
-            Ok(answer) => {
-                let reply = wire::stream_answer_to_pb(answer);
+        let requests = incoming(requests, caller.clone(), self.close_streams.clone());
+        let responses = self.running()?.stream_append(requests);
+        let replies = responses.map(move |response| match response {
+            Ok(response) => {
+                let reply = wire::stream_response_to_pb(response);
                 if let Some(leader) = caller.id.get() {
                     caller.links.sent(*leader, &reply);
                 }
                 Ok(reply)
             }
-            Err(fatal) => Err(halted(&fatal)),
+            Err(fatal) => Err(fatal_status(&fatal)),
         });
         Ok(Response::new(replies.boxed()))
     }
@@ -196,12 +196,12 @@ impl RaftCalls for PeerService {
             }
             chunk
         });
-        let (pulse, from) = (self.pulse.clone(), sender.clone());
-        let beat = move |vote: &VoteId| {
+        let (liveness, from) = (self.liveness.clone(), sender.clone());
+        let on_chunk = move |vote: &VoteId| {
             from.get_or_init(|| vote.leader_id.node_id);
-            pulse.beat(vote.leader_id);
+            liveness.record_contact(vote.leader_id);
         };
-        let received = snapshot::receive(chunks, &self.snapshots, beat).await;
+        let received = snapshot::receive(chunks, &self.snapshots, on_chunk).await;
         if let (Err(_), Some(sender)) = (&received, sender.get()) {
             self.links.receive_failed(*sender);
         }
@@ -209,7 +209,7 @@ impl RaftCalls for PeerService {
         let response = raft
             .install_full_snapshot(vote, snapshot)
             .await
-            .map_err(|fatal| halted(&fatal))?;
+            .map_err(|fatal| fatal_status(&fatal))?;
         let vote = Some(wire::vote_to_pb(&response.vote));
         Ok(Response::new(pb::InstallSnapshotReply { vote }))
     }
@@ -219,14 +219,14 @@ impl RaftCalls for PeerService {
         request: Request<pb::TransferLeaderRequest>,
     ) -> Result<Response<pb::TransferLeaderReply>, Status> {
         let request = wire::transfer_from_pb(&self.checked(request)?)?;
-        if self.keeper.is_damaged() {
-            return Err(damaged());
+        if self.monitor.is_corrupt() {
+            return Err(corrupt_status());
         }
         let response = self
             .running()?
             .handle_transfer_leader(request)
             .await
-            .map_err(|fatal| halted(&fatal))?;
+            .map_err(|fatal| fatal_status(&fatal))?;
         Ok(Response::new(wire::transfer_reply_to_pb(response)))
     }
 
@@ -236,8 +236,8 @@ impl RaftCalls for PeerService {
     ) -> Result<Response<pb::DigestStateReply>, Status> {
         let index = self.checked(request)?.index;
         // Whoever asks knows how long that may take.
-        let digest = self.keeper.digests().wait_for(index).await;
-        let digest = digest.ok_or_else(|| Status::out_of_range(BEYOND))?;
+        let digest = self.monitor.digests().wait_for(index).await;
+        let digest = digest.ok_or_else(|| Status::out_of_range(PAST_CHECKPOINT))?;
         let digest = Some(wire::digest_to_pb(&digest));
         Ok(Response::new(pb::DigestStateReply { digest }))
     }
@@ -250,10 +250,10 @@ impl RaftCalls for PeerService {
         match self.checked(request)?.verdict {
             Some(Verdict::Agreed(digest)) => {
                 if let Some(digest) = wire::digest_from_pb(Some(digest)) {
-                    self.keeper.hear_agreed(digest).await;
+                    self.monitor.on_majority(digest).await;
                 }
             }
-            Some(Verdict::Undecided(text)) => self.keeper.hear_undecided(text),
+            Some(Verdict::Undecided(text)) => self.monitor.on_no_majority(text),
             None => {}
         }
         Ok(Response::new(pb::JudgeStateReply {}))
@@ -264,24 +264,24 @@ impl RaftCalls for PeerService {
         request: Request<pb::FetchStateRequest>,
     ) -> Result<Response<Self::FetchStateStream>, Status> {
         self.checked(request)?;
-        if self.keeper.is_damaged() {
-            return Err(damaged());
+        if self.monitor.is_corrupt() {
+            return Err(corrupt_status());
         }
         let vote = self.raft.metrics().borrow_watched().vote;
-        let chunks = repair::chunks(&vote, self.keeper.digests().state()).map(Ok);
+        let chunks = repair::chunks(&vote, self.monitor.digests().state()).map(Ok);
         Ok(Response::new(chunks.boxed()))
     }
 }
 
-fn damaged() -> Status {
+fn corrupt_status() -> Status {
     Status::unavailable("skein: this member's own state is damaged; ask another")
 }
 
 /// Takes from a leader's call what is not Raft's business.
-fn listen(pulse: &Pulse, request: &AppendEntriesRequest<Types>) {
-    pulse.beat(request.vote.leader_id);
+fn record_contact(liveness: &LeaderLiveness, request: &AppendEntriesRequest<Types>) {
+    liveness.record_contact(request.vote.leader_id);
     if let Some(committed) = request.leader_commit {
-        pulse.heard_commit(committed.index);
+        liveness.record_commit(committed.index);
     }
 }
 
@@ -296,18 +296,18 @@ fn read_append(
 }
 
 /// The leader at the other end of a stream of appends.
-struct Caller {
-    pulse: Arc<Pulse>,
+struct AppendStream {
+    liveness: Arc<LeaderLiveness>,
     links: Arc<Links>,
     /// Known from its first request on.
     id: OnceLock<NodeId>,
 }
 
-impl Drop for Caller {
+impl Drop for AppendStream {
     /// When a connection is lost, its calls are dropped without reading an error. This only makes
     /// the follower check whether the leader's port is closed, so a needless signal is harmless.
     fn drop(&mut self) {
-        self.pulse.connection_broke();
+        self.liveness.connection_broke();
     }
 }
 
@@ -315,10 +315,10 @@ impl Drop for Caller {
 /// node. A stream that ends otherwise than by somebody's will is a sign that the sender died.
 fn incoming(
     requests: Streaming<pb::AppendEntriesRequest>,
-    caller: Arc<Caller>,
-    mut hang_up: Shutdown,
+    caller: Arc<AppendStream>,
+    mut close_streams: Shutdown,
 ) -> impl Stream<Item = AppendEntriesRequest<Types>> + Send + 'static {
-    let ending = async move { hang_up.requested().await };
+    let ending = async move { close_streams.requested().await };
     let requests = Box::pin(requests.take_until(ending));
     stream::unfold((requests, caller), |(mut requests, caller)| async move {
         match requests.next().await.transpose() {
@@ -327,13 +327,13 @@ fn incoming(
                     .inspect_err(|error| tracing::error!(%error, "cannot read an append"))
                     .ok()?;
                 caller.id.get_or_init(|| request.vote.leader_id.node_id);
-                listen(&caller.pulse, &request);
+                record_contact(&caller.liveness, &request);
                 Some((request, (requests, caller)))
             }
             Ok(None) => None,
             Err(status) => {
                 tracing::debug!(%status, "a leader's stream broke");
-                caller.pulse.connection_broke();
+                caller.liveness.connection_broke();
                 if let Some(leader) = caller.id.get() {
                     caller.links.receive_failed(*leader);
                 }

@@ -19,8 +19,8 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use crate::Raft;
 use crate::convert;
-use crate::corruption_check::Soundness;
-use crate::status::counters::Counting;
+use crate::corruption_check::Integrity;
+use crate::status::counters::AtomicCounters;
 use crate::status::{Leader, RaftStatus, Role};
 use crate::types::{EncodedBatch, Reply, Types};
 
@@ -58,7 +58,7 @@ pub enum ProposeError {
     NoQuorum,
     /// Nothing was proposed, and no node ever will: the command itself is at fault.
     #[error(transparent)]
-    Unfit(#[from] Unfit),
+    Invalid(#[from] InvalidProposal),
     /// Nothing was proposed, and never will be.
     #[error("{0}")]
     NotProposed(String),
@@ -72,7 +72,7 @@ pub enum ProposeError {
 
 /// Why a command can be proposed nowhere and never.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Unfit {
+pub enum InvalidProposal {
     /// It has so many bytes, encoded.
     #[error("the request has {0} bytes; send at most {PROPOSAL_BYTES_MAX}")]
     TooLarge(usize),
@@ -85,19 +85,19 @@ pub enum Unfit {
 ///
 /// # Errors
 /// [`Unfit`] says why not.
-pub fn check_fit(proposal: &Proposal) -> Result<(), Unfit> {
+pub fn validate_proposal(proposal: &Proposal) -> Result<(), InvalidProposal> {
     encode(proposal).map(drop)
 }
 
 /// The proposal as it is logged, and its size.
-fn encode(proposal: &Proposal) -> Result<(pb::Proposal, usize), Unfit> {
-    if !convert::is_shallow(&proposal.command) {
-        return Err(Unfit::TooDeep);
+fn encode(proposal: &Proposal) -> Result<(pb::Proposal, usize), InvalidProposal> {
+    if !convert::is_within_depth_limit(&proposal.command) {
+        return Err(InvalidProposal::TooDeep);
     }
     let encoded = convert::proposal_to_pb(proposal);
     let size = encoded.encoded_len();
     if size > PROPOSAL_BYTES_MAX {
-        return Err(Unfit::TooLarge(size));
+        return Err(InvalidProposal::TooLarge(size));
     }
     Ok((encoded, size))
 }
@@ -110,18 +110,18 @@ struct Queued {
     since: Version,
     /// Set by whoever comes first: the proposer, or the caller who gives up.
     claimed: Arc<AtomicBool>,
-    answer: oneshot::Sender<Result<Outcome, ProposeError>>,
+    responder: oneshot::Sender<Result<Outcome, ProposeError>>,
 }
 
 /// The queue's entrance.
 #[derive(Clone)]
 pub(crate) struct Proposer {
     queue: mpsc::Sender<Queued>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     status: watch::Receiver<RaftStatus>,
-    soundness: watch::Receiver<Soundness>,
-    counting: Arc<Counting>,
-    deadline: Duration,
+    integrity: watch::Receiver<Integrity>,
+    counters: Arc<AtomicCounters>,
+    timeout: Duration,
 }
 
 impl Proposer {
@@ -129,29 +129,29 @@ impl Proposer {
     pub(crate) fn new(
         raft: Raft,
         status: watch::Receiver<RaftStatus>,
-        soundness: watch::Receiver<Soundness>,
-        counting: Arc<Counting>,
-        deadline: Duration,
+        integrity: watch::Receiver<Integrity>,
+        counters: Arc<AtomicCounters>,
+        timeout: Duration,
     ) -> (Self, ProposerTask) {
         let (queue, queued) = mpsc::channel(PROPOSALS_MAX);
-        let places = Arc::new(Semaphore::new(PROPOSALS_MAX));
+        let permits = Arc::new(Semaphore::new(PROPOSALS_MAX));
         let task = ProposerTask {
             raft,
             status: status.clone(),
-            counting: counting.clone(),
+            counters: counters.clone(),
             queued,
-            places: places.clone(),
+            permits: permits.clone(),
             next: None,
             in_flight: Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT)),
         };
         (
             Self {
                 queue,
-                places,
+                permits,
                 status,
-                soundness,
-                counting,
-                deadline,
+                integrity,
+                counters,
+                timeout,
             },
             task,
         )
@@ -159,31 +159,31 @@ impl Proposer {
 
     /// How many proposals wait or are under way.
     pub(crate) fn pending(&self) -> usize {
-        PROPOSALS_MAX - self.places.available_permits()
+        PROPOSALS_MAX - self.permits.available_permits()
     }
 
     /// Proposes, and waits until the outcome is in the published image.
     pub(crate) async fn propose(&self, proposal: &Proposal) -> Result<Outcome, ProposeError> {
         let result = self.run(proposal).await;
-        result.inspect_err(|_| self.counting.failed())
+        result.inspect_err(|_| self.counters.record_failure())
     }
 
     async fn run(&self, proposal: &Proposal) -> Result<Outcome, ProposeError> {
         self.check_leading()?;
         let (encoded, size) = encode(proposal)?;
         // Held until the answer: proposals under way count, too.
-        let _place = self
-            .places
+        let _permit = self
+            .permits
             .try_acquire()
             .map_err(|_| ProposeError::Overloaded)?;
-        let (answer, answered) = oneshot::channel();
+        let (responder, response) = oneshot::channel();
         let claimed = Arc::new(AtomicBool::new(false));
         let queued = Queued {
             encoded,
             size,
             since: proposal.command.since(),
             claimed: claimed.clone(),
-            answer,
+            responder,
         };
         self.queue.try_send(queued).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
@@ -191,13 +191,13 @@ impl Proposer {
         })?;
         // Also withdraws the proposal when the caller drops this future.
         let withdraw = Withdraw(claimed);
-        match tokio::time::timeout(self.deadline, answered).await {
+        match tokio::time::timeout(self.timeout, response).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) if withdraw.now() => Err(ProposeError::Stopped),
             Ok(Err(_)) => Err(unknown("the store stopped")),
             Err(_) if withdraw.now() => Err(ProposeError::NotProposed(format!(
                 "the request waited {:?} in vain; try again later",
-                self.deadline
+                self.timeout
             ))),
             Err(_) => Err(unknown("no quorum answered in time")),
         }
@@ -207,7 +207,7 @@ impl Proposer {
         let status = self.status.borrow();
         match status.role {
             // What a damaged state answers is worth nothing; somebody else is about to lead.
-            Role::Leader if self.soundness.borrow().damage.is_some() => {
+            Role::Leader if self.integrity.borrow().corruption.is_some() => {
                 Err(ProposeError::NotLeader { leader: None })
             }
             Role::Leader => Ok(()),
@@ -245,10 +245,10 @@ type Waiter = oneshot::Sender<Result<Outcome, ProposeError>>;
 pub(crate) struct ProposerTask {
     raft: Raft,
     status: watch::Receiver<RaftStatus>,
-    counting: Arc<Counting>,
+    counters: Arc<AtomicCounters>,
     queued: mpsc::Receiver<Queued>,
     /// Free while nobody proposes.
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// The first of the next entry: it did not fit into the last.
     next: Option<Queued>,
     in_flight: Arc<Semaphore>,
@@ -258,27 +258,27 @@ impl ProposerTask {
     /// Runs until the queue is closed or Raft has stopped.
     pub(crate) async fn run(mut self) {
         loop {
-            let place = self.in_flight.clone().acquire_owned().await;
-            let place = place.expect("nobody closes the semaphore");
-            let Some((batch, waiters)) = self.gather().await else {
+            let permit = self.in_flight.clone().acquire_owned().await;
+            let permit = permit.expect("nobody closes the semaphore");
+            let Some((batch, waiters)) = self.next_batch().await else {
                 return;
             };
             if waiters.is_empty() {
                 continue;
             }
-            self.counting.entry(waiters.len());
+            self.counters.record_entry(waiters.len());
             let batch = EncodedBatch(Bytes::from(batch.encode_to_vec()));
             let status = self.status.clone();
             let reply = Reply::new(move |result| {
-                answer(result, waiters, &status);
-                drop(place);
+                respond(result, waiters, &status);
+                drop(permit);
             });
             // On an error the reply is dropped, and with it the waiters, who then say "unknown".
             match self.raft.client_write_ff(batch, Some(reply)).await {
                 Ok(()) => {}
                 Err(Fatal::Stopped) => return,
-                Err(fault) => {
-                    tracing::error!(%fault, "raft ended; nothing is proposed here any more");
+                Err(error) => {
+                    tracing::error!(fault = %error, "raft ended; nothing is proposed here any more");
                     return;
                 }
             }
@@ -286,12 +286,12 @@ impl ProposerTask {
     }
 
     /// Waits for a proposal, then takes all that queued behind it and fits. `None`: closed.
-    async fn gather(&mut self) -> Option<(pb::Batch, Vec<Waiter>)> {
+    async fn next_batch(&mut self) -> Option<(pb::Batch, Vec<Waiter>)> {
         let mut candidate = match self.next.take() {
             Some(next) => Some(next),
             None => Some(self.queued.recv().await?),
         };
-        if self.places.available_permits() < PROPOSALS_MAX - 1 {
+        if self.permits.available_permits() < PROPOSALS_MAX - 1 {
             // Whoever is about to propose, beside others, gets into the same entry.
             tokio::task::yield_now().await;
         }
@@ -310,7 +310,7 @@ impl ProposerTask {
                 bytes += queued.size;
                 needs = needs.max(queued.since);
                 batch.proposals.push(queued.encoded);
-                waiters.push(queued.answer);
+                waiters.push(queued.responder);
             }
             candidate = self.queued.try_recv().ok();
         }
@@ -320,7 +320,7 @@ impl ProposerTask {
 }
 
 /// Gives each waiter its part of the entry's result.
-fn answer(
+fn respond(
     result: ClientWriteResult<Types>,
     waiters: Vec<Waiter>,
     status: &watch::Receiver<RaftStatus>,
@@ -332,7 +332,7 @@ fn answer(
             }
             return;
         }
-        Err(ClientWriteError::ForwardToLeader(forward)) => refused(&forward, status),
+        Err(ClientWriteError::ForwardToLeader(forward)) => rejection(&forward, status),
         Err(error @ ClientWriteError::LogEntryDiscarded(_)) => {
             ProposeError::OutcomeUnknown(error.to_string())
         }
@@ -347,7 +347,7 @@ fn answer(
 }
 
 /// openraft refused the entry before it appended it.
-fn refused(
+fn rejection(
     forward: &openraft::errors::ForwardToLeader<Types>,
     status: &watch::Receiver<RaftStatus>,
 ) -> ProposeError {

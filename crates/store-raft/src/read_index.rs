@@ -15,10 +15,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::Raft;
-use crate::corruption_check::Soundness;
-use crate::status::counters::Counting;
+use crate::corruption_check::Integrity;
+use crate::status::counters::AtomicCounters;
 use crate::status::{Leader, RaftStatus, Role};
-use crate::transport::acks::Leadership;
+use crate::transport::acks::LeaderAcks;
 use crate::types::Types;
 
 /// Readers that wait for one round. At the limit new ones are refused as [`ReadError::Overloaded`].
@@ -52,26 +52,26 @@ pub(crate) type Waiter = oneshot::Sender<Result<u64, ReadError>>;
 pub(crate) struct Reads {
     queue: mpsc::Sender<Waiter>,
     status: watch::Receiver<RaftStatus>,
-    soundness: watch::Receiver<Soundness>,
+    integrity: watch::Receiver<Integrity>,
     applied: watch::Receiver<u64>,
-    deadline: Duration,
+    timeout: Duration,
 }
 
 impl Reads {
-    /// A queue, and who waits in it: that is for [`Rounds`].
+    /// A queue, and who waits in it: that is for [`ReadIndexTask`].
     pub(crate) fn new(
         status: watch::Receiver<RaftStatus>,
-        soundness: watch::Receiver<Soundness>,
+        integrity: watch::Receiver<Integrity>,
         applied: watch::Receiver<u64>,
-        deadline: Duration,
+        timeout: Duration,
     ) -> (Self, mpsc::Receiver<Waiter>) {
         let (queue, queued) = mpsc::channel(READERS_MAX);
         let reads = Self {
             queue,
             status,
-            soundness,
+            integrity,
             applied,
-            deadline,
+            timeout,
         };
         (reads, queued)
     }
@@ -82,13 +82,15 @@ impl Reads {
         if planted::is(Bug::StaleLeader) {
             return Ok(*self.applied.borrow());
         }
-        let (answer, answered) = oneshot::channel();
-        self.queue.try_send(answer).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => ReadError::Overloaded,
-            mpsc::error::TrySendError::Closed(_) => ReadError::Stopped,
-        })?;
-        match tokio::time::timeout(self.deadline, answered).await {
-            Ok(answer) => answer.unwrap_or(Err(ReadError::Stopped)),
+        let (responder, response) = oneshot::channel();
+        self.queue
+            .try_send(responder)
+            .map_err(|error| match error {
+                mpsc::error::TrySendError::Full(_) => ReadError::Overloaded,
+                mpsc::error::TrySendError::Closed(_) => ReadError::Stopped,
+            })?;
+        match tokio::time::timeout(self.timeout, response).await {
+            Ok(result) => result.unwrap_or(Err(ReadError::Stopped)),
             Err(_) => Err(no_quorum()),
         }
     }
@@ -100,7 +102,7 @@ impl Reads {
         }
         let mut applied = self.applied.clone();
         let reached = applied.wait_for(|applied| *applied >= index);
-        match tokio::time::timeout(self.deadline, reached).await {
+        match tokio::time::timeout(self.timeout, reached).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ReadError::Stopped),
             Err(_) => {
@@ -113,7 +115,7 @@ impl Reads {
     fn check_leading(&self) -> Result<(), ReadError> {
         let status = self.status.borrow();
         match status.role {
-            Role::Leader if self.soundness.borrow().damage.is_some() => {
+            Role::Leader if self.integrity.borrow().corruption.is_some() => {
                 Err(ReadError::NotLeader { leader: None })
             }
             Role::Leader => Ok(()),
@@ -126,15 +128,15 @@ impl Reads {
 }
 
 /// Runs one round after the other while readers wait.
-pub(crate) struct Rounds {
+pub(crate) struct ReadIndexTask {
     pub(crate) raft: Raft,
-    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) acks: Arc<LeaderAcks>,
     pub(crate) queued: mpsc::Receiver<Waiter>,
-    pub(crate) counting: Arc<Counting>,
-    pub(crate) deadline: Duration,
+    pub(crate) counters: Arc<AtomicCounters>,
+    pub(crate) timeout: Duration,
 }
 
-impl Rounds {
+impl ReadIndexTask {
     /// Runs until the queue is closed.
     pub(crate) async fn run(mut self) {
         let mut waiters = Vec::new();
@@ -143,7 +145,7 @@ impl Rounds {
             // Whoever is about to ask gets into the same round.
             tokio::task::yield_now().await;
             waiters.extend(std::iter::from_fn(|| self.queued.try_recv().ok()));
-            self.counting.read_round(waiters.len());
+            self.counters.record_read_round(waiters.len());
             let result = self.round().await;
             for waiter in waiters.drain(..) {
                 let _ = waiter.send(result.clone());
@@ -152,10 +154,10 @@ impl Rounds {
     }
 
     async fn round(&self) -> Result<u64, ReadError> {
-        let begun = Instant::now();
+        let started = Instant::now();
         // No acknowledgement from before the round counts, and heartbeats go out at once.
         let option =
-            LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(self.deadline);
+            LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(self.timeout);
         match self.raft.get_read_linearizer(option).await {
             Ok(linearizer) => {
                 let read = *linearizer.read_log_id().log_id();
@@ -165,8 +167,8 @@ impl Rounds {
                     (metrics.id, metrics.membership_config.clone())
                 };
                 let (voters, term) = (members.membership().get_joint_config(), read.leader_id.term);
-                let confirmed = self.leadership.confirmed(me, voters, term, begun);
-                let confirmed = tokio::time::timeout_at(begun + self.deadline, confirmed).await;
+                let confirmed = self.acks.confirmed(me, voters, term, started);
+                let confirmed = tokio::time::timeout_at(started + self.timeout, confirmed).await;
                 confirmed.map(|()| read.index).map_err(|_| no_quorum())
             }
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {

@@ -5,19 +5,19 @@
 
 use std::io;
 
-use store_disk::{DataDir, Doubt, Rows, RowsError, SnapshotStore, Wal};
+use store_disk::{Backend, BackendError, CorruptionMarker, DataDir, SnapshotStore, Wal};
 
-use crate::backend::{InRows, state_of};
-use crate::log::{cut_short, reach};
+use crate::backend::{BackendState, decode_state};
+use crate::log::{last_index, truncated_at};
 use crate::state_machine::State;
 
 /// Where a store's state came from when it started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source {
+pub enum RecoverySource {
     /// There was none: a new node.
-    Nothing,
+    Empty,
     /// The applied rows.
-    Rows,
+    Backend,
     /// A snapshot.
     Snapshot,
 }
@@ -26,15 +26,15 @@ pub enum Source {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovery {
     /// Where the state came from; the log was replayed on top.
-    pub source: Source,
+    pub source: RecoverySource,
     /// Up to which log entry that source went; 0 for none.
     pub index: u64,
     /// What was damaged, and was rebuilt or done without.
-    pub damage: Vec<String>,
+    pub corruption: Vec<String>,
 }
 
 /// What is told of rows that were not read, because they were known to be wrong.
-const DOUBTED: &str = "the rows are of a state that differed from the other members'; rebuilt them \
+const BACKEND_DISCARDED: &str = "the rows are of a state that differed from the other members'; rebuilt them \
                        from snapshot and log";
 
 /// Why a state cannot be had from this disk.
@@ -51,9 +51,9 @@ pub(crate) enum RecoveryError {
          lost from some place on; this node returns by itself, as a new member with the data of the others, \
          when a majority of them answers; where there are no others, `skein recover` goes on from what was applied"
     )]
-    Short { end: u64, applied: u64 },
+    Truncated { end: u64, applied: u64 },
     #[error(transparent)]
-    Rows(#[from] RowsError),
+    Backend(#[from] BackendError),
     #[error("cannot read the snapshots: {0}; check the disk and its mount")]
     Io(#[from] io::Error),
 }
@@ -61,37 +61,37 @@ pub(crate) enum RecoveryError {
 /// What recovery hands over.
 pub(crate) struct Recovered {
     pub(crate) state: State,
-    pub(crate) rows: Rows,
+    pub(crate) backend: Backend,
     /// The state that the rows hold, if they hold the one to start from.
-    pub(crate) in_rows: Option<InRows>,
+    pub(crate) backend_state: Option<BackendState>,
     pub(crate) recovery: Recovery,
     /// Whether the state was found to be wrong before, and must come from another member.
-    pub(crate) in_doubt: bool,
+    pub(crate) marked_corrupt: bool,
 }
 
 impl Recovered {
     /// The state must touch the log, or nothing can be replayed on it.
-    pub(crate) fn check_reach(&self, wal: &Wal) -> Result<(), RecoveryError> {
-        reaches(self.state.applied_index(), wal)
+    pub(crate) fn check_no_gap(&self, wal: &Wal) -> Result<(), RecoveryError> {
+        check_contiguous(self.state.applied_index(), wal)
     }
 
     /// The log must reach the state, or entries are lost that this node had promised to others.
     /// openraft would go on behind the hole.
-    pub(crate) fn check_log(&self, wal: &Wal) -> Result<(), RecoveryError> {
+    pub(crate) fn check_not_truncated(&self, wal: &Wal) -> Result<(), RecoveryError> {
         // The state that heals this member may be ahead of its log.
-        if self.in_doubt {
+        if self.marked_corrupt {
             return Ok(());
         }
         let applied = self.state.applied_index();
-        match cut_short(wal, applied)? {
-            Some(end) => Err(RecoveryError::Short { end, applied }),
+        match truncated_at(wal, applied)? {
+            Some(end) => Err(RecoveryError::Truncated { end, applied }),
             None => Ok(()),
         }
     }
 }
 
 /// Whether the log goes on from a state up to entry `index`.
-fn reaches(index: u64, wal: &Wal) -> Result<(), RecoveryError> {
+fn check_contiguous(index: u64, wal: &Wal) -> Result<(), RecoveryError> {
     match wal.state().purged {
         Some(purged) if purged.index > index => Err(RecoveryError::Gap {
             index,
@@ -108,97 +108,110 @@ pub(crate) fn recover(
     snapshots: &SnapshotStore,
     log: Option<&Wal>,
 ) -> Result<Recovered, RecoveryError> {
-    let damaged = snapshots.damaged().into_iter();
-    let mut damage: Vec<String> = damaged
+    let corrupt = snapshots.corrupt().into_iter();
+    let mut corruption: Vec<String> = corrupt
         .map(|it| {
             format!(
                 "{}: {}; used an older snapshot",
                 it.path.display(),
-                it.fault
+                it.reason
             )
         })
         .collect();
-    let doubt = Doubt::load(data)?;
-    if doubt.is_some() {
-        damage.push(DOUBTED.to_owned());
-        Rows::wipe(data)?;
+    let marker = CorruptionMarker::load(data)?;
+    if marker.is_some() {
+        corruption.push(BACKEND_DISCARDED.to_owned());
+        Backend::wipe(data)?;
     }
-    if doubt == Some(Doubt::Rows) {
-        Doubt::clear(data)?;
+    if marker == Some(CorruptionMarker::Backend) {
+        CorruptionMarker::clear(data)?;
     }
     let snapshot = snapshots.newest();
     let snapshot_index = snapshot.as_ref().map_or(0, store_disk::Snapshot::index);
-    let is_spare = log.is_some_and(|log| reaches(snapshot_index, log).is_ok());
-    let (rows, in_rows) = open_rows(data, is_spare, &mut damage)?;
-    let rows_index = in_rows.as_ref().map_or(0, |it| it.state.applied_index());
+    let is_redundant = log.is_some_and(|log| check_contiguous(snapshot_index, log).is_ok());
+    let (backend, backend_state) = open_backend(data, is_redundant, &mut corruption)?;
+    let backend_index = backend_state
+        .as_ref()
+        .map_or(0, |found| found.state.applied_index());
 
-    let log_index = log.map_or(0, |log| reach(&log.state()));
+    let log_index = log.map_or(0, |log| last_index(&log.state()));
     // No damage: rows are written behind the log, so a crash leaves them older.
-    if in_rows.is_some() && rows_index < log_index {
+    if backend_state.is_some() && backend_index < log_index {
         tracing::info!(
-            rows = rows_index,
+            rows = backend_index,
             log = log_index,
             "the rows are older than the log; rebuilding what they lack from snapshot and log"
         );
     }
 
-    let (state, source, in_rows) = match (in_rows, snapshot) {
-        (Some(in_rows), _) if rows_index >= snapshot_index => {
-            (in_rows.state.clone(), Source::Rows, Some(in_rows))
-        }
+    let (state, source, backend_state) = match (backend_state, snapshot) {
+        (Some(backend_state), _) if backend_index >= snapshot_index => (
+            backend_state.state.clone(),
+            RecoverySource::Backend,
+            Some(backend_state),
+        ),
         // What the rows hold is an earlier state of the same log: they need only what came since.
-        (in_rows, Some(snapshot)) => (State::of_snapshot(&snapshot)?, Source::Snapshot, in_rows),
-        (_, None) => (State::empty(), Source::Nothing, None),
+        (backend_state, Some(snapshot)) => (
+            State::from_snapshot(&snapshot)?,
+            RecoverySource::Snapshot,
+            backend_state,
+        ),
+        (_, None) => (State::empty(), RecoverySource::Empty, None),
     };
     let index = state.applied_index();
-    for fault in &damage {
-        tracing::warn!(fault, "found damage, and recovered");
+    for reason in &corruption {
+        tracing::warn!(fault = reason, "found damage, and recovered");
     }
     let recovery = Recovery {
         source,
         index,
-        damage,
+        corruption,
     };
     Ok(Recovered {
         state,
-        rows,
-        in_rows,
+        backend,
+        backend_state,
         recovery,
-        in_doubt: doubt == Some(Doubt::State),
+        marked_corrupt: marker == Some(CorruptionMarker::State),
     })
 }
 
 /// `is_spare`: snapshot and log hold all that is in the rows.
-fn open_rows(
+fn open_backend(
     data: &DataDir,
-    is_spare: bool,
-    damage: &mut Vec<String>,
-) -> Result<(Rows, Option<InRows>), RecoveryError> {
-    let fault = match Rows::open(data) {
-        Ok((rows, loaded)) => match state_of(loaded) {
-            Ok(in_rows) => return Ok((rows, in_rows)),
-            Err(fault) => Some(fault),
+    is_redundant: bool,
+    corruption: &mut Vec<String>,
+) -> Result<(Backend, Option<BackendState>), RecoveryError> {
+    let reason = match Backend::open(data) {
+        Ok((backend, loaded)) => match decode_state(loaded) {
+            Ok(backend_state) => return Ok((backend, backend_state)),
+            Err(reason) => Some(reason),
         },
-        Err(error) => fault_of(error, is_spare)?,
+        Err(error) => rebuild_reason(error, is_redundant)?,
     };
-    damage.extend(fault.map(|fault| format!("{fault}; rebuilt them from snapshot and log")));
-    Rows::wipe(data)?;
-    let (rows, _) = Rows::open(data)?;
-    Ok((rows, None))
+    corruption.extend(reason.map(|reason| format!("{reason}; rebuilt them from snapshot and log")));
+    Backend::wipe(data)?;
+    let (backend, _) = Backend::open(data)?;
+    Ok((backend, None))
 }
 
 /// What is wrong with rows that can be wiped; an error if they must not be.
-fn fault_of(error: RowsError, is_spare: bool) -> Result<Option<String>, RecoveryError> {
+fn rebuild_reason(
+    error: BackendError,
+    is_redundant: bool,
+) -> Result<Option<String>, RecoveryError> {
     match error {
-        RowsError::Unfinished { .. } | RowsError::Damaged { .. } => Ok(Some(error.to_string())),
-        RowsError::Io { ref source, .. }
-            if is_spare && source.kind() == io::ErrorKind::TimedOut =>
+        BackendError::Unfinished { .. } | BackendError::Corrupt { .. } => {
+            Ok(Some(error.to_string()))
+        }
+        BackendError::Io { ref source, .. }
+            if is_redundant && source.kind() == io::ErrorKind::TimedOut =>
         {
             Ok(Some(error.to_string()))
         }
         // A node that goes back to the older version needs nobody's help. But what is left nowhere else, the newer one
         // can still read.
-        RowsError::Newer { found, known, .. } if is_spare => {
+        BackendError::Newer { found, known, .. } if is_redundant => {
             tracing::warn!(
                 found,
                 known,
@@ -206,7 +219,7 @@ fn fault_of(error: RowsError, is_spare: bool) -> Result<Option<String>, Recovery
             );
             Ok(None)
         }
-        RowsError::Newer { .. } | RowsError::Io { .. } => Err(error.into()),
+        BackendError::Newer { .. } | BackendError::Io { .. } => Err(error.into()),
     }
 }
 
@@ -216,25 +229,25 @@ mod tests {
 
     #[test]
     fn rows_that_stand_still_are_kept_where_nothing_else_is_left() {
-        let unread = |kind: io::ErrorKind| RowsError::Io {
+        let unread = |kind: io::ErrorKind| BackendError::Io {
             action: "read",
             path: "rows".into(),
             source: kind.into(),
         };
-        assert!(fault_of(unread(io::ErrorKind::TimedOut), true).is_ok());
-        assert!(fault_of(unread(io::ErrorKind::TimedOut), false).is_err());
-        assert!(fault_of(unread(io::ErrorKind::WouldBlock), true).is_err());
+        assert!(rebuild_reason(unread(io::ErrorKind::TimedOut), true).is_ok());
+        assert!(rebuild_reason(unread(io::ErrorKind::TimedOut), false).is_err());
+        assert!(rebuild_reason(unread(io::ErrorKind::WouldBlock), true).is_err());
     }
 
     #[test]
     fn newer_rows_are_no_damage_and_are_kept_where_nothing_else_is_left() {
-        let newer = || RowsError::Newer {
+        let newer = || BackendError::Newer {
             path: "rows".into(),
             found: 2,
             known: 1,
         };
-        assert!(matches!(fault_of(newer(), true), Ok(None)));
-        let refused = fault_of(newer(), false).unwrap_err().to_string();
+        assert!(matches!(rebuild_reason(newer(), true), Ok(None)));
+        let refused = rebuild_reason(newer(), false).unwrap_err().to_string();
         assert!(refused.contains("run the newer skein"), "{refused}");
     }
 }

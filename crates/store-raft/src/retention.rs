@@ -25,21 +25,21 @@ const SMALL_BYTES: u64 = 32 * 1024 * 1024;
 
 /// A member that still takes entries keeps them from being purged until so many times what is kept came after. A
 /// snapshot costs it less then.
-const WAITS_FOR: u64 = 4;
+const SLOW_MEMBER_FACTOR: u64 = 4;
 
 /// What those who send log and snapshots to other members have to do with what is kept here.
 #[derive(Debug, Default)]
-pub(crate) struct Outgoing {
+pub(crate) struct RetentionSignals {
     /// Up to here the log is not kept any more, not even for a member that is about to get it.
-    given_up: AtomicU64,
+    abandoned_to: AtomicU64,
     /// Rung when the newest snapshot cannot be read any more.
-    pub(crate) unreadable: Notify,
+    pub(crate) snapshot_unreadable: Notify,
 }
 
-impl Outgoing {
+impl RetentionSignals {
     /// Whether nobody gets this entry any more.
-    pub(crate) fn is_given_up(&self, index: u64) -> bool {
-        index <= self.given_up.load(Ordering::Relaxed)
+    pub(crate) fn is_abandoned(&self, index: u64) -> bool {
+        index <= self.abandoned_to.load(Ordering::Relaxed)
     }
 }
 
@@ -49,9 +49,9 @@ pub(crate) struct Retention {
     states: watch::Receiver<State>,
     metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
     /// How many snapshots of others were installed.
-    installs: u64,
-    sizes: Sizes,
-    outgoing: Arc<Outgoing>,
+    generation: u64,
+    sizes: LogSizes,
+    signals: Arc<RetentionSignals>,
 }
 
 impl Retention {
@@ -61,15 +61,15 @@ impl Retention {
         states: watch::Receiver<State>,
         limits: SnapshotLimits,
         newest: u64,
-        outgoing: Arc<Outgoing>,
+        signals: Arc<RetentionSignals>,
     ) -> Self {
         Self {
-            outgoing,
+            signals,
             metrics: raft.metrics(),
             raft,
             states,
-            installs: 0,
-            sizes: Sizes::new(limits, newest),
+            generation: 0,
+            sizes: LogSizes::new(limits, newest),
         }
     }
 
@@ -78,12 +78,12 @@ impl Retention {
         loop {
             let (reached, state_bytes) = {
                 let state = self.states.borrow_and_update();
-                if self.installs != state.installs {
-                    self.installs = state.installs;
-                    self.sizes.snapshot_at(state.origin);
+                if self.generation != state.generation {
+                    self.generation = state.generation;
+                    self.sizes.snapshot_at(state.base_index);
                 }
                 let (index, bytes) = (state.applied_index(), state.bytes);
-                (Reached { index, bytes }, state.image.resident_bytes())
+                (LogPosition { index, bytes }, state.image.resident_bytes())
             };
             let (snapshot, purged) = {
                 let metrics = self.metrics.borrow_watched();
@@ -101,12 +101,12 @@ impl Retention {
                 return;
             }
             if let Some(upto) = self.sizes.overdue(purged) {
-                self.outgoing.given_up.fetch_max(upto, Ordering::Relaxed);
+                self.signals.abandoned_to.fetch_max(upto, Ordering::Relaxed);
             }
             let ended = tokio::select! {
                 changed = self.states.changed() => changed.is_err(),
                 // Another one takes its place, and whoever needs it waits that long.
-                () = self.outgoing.unreadable.notified() => self.raft.trigger().snapshot().await.is_err(),
+                () = self.signals.snapshot_unreadable.notified() => self.raft.trigger().snapshot().await.is_err(),
             };
             if ended {
                 return;
@@ -117,12 +117,12 @@ impl Retention {
 
 /// A place in the log, and how many bytes were applied up to there since the start.
 #[derive(Debug, Clone, Copy, Default)]
-struct Reached {
+struct LogPosition {
     index: u64,
     bytes: u64,
 }
 
-impl Reached {
+impl LogPosition {
     fn or_later(self, other: Self) -> Self {
         Self {
             index: self.index.max(other.index),
@@ -132,34 +132,34 @@ impl Reached {
 }
 
 /// Where in the log how many bytes were reached.
-struct Sizes {
+struct LogSizes {
     limits: SnapshotLimits,
     bytes: u64,
     /// What was reached at the newest snapshot, whoever asked for it.
-    at_snapshot: Reached,
+    at_snapshot: LogPosition,
     /// What was reached when this last asked for one, which may not be written yet.
-    asked: Reached,
+    requested: LogPosition,
     /// Whether all bytes since then were counted. After a start those from before are not.
     is_counted: bool,
     /// A fraction of the kept bytes apart.
-    marks: VecDeque<Reached>,
+    marks: VecDeque<LogPosition>,
     /// Up to where a purge was asked for, and may be still to come; with the bytes that were reached then.
-    asked_to_purge: VecDeque<Reached>,
+    purge_requests: VecDeque<LogPosition>,
 }
 
-impl Sizes {
+impl LogSizes {
     fn new(limits: SnapshotLimits, newest: u64) -> Self {
         Self {
             limits,
             bytes: 0,
-            at_snapshot: Reached {
+            at_snapshot: LogPosition {
                 index: newest,
                 bytes: 0,
             },
-            asked: Reached::default(),
+            requested: LogPosition::default(),
             is_counted: false,
             marks: VecDeque::new(),
-            asked_to_purge: VecDeque::new(),
+            purge_requests: VecDeque::new(),
         }
     }
 
@@ -170,17 +170,17 @@ impl Sizes {
         let mark = before.checked_sub(1).and_then(|last| self.marks.get(last));
         let bytes = mark.map_or(0, |mark| mark.bytes);
         self.is_counted |= index > self.at_snapshot.index;
-        self.at_snapshot = self.at_snapshot.or_later(Reached { index, bytes });
+        self.at_snapshot = self.at_snapshot.or_later(LogPosition { index, bytes });
     }
 
     /// The log goes up to here. Whether a snapshot of a state of so many bytes is due.
-    fn grown_to(&mut self, now: Reached, state_bytes: u64) -> bool {
+    fn grown_to(&mut self, now: LogPosition, state_bytes: u64) -> bool {
         self.bytes = now.bytes;
         let last = self.marks.back().map_or(0, |mark| mark.bytes);
         if now.bytes - last >= (self.limits.keep_bytes / MARKS).max(1) {
             self.marks.push_back(now);
         }
-        let last = self.at_snapshot.or_later(self.asked);
+        let last = self.at_snapshot.or_later(self.requested);
         let bytes = now.bytes - last.bytes;
         let is_long = now.index.saturating_sub(last.index) >= self.limits.every_entries
             || bytes >= self.limits.every_bytes;
@@ -188,7 +188,7 @@ impl Sizes {
         let is_worth_it = state_bytes <= SMALL_BYTES || bytes >= state_bytes / 2;
         let due = is_long && (is_worth_it || !self.is_counted);
         if due {
-            self.asked = now;
+            self.requested = now;
             self.is_counted = true;
         }
         due
@@ -202,7 +202,7 @@ impl Sizes {
             && self.bytes - mark.bytes >= self.limits.keep_bytes
         {
             upto = Some(mark.index);
-            self.asked_to_purge.push_back(Reached {
+            self.purge_requests.push_back(LogPosition {
                 index: mark.index,
                 bytes: self.bytes,
             });
@@ -213,10 +213,11 @@ impl Sizes {
 
     /// Up to where the log should have been purged long ago, and goes only up to `purged`.
     fn overdue(&mut self, purged: u64) -> Option<u64> {
-        let asked = &mut self.asked_to_purge;
-        while asked.pop_front_if(|mark| mark.index <= purged).is_some() {}
-        let is_late = self.bytes - asked.front()?.bytes >= WAITS_FOR * self.limits.keep_bytes;
-        asked.back().filter(|_| is_late).map(|mark| mark.index)
+        let requests = &mut self.purge_requests;
+        while requests.pop_front_if(|mark| mark.index <= purged).is_some() {}
+        let is_late =
+            self.bytes - requests.front()?.bytes >= SLOW_MEMBER_FACTOR * self.limits.keep_bytes;
+        requests.back().filter(|_| is_late).map(|mark| mark.index)
     }
 }
 
@@ -225,8 +226,8 @@ mod tests {
     use super::*;
 
     /// Each entry has 100 bytes.
-    fn up_to(index: u64) -> Reached {
-        Reached {
+    fn up_to(index: u64) -> LogPosition {
+        LogPosition {
             index,
             bytes: index * 100,
         }
@@ -239,7 +240,7 @@ mod tests {
             ..SnapshotLimits::default()
         };
         let due = |state_bytes: u64| {
-            let mut sizes = Sizes::new(limits, 5);
+            let mut sizes = LogSizes::new(limits, 5);
             let due = (5..).filter(move |&index| sizes.grown_to(up_to(index), state_bytes));
             due.take(2).collect::<Vec<u64>>()
         };
@@ -256,7 +257,7 @@ mod tests {
             keep_bytes: 400,
             ..SnapshotLimits::default()
         };
-        let mut sizes = Sizes::new(limits, 0);
+        let mut sizes = LogSizes::new(limits, 0);
         let due: Vec<u64> = (1..=25)
             .filter(|&index| sizes.grown_to(up_to(index), 0))
             .collect();
@@ -274,16 +275,16 @@ mod tests {
             keep_bytes: 400,
             ..SnapshotLimits::default()
         };
-        let mut sizes = Sizes::new(limits, 0);
-        let mut given_up = Vec::new();
+        let mut sizes = LogSizes::new(limits, 0);
+        let mut abandoned = Vec::new();
         for index in 1..=24 {
             sizes.grown_to(up_to(index), 0);
             sizes.purge(index);
             // Somebody takes entries from the third on, and then from the ninth.
             let purged = if index < 24 { 2 } else { 9 };
-            given_up.extend(sizes.overdue(purged).map(|upto| (index, upto)));
+            abandoned.extend(sizes.overdue(purged).map(|upto| (index, upto)));
         }
-        assert_eq!(given_up, [(23, 19)]);
+        assert_eq!(abandoned, [(23, 19)]);
     }
 
     #[test]
@@ -293,7 +294,7 @@ mod tests {
             keep_bytes: 400,
             ..SnapshotLimits::default()
         };
-        let mut sizes = Sizes::new(limits, 0);
+        let mut sizes = LogSizes::new(limits, 0);
         assert!((1..=6).all(|index| !sizes.grown_to(up_to(index), 0)));
         // Written because of the count of entries, or sent by the leader.
         sizes.snapshot_at(6);

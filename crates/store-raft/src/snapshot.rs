@@ -23,8 +23,8 @@ use tonic::Status;
 
 use crate::convert;
 use crate::convert::auth::{auth_from_pb, auth_to_pb};
-use crate::convert::leases::{PAGE_LEASES, leases_from_pb, leases_to_pb};
-use crate::retention::Outgoing;
+use crate::convert::leases::{LEASES_PER_PAGE, leases_from_pb, leases_to_pb};
+use crate::retention::RetentionSignals;
 use crate::types::{SnapshotMeta, VoteId};
 use crate::wire;
 
@@ -32,12 +32,12 @@ use crate::wire;
 const BLOCKS_AHEAD: usize = 4;
 
 /// How long a sender may take for its next piece.
-const PIECE_DEADLINE: std::time::Duration = std::time::Duration::from_secs(30);
+const CHUNK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// A snapshot, as openraft passes it on.
 pub(crate) enum SnapshotFile {
     /// Durable and verified.
-    Whole(Snapshot),
+    Published(Snapshot),
     /// Came in from the leader, complete and with the right checksum; it counts once installed,
     /// which takes no more room.
     Received(SealedSnapshot),
@@ -57,7 +57,7 @@ pub(crate) fn image_meta_to_pb(meta: ImageMeta) -> pb::ImageMeta {
     }
 }
 
-pub(crate) fn image_meta_from_pb(meta: pb::ImageMeta) -> Result<ImageMeta, convert::Misread> {
+pub(crate) fn image_meta_from_pb(meta: pb::ImageMeta) -> Result<ImageMeta, convert::ConvertError> {
     let version = meta.cluster_version.map(convert::version_from_pb);
     let version = version.transpose()?.map(|version| AgreedVersion {
         version,
@@ -114,17 +114,17 @@ fn each_record<E>(
 ) -> Result<(), E> {
     use pb::snapshot_record::Kind;
     let head = Kind::Image(image_meta_to_pb(image.meta()));
-    let rows = image
-        .rows()
-        .map(|row| Kind::Row(convert::row_with_place_to_pb(row)));
+    let kvs = image
+        .key_values()
+        .map(|kv| Kind::Row(convert::stored_kv_to_pb(kv)));
     let leases: Vec<Lease> = image.leases().copied().collect();
     let leases = leases
-        .chunks(PAGE_LEASES)
-        .map(|some| Kind::Leases(leases_to_pb(some, &[])));
+        .chunks(LEASES_PER_PAGE)
+        .map(|page| Kind::Leases(leases_to_pb(page, &[])));
     // Most stores have no users.
     let auth = (*image.auth() != Auth::default()).then(|| Kind::Auth(auth_to_pb(image.auth())));
     let head = std::iter::once(head).chain(auth);
-    let mut records = head.chain(leases).chain(rows);
+    let mut records = head.chain(leases).chain(kvs);
     records.try_for_each(|kind| visit(pb::SnapshotRecord { kind: Some(kind) }))
 }
 
@@ -135,7 +135,7 @@ fn begin(store: &SnapshotStore, meta: &SnapshotMeta) -> io::Result<SnapshotWrite
 
 /// Which state a snapshot is of.
 pub(crate) fn meta(snapshot: &Snapshot) -> io::Result<SnapshotMeta> {
-    let meta = pb::SnapshotMeta::decode(snapshot.meta().clone()).map_err(damaged)?;
+    let meta = pb::SnapshotMeta::decode(snapshot.meta().clone()).map_err(corrupt)?;
     Ok(wire::meta_from_pb(meta)?)
 }
 
@@ -152,27 +152,27 @@ pub(crate) fn read_records(blocks: impl Iterator<Item = io::Result<Bytes>>) -> i
         buffer: BytesMut::new(),
     };
     let Some(Kind::Image(meta)) = records.next()? else {
-        return Err(damaged("the first record is not the image's"));
+        return Err(corrupt("the first record is not the image's"));
     };
-    let mut builder = ImageBuilder::new(image_meta_from_pb(meta).map_err(damaged)?);
+    let mut builder = ImageBuilder::new(image_meta_from_pb(meta).map_err(corrupt)?);
     while let Some(kind) = records.next()? {
         match kind {
-            Kind::Row(row) => builder
-                .push(convert::row_from_pb(row).map_err(damaged)?)
-                .map_err(damaged)?,
+            Kind::Row(kv) => builder
+                .push(convert::stored_kv_from_pb(kv).map_err(corrupt)?)
+                .map_err(corrupt)?,
             Kind::Leases(page) => {
-                for lease in leases_from_pb(&page).map_err(damaged)? {
-                    builder.push_lease(lease).map_err(damaged)?;
+                for lease in leases_from_pb(&page).map_err(corrupt)? {
+                    builder.push_lease(lease).map_err(corrupt)?;
                 }
             }
-            Kind::Auth(auth) => builder.set_auth(auth_from_pb(auth).map_err(damaged)?),
-            Kind::Image(_) => return Err(damaged("a second head")),
+            Kind::Auth(auth) => builder.set_auth(auth_from_pb(auth).map_err(corrupt)?),
+            Kind::Image(_) => return Err(corrupt("a second head")),
         }
     }
-    builder.finish().map_err(damaged)
+    builder.finish().map_err(corrupt)
 }
 
-fn damaged(reason: impl ToString) -> io::Error {
+fn corrupt(reason: impl ToString) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
         format!("damaged snapshot: {}", reason.to_string()),
@@ -196,18 +196,18 @@ impl<B: Iterator<Item = io::Result<Bytes>>> Records<B> {
                 return if rest {
                     Ok(None)
                 } else {
-                    Err(damaged("cut off in a record's length"))
+                    Err(corrupt("cut off in a record's length"))
                 };
             }
         };
         while self.buffer.len() < length {
             if !self.fill()? {
-                return Err(damaged("cut off in a record"));
+                return Err(corrupt("cut off in a record"));
             }
         }
-        let record = pb::SnapshotRecord::decode(self.buffer.split_to(length)).map_err(damaged)?;
+        let record = pb::SnapshotRecord::decode(self.buffer.split_to(length)).map_err(corrupt)?;
         let unknown =
-            || damaged("a record of an unknown kind; run at least the version that wrote it");
+            || corrupt("a record of an unknown kind; run at least the version that wrote it");
         record.kind.ok_or_else(unknown).map(Some)
     }
 
@@ -218,11 +218,11 @@ impl<B: Iterator<Item = io::Result<Bytes>>> Records<B> {
             return if self.buffer.len() < 10 {
                 Ok(None)
             } else {
-                Err(damaged("no length"))
+                Err(corrupt("no length"))
             };
         }
-        let length = decode_varint(&mut self.buffer).map_err(damaged)?;
-        usize::try_from(length).map(Some).map_err(damaged)
+        let length = decode_varint(&mut self.buffer).map_err(corrupt)?;
+        usize::try_from(length).map(Some).map_err(corrupt)
     }
 
     fn fill(&mut self) -> io::Result<bool> {
@@ -235,10 +235,10 @@ impl<B: Iterator<Item = io::Result<Bytes>>> Records<B> {
 }
 
 /// Makes a snapshot one of `store`'s, durably, if it is not yet. Blocks.
-pub(crate) fn keep(store: &SnapshotStore, file: SnapshotFile) -> io::Result<Snapshot> {
+pub(crate) fn persist(store: &SnapshotStore, file: SnapshotFile) -> io::Result<Snapshot> {
     let snapshot = match file {
         SnapshotFile::Received(sealed) => return sealed.publish(),
-        SnapshotFile::Whole(snapshot) => snapshot,
+        SnapshotFile::Published(snapshot) => snapshot,
     };
     let ours = store
         .newest()
@@ -261,7 +261,7 @@ pub(crate) fn chunks(
     vote: VoteId,
     meta: &SnapshotMeta,
     file: SnapshotFile,
-    outgoing: Arc<Outgoing>,
+    outgoing: Arc<RetentionSignals>,
 ) -> impl Stream<Item = pb::SnapshotChunk> + Send + 'static {
     let head = pb::SnapshotHead {
         vote: Some(wire::vote_to_pb(&vote)),
@@ -271,7 +271,7 @@ pub(crate) fn chunks(
     tokio::task::spawn_blocking(move || {
         if let Err(error) = send(head, &file, &sender) {
             tracing::error!(%error, "cannot read the snapshot that another member needs");
-            outgoing.unreadable.notify_one();
+            outgoing.snapshot_unreadable.notify_one();
         }
     });
     ReceiverStream::new(receiver)
@@ -283,7 +283,7 @@ fn send(
     out: &mpsc::Sender<pb::SnapshotChunk>,
 ) -> io::Result<()> {
     use pb::snapshot_chunk::Part;
-    let SnapshotFile::Whole(snapshot) = file else {
+    let SnapshotFile::Published(snapshot) = file else {
         return Err(io::Error::other("only a finished snapshot is sent"));
     };
     // A send fails when the receiver went away: then nothing is left to do.
@@ -292,14 +292,14 @@ fn send(
             .is_ok()
     };
     let mut checksum = Checksum::default();
-    let mut goes_on = put(Part::Head(head));
+    let mut connected = put(Part::Head(head));
     for block in snapshot.blocks() {
-        if !goes_on {
+        if !connected {
             return Ok(());
         }
         let block = block?;
         checksum.add(&block);
-        goes_on = put(Part::Data(block));
+        connected = put(Part::Data(block));
     }
     put(Part::End(checksum.end()));
     Ok(())
@@ -313,9 +313,9 @@ pub(crate) struct Checksum {
 }
 
 impl Checksum {
-    pub(crate) fn add(&mut self, piece: &Bytes) {
-        self.crc.update(piece);
-        self.length += piece.len() as u64;
+    pub(crate) fn add(&mut self, chunk: &Bytes) {
+        self.crc.update(chunk);
+        self.length += chunk.len() as u64;
     }
 
     pub(crate) fn end(self) -> pb::SnapshotEnd {
@@ -342,7 +342,7 @@ pub(crate) type Received = openraft::Snapshot<
 pub(crate) async fn receive(
     mut chunks: impl Stream<Item = Result<pb::SnapshotChunk, Status>> + Unpin,
     store: &SnapshotStore,
-    beat: impl Fn(&VoteId),
+    on_chunk: impl Fn(&VoteId),
 ) -> Result<(VoteId, Received), Status> {
     use pb::snapshot_chunk::Part;
     let Some(Part::Head(head)) = next_part(&mut chunks).await? else {
@@ -351,19 +351,19 @@ pub(crate) async fn receive(
         ));
     };
     let vote = wire::vote_from_pb(head.vote.as_ref())?;
-    beat(&vote);
+    on_chunk(&vote);
     let meta = head.meta.ok_or(wire::WireError::Missing("meta"))?;
     let meta = wire::meta_from_pb(meta)?;
-    let begun = begin(store, &meta);
-    let mut writer = stored(begun).await?;
+    let created = begin(store, &meta);
+    let mut writer = into_status(created).await?;
     let mut checksum = Checksum::default();
     loop {
         match next_part(&mut chunks).await? {
-            Some(Part::Data(piece)) => {
-                beat(&vote);
-                checksum.add(&piece);
+            Some(Part::Data(chunk)) => {
+                on_chunk(&vote);
+                checksum.add(&chunk);
                 writer = off_runtime(move || {
-                    writer.write_all(&piece)?;
+                    writer.write_all(&chunk)?;
                     Ok(writer)
                 })
                 .await?;
@@ -389,9 +389,9 @@ pub(crate) async fn receive(
 async fn next_part(
     chunks: &mut (impl Stream<Item = Result<pb::SnapshotChunk, Status>> + Unpin),
 ) -> Result<Option<pb::snapshot_chunk::Part>, Status> {
-    let next = tokio::time::timeout(PIECE_DEADLINE, chunks.next());
-    let late = |_| Status::deadline_exceeded("skein: the snapshot's sender fell silent");
-    let chunk = next.await.map_err(late)?.transpose()?;
+    let next = tokio::time::timeout(CHUNK_TIMEOUT, chunks.next());
+    let timed_out = |_| Status::deadline_exceeded("skein: the snapshot's sender fell silent");
+    let chunk = next.await.map_err(timed_out)?.transpose()?;
     Ok(chunk.and_then(|chunk| chunk.part))
 }
 
@@ -400,19 +400,19 @@ async fn off_runtime<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Status> {
     let done = tokio::task::spawn_blocking(work).await;
-    stored(done.unwrap_or_else(|ended| Err(io::Error::other(ended)))).await
+    into_status(done.unwrap_or_else(|join_error| Err(io::Error::other(join_error)))).await
 }
 
 /// What the disk said, for the sender. It sends again at once when it hears of a fault, so a full
 /// disk is answered late: room is made by people.
-async fn stored<T>(result: io::Result<T>) -> Result<T, Status> {
+async fn into_status<T>(result: io::Result<T>) -> Result<T, Status> {
     let error = match result {
         Ok(done) => return Ok(done),
         Err(error) => error,
     };
-    if store_disk::is_full(&error) {
+    if store_disk::is_disk_full(&error) {
         tracing::error!(%error, "no room for the snapshot that the leader sends, and this node stays behind until there is: make room");
-        tokio::time::sleep(full_disk::PAUSE).await;
+        tokio::time::sleep(full_disk::RETRY_INTERVAL).await;
     }
     let text = format!("skein: cannot store the snapshot: {error}");
     Err(Status::unavailable(text))

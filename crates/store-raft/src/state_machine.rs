@@ -10,7 +10,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt};
-use lifecycle::aside;
+use lifecycle::block_in_place;
 use model::Version;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
@@ -18,7 +18,7 @@ use planted::Bug;
 use prost::Message;
 use store_api::skeinpb as pb;
 use store_disk::SnapshotStore;
-use store_mvcc::{Command, Image, LONG_ROWS, Machine, Outcome, Proposal};
+use store_mvcc::{Command, Image, Machine, Outcome, Proposal, SCAN_BUDGET};
 use tokio::sync::{Mutex, watch};
 
 pub(crate) use self::version::check_version;
@@ -43,10 +43,10 @@ pub(crate) struct State {
     pub(crate) bytes: u64,
     /// Counts the snapshots that were installed: across one, the image did not grow out of the
     /// image before.
-    pub(crate) installs: u64,
+    pub(crate) generation: u64,
     /// The entry as of which the state was taken over, from a snapshot or another member: only what comes
     /// after it was applied here.
-    pub(crate) origin: u64,
+    pub(crate) base_index: u64,
 }
 
 impl State {
@@ -56,22 +56,22 @@ impl State {
             applied: None,
             membership: Arc::new(StoredMembership::default()),
             bytes: 0,
-            installs: 0,
-            origin: 0,
+            generation: 0,
+            base_index: 0,
         }
     }
 
     /// The state that a snapshot holds. Blocks.
-    pub(crate) fn of_snapshot(snapshot: &store_disk::Snapshot) -> io::Result<Self> {
+    pub(crate) fn from_snapshot(snapshot: &store_disk::Snapshot) -> io::Result<Self> {
         let meta = snapshot::meta(snapshot)?;
-        let origin = meta.last_log_id.map_or(0, |id| id.index);
+        let base_index = meta.last_log_id.map_or(0, |id| id.index);
         Ok(Self {
             image: snapshot::read(snapshot)?,
             applied: meta.last_log_id,
             membership: Arc::new(meta.last_membership),
             bytes: 0,
-            installs: 0,
-            origin,
+            generation: 0,
+            base_index,
         })
     }
 
@@ -104,7 +104,7 @@ pub(crate) struct Published {
     pub(crate) checkpoints: watch::Sender<Option<State>>,
     pub(crate) uncompacted: Uncompacted,
     /// Whoever writes a snapshot has it: one of a state that is being replaced must not come after that.
-    pub(crate) snapshot_turn: Arc<Mutex<()>>,
+    pub(crate) snapshot_lock: Arc<Mutex<()>>,
 }
 
 impl Published {
@@ -115,7 +115,7 @@ impl Published {
             applied: watch::Sender::new(state.applied_index()),
             checkpoints: watch::Sender::new(None),
             uncompacted: Uncompacted::default(),
-            snapshot_turn: Arc::default(),
+            snapshot_lock: Arc::default(),
         }
     }
 
@@ -135,12 +135,12 @@ pub(crate) struct StateMachine {
     applied: Option<LogId>,
     membership: Arc<StoredMembership>,
     bytes: u64,
-    installs: u64,
-    origin: u64,
+    generation: u64,
+    base_index: u64,
     /// The entry after which this node has to go with the mesh's version, if it may not do so now.
-    fit_due: Option<u64>,
+    version_check_at: Option<u64>,
     /// How many more rows may be looked at before others have their turn.
-    left: usize,
+    scan_budget: usize,
     published: Published,
     snapshots: SnapshotStore,
     log: LogStore,
@@ -157,31 +157,33 @@ impl StateMachine {
         snapshots: SnapshotStore,
         log: LogStore,
     ) -> Result<Self, StartError> {
-        let mut new = Self {
+        let mut machine = Self {
             version,
             machine: Machine::from_image(state.image),
             applied: state.applied,
             membership: state.membership,
             bytes: state.bytes,
-            installs: state.installs,
-            origin: state.origin,
-            fit_due: None,
-            left: LONG_ROWS,
+            generation: state.generation,
+            base_index: state.base_index,
+            version_check_at: None,
+            scan_budget: SCAN_BUDGET,
             published,
             snapshots,
             log,
         };
-        new.check_fit().map_err(version::refused)?;
-        Ok(new)
+        machine
+            .check_compatibility()
+            .map_err(version::start_error)?;
+        Ok(machine)
     }
 
     /// Whether this node goes with the mesh's version, now or by an entry that its log holds already.
-    fn check_fit(&mut self) -> io::Result<()> {
-        self.fit_due = match check_version(self.version, &self.machine.image()) {
+    fn check_compatibility(&mut self) -> io::Result<()> {
+        self.version_check_at = match check_version(self.version, &self.machine.image()) {
             Ok(()) => None,
-            Err(misfit) => {
-                let from = version::fits_from(self.version, &self.state(), &self.log)?;
-                Some(from.ok_or(misfit)?)
+            Err(mismatch) => {
+                let from = version::first_compatible_index(self.version, &self.state(), &self.log)?;
+                Some(from.ok_or(mismatch)?)
             }
         };
         Ok(())
@@ -194,8 +196,8 @@ impl StateMachine {
             applied: self.applied,
             membership: self.membership.clone(),
             bytes: self.bytes,
-            installs: self.installs,
-            origin: self.origin,
+            generation: self.generation,
+            base_index: self.base_index,
         }
     }
 
@@ -214,8 +216,8 @@ impl StateMachine {
             }
         };
         self.applied = Some(log_id);
-        if self.fit_due.is_some_and(|due| due <= log_id.index) {
-            self.check_fit()?;
+        if self.version_check_at.is_some_and(|due| due <= log_id.index) {
+            self.check_compatibility()?;
         }
         if is_checkpoint {
             let checkpoints = &self.published.checkpoints;
@@ -235,10 +237,10 @@ impl StateMachine {
         if from > to {
             return Err(format!("it is of entry {from}, and only {to} is applied"));
         }
-        check_version(self.version, &other.image).map_err(|misfit| misfit.to_string())?;
+        check_version(self.version, &other.image).map_err(|mismatch| mismatch.to_string())?;
         self.adopt(State {
-            installs: old.installs + 1,
-            origin: from,
+            generation: old.generation + 1,
+            base_index: from,
             ..other
         });
         let reached = self.apply_up_to(to).map_err(|error| error.to_string());
@@ -258,15 +260,15 @@ impl StateMachine {
         self.machine = Machine::from_image(state.image);
         self.applied = state.applied;
         self.membership = state.membership;
-        self.installs = state.installs;
-        self.origin = state.origin;
+        self.generation = state.generation;
+        self.base_index = state.base_index;
     }
 
     /// Applies what the log has after the state, up to entry `last`.
     fn apply_up_to(&mut self, last: u64) -> io::Result<()> {
         let mut next = self.applied.map_or(0, |id| id.index) + 1;
         while next <= last {
-            let entries = self.log.piece(next..last + 1)?;
+            let entries = self.log.read_batch(next..last + 1)?;
             if entries
                 .first()
                 .is_none_or(|entry| entry.log_id.index != next)
@@ -288,22 +290,24 @@ impl StateMachine {
         batch: EncodedBatch,
     ) -> io::Result<(Vec<Outcome>, bool)> {
         self.bytes += batch.0.len() as u64;
-        let (own, index) = (self.version, log_id.index);
-        let strange = |reason: &dyn std::fmt::Display, wanted: &str| {
+        let (local, index) = (self.version, log_id.index);
+        let cannot_apply = |reason: &dyn std::fmt::Display, wanted: &str| {
             let text = format!(
-                "log entry {index} cannot be applied ({reason}); this node runs version {own}: \
+                "log entry {index} cannot be applied ({reason}); this node runs version {local}: \
                  run {wanted}, it goes on from here"
             );
             io::Error::new(io::ErrorKind::InvalidData, text)
         };
-        let writers = "at least the version of the node that wrote it";
-        let batch = pb::Batch::decode(batch.0).map_err(|error| strange(&error, writers))?;
+        let writer_version = "at least the version of the node that wrote it";
+        let batch =
+            pb::Batch::decode(batch.0).map_err(|error| cannot_apply(&error, writer_version))?;
         let is_checkpoint = batch.checkpoint;
         if let Some(needs) = batch.needs {
-            let needs = convert::version_from_pb(needs).map_err(|e| strange(&e, writers))?;
-            if needs > own {
+            let needs =
+                convert::version_from_pb(needs).map_err(|e| cannot_apply(&e, writer_version))?;
+            if needs > local {
                 let reason = format!("it needs version {needs} or newer");
-                return Err(strange(&reason, &format!("version {needs}")));
+                return Err(cannot_apply(&reason, &format!("version {needs}")));
             }
         }
         // All are read before the first is applied: a batch is applied whole or not at all.
@@ -312,21 +316,24 @@ impl StateMachine {
             .into_iter()
             .map(convert::proposal_from_pb)
             .collect();
-        let proposals = proposals.map_err(|error| strange(&error, writers))?;
-        let moves = |proposal: &Proposal| matches!(proposal.command, Command::SetClusterVersion(_));
-        if proposals.iter().any(moves) {
-            self.fit_due = Some(index);
+        let proposals = proposals.map_err(|error| cannot_apply(&error, writer_version))?;
+        let sets_version =
+            |proposal: &Proposal| matches!(proposal.command, Command::SetClusterVersion(_));
+        if proposals.iter().any(sets_version) {
+            self.version_check_at = Some(index);
         }
-        let left = proposals.iter().try_fold(self.left, |left, proposal| {
-            self.machine.left_after(left, &proposal.command)
-        });
-        self.left = left.unwrap_or(LONG_ROWS);
+        let budget = proposals
+            .iter()
+            .try_fold(self.scan_budget, |left, proposal| {
+                self.machine.budget_after(left, &proposal.command)
+            });
+        self.scan_budget = budget.unwrap_or(SCAN_BUDGET);
         let apply = || self.apply_proposals(log_id.leader_id.term, proposals);
         // Heartbeats need the same threads.
-        let outcomes = if left.is_some() {
+        let outcomes = if budget.is_some() {
             apply()
         } else {
-            aside(apply)
+            block_in_place(apply)
         };
         Ok((outcomes, is_checkpoint))
     }
@@ -351,7 +358,7 @@ pub(crate) type Payload = EntryPayload<EncodedBatch, model::NodeId, crate::types
 
 impl RaftStateMachine<Types> for StateMachine {
     type SnapshotData = SnapshotFile;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.applied, StoredMembership::clone(&self.membership)))
@@ -361,30 +368,30 @@ impl RaftStateMachine<Types> for StateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
-        let mut pieces = entries.ready_chunks(APPLY_ENTRIES);
-        while let Some(piece) = pieces.next().await {
-            let mut answers = Vec::new();
-            for item in piece {
+        let mut chunks = entries.ready_chunks(APPLY_ENTRIES);
+        while let Some(chunk) = chunks.next().await {
+            let mut responses = Vec::new();
+            for item in chunk {
                 let (entry, responder) = item?;
                 let outcomes = self.apply_entry(entry.log_id, entry.payload)?;
-                answers.extend(responder.map(|responder| (responder, outcomes)));
+                responses.extend(responder.map(|responder| (responder, outcomes)));
             }
             self.published.publish(self.state());
-            for (responder, outcomes) in answers {
+            for (responder, outcomes) in responses {
                 responder.send(outcomes);
             }
             // There may be any number of pieces, all of them there already.
             tokio::task::yield_now().await;
-            self.left = LONG_ROWS;
+            self.scan_budget = SCAN_BUDGET;
         }
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder {
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder {
             state: self.state(),
             states: self.published.states.subscribe(),
-            turn: self.published.snapshot_turn.clone(),
+            lock: self.published.snapshot_lock.clone(),
             snapshots: self.snapshots.clone(),
             log: self.log.clone(),
             applied: self.published.applied.subscribe(),
@@ -398,9 +405,10 @@ impl RaftStateMachine<Types> for StateMachine {
     ) -> io::Result<()> {
         // Entries that contradict the snapshot are truncated by now, and must not come back beside
         // it after a crash.
-        self.log.announce(meta.last_log_id).await?;
+        self.log.announce_snapshot(meta.last_log_id).await?;
         let snapshots = self.snapshots.clone();
-        let installed = blocking(move || State::of_snapshot(&snapshot::keep(&snapshots, file)?));
+        let installed =
+            blocking(move || State::from_snapshot(&snapshot::persist(&snapshots, file)?));
         let state = installed.await?;
         check_version(self.version, &state.image).map_err(io::Error::other)?;
         tracing::info!(
@@ -411,8 +419,8 @@ impl RaftStateMachine<Types> for StateMachine {
         self.machine = Machine::from_image(state.image);
         self.applied = meta.last_log_id;
         self.membership = Arc::new(meta.last_membership.clone());
-        self.installs += 1;
-        self.origin = meta.last_log_id.map_or(0, |id| id.index);
+        self.generation += 1;
+        self.base_index = meta.last_log_id.map_or(0, |id| id.index);
         let state = self.state();
         self.log.durable().raise(state.applied_index());
         self.published.publish(state);
@@ -429,44 +437,45 @@ impl RaftStateMachine<Types> for StateMachine {
         let meta = snapshot::meta(&snapshot)?;
         Ok(Some(Received {
             meta,
-            snapshot: SnapshotFile::Whole(snapshot),
+            snapshot: SnapshotFile::Published(snapshot),
         }))
     }
 }
 
 /// Writes a snapshot of one state while the machine goes on.
-pub(crate) struct Builder {
+pub(crate) struct SnapshotBuilder {
     state: State,
     states: watch::Receiver<State>,
-    turn: Arc<Mutex<()>>,
+    lock: Arc<Mutex<()>>,
     snapshots: SnapshotStore,
     log: LogStore,
     /// Closed when the store is gone.
     applied: watch::Receiver<u64>,
 }
 
-impl RaftSnapshotBuilder<Types> for Builder {
+impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> io::Result<Received> {
-        let _turn = self.turn.lock().await;
+        let _guard = self.lock.lock().await;
         {
             // Another member's state may have taken its place meanwhile: it was damaged, or behind.
             let newest = self.states.borrow();
-            if newest.installs != self.state.installs {
+            if newest.generation != self.state.generation {
                 self.state = newest.clone();
             }
         }
         // A leader applies what a quorum has: a snapshot must not go beyond this node's own log.
         self.log.barrier().await?;
-        let written = full_disk::with_room(full_disk::PAUSE, self.applied.clone(), || {
-            let (state, snapshots) = (self.state.clone(), self.snapshots.clone());
-            blocking(move || {
-                let meta = state.meta();
-                let snapshot = snapshot::write(&snapshots, &meta, &state.image)?;
-                Ok((meta, snapshot))
-            })
-        });
+        let written =
+            full_disk::retry_while_full(full_disk::RETRY_INTERVAL, self.applied.clone(), || {
+                let (state, snapshots) = (self.state.clone(), self.snapshots.clone());
+                blocking(move || {
+                    let meta = state.meta();
+                    let snapshot = snapshot::write(&snapshots, &meta, &state.image)?;
+                    Ok((meta, snapshot))
+                })
+            });
         let (meta, snapshot) = written.await?;
         tracing::info!(
             index = snapshot.index(),
@@ -475,7 +484,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
         );
         Ok(Received {
             meta,
-            snapshot: SnapshotFile::Whole(snapshot),
+            snapshot: SnapshotFile::Published(snapshot),
         })
     }
 }

@@ -14,13 +14,13 @@ use openraft::type_config::alias::{SerdeInstantOf, WatchReceiverOf};
 use openraft::{Instant, RaftMetrics, ServerState};
 use tokio::sync::watch;
 
-use crate::election::leader_liveness::Pulse;
+use crate::election::leader_liveness::LeaderLiveness;
 use crate::log::LogStore;
-use crate::recovery::{Recovery, Source};
-use crate::status::counters::Counting;
+use crate::recovery::{Recovery, RecoverySource};
+use crate::status::counters::AtomicCounters;
 use crate::transport::Links;
-use crate::transport::acks::Leadership;
-use crate::transport::identity::MeshSeat;
+use crate::transport::acks::LeaderAcks;
+use crate::transport::identity::LocalIdentity;
 use crate::types::{LeaderId, MemberInfo, StoredMembership, Types};
 
 /// A node of the mesh, as the membership records it.
@@ -96,7 +96,7 @@ pub struct RaftStatus {
     /// On the leader: up to which entry each other member's log is known to match; else empty.
     pub matched: Vec<(NodeId, u64)>,
     /// On the leader: which other members answered it within the last election timeout; else empty.
-    pub answering: Vec<NodeId>,
+    pub responsive: Vec<NodeId>,
     /// Why the store stopped, if a fault stopped it.
     pub fatal: Option<String>,
     /// Where the state came from at the start, and what was found damaged.
@@ -122,12 +122,12 @@ impl RaftStatus {
             joint: false,
             learners: Arc::default(),
             matched: Vec::new(),
-            answering: Vec::new(),
+            responsive: Vec::new(),
             fatal: None,
             recovery: Recovery {
-                source: Source::Nothing,
+                source: RecoverySource::Empty,
                 index: 0,
-                damage: Vec::new(),
+                corruption: Vec::new(),
             },
         }
     }
@@ -161,7 +161,7 @@ impl RaftStatus {
     }
 
     /// Whether all is as in `last` but how far the log is written, known and applied.
-    fn differs_in_progress_alone(&self, last: &Self) -> bool {
+    fn differs_only_in_progress(&self, last: &Self) -> bool {
         let Self {
             id,
             mesh_id,
@@ -178,7 +178,7 @@ impl RaftStatus {
             joint,
             learners,
             matched: _,
-            answering,
+            responsive: answering,
             fatal,
             recovery,
         } = last;
@@ -189,44 +189,44 @@ impl RaftStatus {
             && self.leader == *leader
             && self.voters == *voters
             && self.learners == *learners
-            && self.answering == *answering
+            && self.responsive == *answering
             && self.fatal == *fatal
             && self.recovery == *recovery
     }
 }
 
 /// How often what depends on time alone (is the leader still heard of?) is looked at.
-const REFRESH: Duration = Duration::from_millis(200);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// How late at most a change is told that is not one of role, term, leader or members. Every write is
 /// one, and each telling wakes a task for little.
-const LATEST: Duration = Duration::from_millis(20);
+const PROGRESS_DELAY: Duration = Duration::from_millis(20);
 
 /// Keeps a [`RaftStatus`] up to date.
 pub(crate) struct StatusTask {
-    pub(crate) seat: Arc<MeshSeat>,
+    pub(crate) identity: Arc<LocalIdentity>,
     pub(crate) log: LogStore,
     pub(crate) links: Arc<Links>,
-    pub(crate) leadership: Arc<Leadership>,
-    pub(crate) pulse: Arc<Pulse>,
+    pub(crate) acks: Arc<LeaderAcks>,
+    pub(crate) liveness: Arc<LeaderLiveness>,
     pub(crate) recovery: Recovery,
     pub(crate) metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
     /// Of the metrics what a write does not change.
     pub(crate) server: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     pub(crate) status: watch::Sender<RaftStatus>,
-    pub(crate) counting: Arc<Counting>,
+    pub(crate) counters: Arc<AtomicCounters>,
     /// Whom the last status with a leader named.
-    pub(crate) led_by: Option<NodeId>,
+    pub(crate) last_leader: Option<NodeId>,
     /// The membership that the last status shows.
-    pub(crate) shown: Option<Arc<StoredMembership>>,
+    pub(crate) last_membership: Option<Arc<StoredMembership>>,
 }
 
 impl StatusTask {
     /// The status before the first change.
-    pub(crate) fn initial(seat: &MeshSeat, recovery: Recovery) -> RaftStatus {
+    pub(crate) fn initial(identity: &LocalIdentity, recovery: Recovery) -> RaftStatus {
         RaftStatus {
             role: Role::Learner,
             recovery,
-            ..RaftStatus::not_open(seat.node(), seat.mesh())
+            ..RaftStatus::not_open(identity.node(), identity.mesh())
         }
     }
 
@@ -247,13 +247,13 @@ impl StatusTask {
     async fn changed(&mut self) -> bool {
         let progress = async {
             let changed = self.metrics.changed().await;
-            tokio::time::sleep(LATEST).await;
+            tokio::time::sleep(PROGRESS_DELAY).await;
             changed.is_ok()
         };
         tokio::select! {
             changed = self.server.changed() => changed.is_ok(),
-            lives = progress => lives,
-            () = tokio::time::sleep(REFRESH) => true,
+            is_running = progress => is_running,
+            () = tokio::time::sleep(REFRESH_INTERVAL) => true,
         }
     }
 
@@ -261,14 +261,14 @@ impl StatusTask {
         let metrics = self.metrics.borrow_and_update().clone();
         let membership = &metrics.membership_config;
         let same = self
-            .shown
+            .last_membership
             .as_ref()
             .is_some_and(|shown| Arc::ptr_eq(shown, membership));
-        self.shown = Some(membership.clone());
-        let leader = metrics.current_leader.or(self.led_by);
-        if leader != self.led_by {
-            self.led_by = leader;
-            self.counting.leader_changed();
+        self.last_membership = Some(membership.clone());
+        let leader = metrics.current_leader.or(self.last_leader);
+        if leader != self.last_leader {
+            self.last_leader = leader;
+            self.counters.record_leader_change();
         }
         if !same {
             let recorded = membership.nodes();
@@ -278,17 +278,17 @@ impl StatusTask {
             self.links.set_members(&ids.collect());
         }
         // A new leader has no quorum until its first responses, but has not lost one.
-        let lost = metrics.last_quorum_acked.is_some() && !self.leads_a_quorum(&metrics);
-        self.leadership
+        let lost = metrics.last_quorum_acked.is_some() && !self.has_quorum(&metrics);
+        self.acks
             .set_quorum_lost(lost.then_some(metrics.current_term));
         self.status.send_if_modified(|status| {
             let mut next = self.translate(&metrics, status);
             if !same {
                 (next.voters, next.learners) = members(&metrics.membership_config);
             }
-            let told = !next.differs_in_progress_alone(status);
+            let notify = !next.differs_only_in_progress(status);
             *status = next;
-            told
+            notify
         });
     }
 
@@ -302,30 +302,30 @@ impl StatusTask {
         };
         let membership = &metrics.membership_config;
         let (heard, quorum) = match role {
-            Role::Leader => (true, self.leads_a_quorum(metrics)),
-            Role::Follower | Role::Learner => match self.heard_leader(metrics) {
-                Some(leader) => (true, !self.pulse.lacks_quorum(leader)),
+            Role::Leader => (true, self.has_quorum(metrics)),
+            Role::Follower | Role::Learner => match self.live_leader(metrics) {
+                Some(leader) => (true, !self.liveness.lacks_quorum(leader)),
                 None => (false, false),
             },
             Role::Candidate | Role::Stopped => (false, false),
         };
         let leader = metrics.current_leader.filter(|_| heard).and_then(|id| {
             let info = membership.get_node(&id)?;
-            let told = self.links.addresses.of(id);
+            let current = self.links.addresses.of(id);
             Some(Leader {
                 id,
-                peer_addr: told.unwrap_or_else(|| info.peer_addr.clone()),
+                peer_addr: current.unwrap_or_else(|| info.peer_addr.clone()),
             })
         });
-        let answers = metrics.heartbeat.iter().flatten();
-        let answering = answers.filter(|(id, answered)| {
+        let responses = metrics.heartbeat.iter().flatten();
+        let responsive = responses.filter(|(id, acked_at)| {
             let recent =
                 |at: &SerdeInstantOf<Types>| at.elapsed() < self.links.timings.election_min;
-            **id != metrics.id && answered.as_ref().is_some_and(recent)
+            **id != metrics.id && acked_at.as_ref().is_some_and(recent)
         });
         let mut status = RaftStatus {
             id: metrics.id,
-            mesh_id: self.seat.mesh(),
+            mesh_id: self.identity.mesh(),
             role,
             leader,
             quorum,
@@ -333,7 +333,7 @@ impl StatusTask {
             voters: last.voters.clone(),
             joint: membership.membership().get_joint_config().len() > 1,
             learners: last.learners.clone(),
-            answering: answering.map(|(id, _)| *id).collect(),
+            responsive: responsive.map(|(id, _)| *id).collect(),
             fatal: self.fatal(metrics).or_else(|| last.fatal.clone()),
             recovery: self.recovery.clone(),
             ..RaftStatus::not_open(metrics.id, None)
@@ -343,29 +343,30 @@ impl StatusTask {
     }
 
     fn fatal(&self, metrics: &RaftMetrics<Types>) -> Option<String> {
-        let fault = metrics.running_state.as_ref().err()?;
-        if matches!(fault, openraft::errors::Fatal::Stopped) {
+        let fatal = metrics.running_state.as_ref().err()?;
+        if matches!(fatal, openraft::errors::Fatal::Stopped) {
             return None;
         }
         // What the log says is for people.
         let log = self.log.failure().map(|error| error.to_string());
-        Some(log.unwrap_or_else(|| fault.to_string()))
+        Some(log.unwrap_or_else(|| fatal.to_string()))
     }
 
     /// The leader, if it has called within the election timeout.
-    fn heard_leader(&self, metrics: &RaftMetrics<Types>) -> Option<LeaderId> {
+    fn live_leader(&self, metrics: &RaftMetrics<Types>) -> Option<LeaderId> {
         let leader = LeaderId {
             term: metrics.current_term,
             node_id: metrics.current_leader?,
         };
-        let silence = self.pulse.silence(leader)?;
+        let silence = self.liveness.silence(leader)?;
         (silence < self.links.timings.election_min).then_some(leader)
     }
 
-    fn leads_a_quorum(&self, metrics: &RaftMetrics<Types>) -> bool {
-        let alone = metrics.membership_config.voter_ids().count() <= 1;
+    fn has_quorum(&self, metrics: &RaftMetrics<Types>) -> bool {
+        let is_sole_voter = metrics.membership_config.voter_ids().count() <= 1;
         let acked = metrics.last_quorum_acked.as_ref();
-        alone || acked.is_some_and(|acked| acked.elapsed() < self.links.timings.election_max)
+        is_sole_voter
+            || acked.is_some_and(|acked| acked.elapsed() < self.links.timings.election_max)
     }
 }
 

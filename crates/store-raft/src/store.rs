@@ -12,7 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lifecycle::{ShutdownTrigger, TaskFault, Tasks};
+use lifecycle::{ShutdownTrigger, TaskFailure, Tasks};
 use model::{MeshId, NodeId, Version};
 use openraft::async_runtime::watch::WatchReceiver;
 use store_api::skeinpb::raft_server::RaftServer;
@@ -21,25 +21,25 @@ use store_mvcc::{Image, Outcome, Proposal};
 use tls::Dialer;
 use tokio::sync::{Notify, mpsc, watch};
 
-use self::tasks::Parts;
+use self::tasks::Components;
 use crate::Raft;
-use crate::backend::RowsTask;
+use crate::backend::BackendTask;
 use crate::config::StoreConfig;
 use crate::corruption_check::digest::Digests;
-use crate::corruption_check::{Keeper, Soundness};
-use crate::election::leader_liveness::Pulse;
+use crate::corruption_check::{Integrity, IntegrityMonitor};
+use crate::election::leader_liveness::LeaderLiveness;
 use crate::log::LogStore;
 use crate::peer_service::PeerService;
 use crate::proposal::{ProposeError, Proposer};
 use crate::read_index::{ReadError, Reads};
 use crate::recovery::{self, Recovered, RecoveryError};
-use crate::retention::{Outgoing, Retention};
+use crate::retention::{Retention, RetentionSignals};
 use crate::state_machine::uncompacted::Uncompacted;
 use crate::state_machine::{Published, State, StateMachine};
-use crate::status::counters::{Counters, Counting, SyncTimes};
+use crate::status::counters::{AtomicCounters, Counters, SyncTimes};
 use crate::status::{RaftStatus, Role};
-use crate::transport::acks::Leadership;
-use crate::transport::identity::MeshSeat;
+use crate::transport::acks::LeaderAcks;
+use crate::transport::identity::LocalIdentity;
 use crate::transport::{Links, Network};
 
 /// Why a store does not start. Every text names the remedy.
@@ -71,10 +71,10 @@ pub enum StartError {
 impl From<RecoveryError> for StartError {
     fn from(error: RecoveryError) -> Self {
         match error {
-            RecoveryError::Gap { .. } | RecoveryError::Short { .. } => {
+            RecoveryError::Gap { .. } | RecoveryError::Truncated { .. } => {
                 Self::Incomplete(error.to_string())
             }
-            RecoveryError::Rows(_) | RecoveryError::Io(_) => Self::State(error.to_string()),
+            RecoveryError::Backend(_) | RecoveryError::Io(_) => Self::State(error.to_string()),
         }
     }
 }
@@ -82,10 +82,10 @@ impl From<RecoveryError> for StartError {
 impl StartError {
     /// Whether something is lost for good that this node had promised to the others. It can be of use to them only
     /// as another member then.
-    pub fn is_loss(&self) -> bool {
+    pub fn is_data_loss(&self) -> bool {
         matches!(
             self,
-            Self::Wal(WalError::Damaged { .. }) | Self::Incomplete(_)
+            Self::Wal(WalError::Corrupt { .. }) | Self::Incomplete(_)
         )
     }
 
@@ -94,7 +94,7 @@ impl StartError {
         let (Self::Wal(WalError::Io { source, .. }) | Self::Io(source)) = self else {
             return false;
         };
-        store_disk::is_full(source)
+        store_disk::is_disk_full(source)
     }
 }
 
@@ -109,21 +109,21 @@ struct Inner {
     peer_tls: Option<Dialer>,
     log: LogStore,
     raft: Raft,
-    seat: Arc<MeshSeat>,
+    identity: Arc<LocalIdentity>,
     links: Arc<Links>,
     commit_times: SharedHistogram,
-    pulse: Arc<Pulse>,
+    liveness: Arc<LeaderLiveness>,
     snapshots: SnapshotStore,
     published: Published,
-    keeper: Arc<Keeper>,
-    compare: Arc<Notify>,
+    monitor: Arc<IntegrityMonitor>,
+    check_trigger: Arc<Notify>,
     status: watch::Receiver<RaftStatus>,
     proposer: Proposer,
     reads: Reads,
-    counting: Arc<Counting>,
-    deadline: Duration,
-    hang_up: ShutdownTrigger,
-    end_rows: mpsc::Sender<()>,
+    counters: Arc<AtomicCounters>,
+    request_timeout: Duration,
+    close_streams: ShutdownTrigger,
+    stop_backend: mpsc::Sender<()>,
     tasks: Tasks,
 }
 
@@ -150,13 +150,13 @@ impl Store {
     ) -> Pin<Box<dyn Future<Output = Result<Self, StartError>> + Send>> {
         // A future without a name: one with a name, and with it all of openraft, is compiled by each
         // crate that awaits it, and as that crate is.
-        Box::pin(Self::opened_and_joined(config))
+        Box::pin(Self::open_and_join(config))
     }
 
-    async fn opened_and_joined(config: StoreConfig) -> Result<Self, StartError> {
+    async fn open_and_join(config: StoreConfig) -> Result<Self, StartError> {
         let raft_config = config.raft().validate();
         let raft_config = raft_config.map_err(|error| StartError::Timings(error.to_string()))?;
-        let seat = Arc::new(MeshSeat::new(config.data.clone()));
+        let identity = Arc::new(LocalIdentity::new(config.data.clone()));
         let opening = config.clone();
         let opened = tokio::task::spawn_blocking(move || open(&opening));
         let opened = opened
@@ -169,14 +169,14 @@ impl Store {
         } = opened;
 
         let published = Published::new(&recovered.state);
-        let (end_rows, rows_end) = mpsc::channel(1);
-        let commit_times = recovered.rows.commit_times();
-        let rows = RowsTask::new(
-            recovered.rows,
+        let (stop_backend, backend_stop) = mpsc::channel(1);
+        let commit_times = recovered.backend.commit_times();
+        let backend = BackendTask::new(
+            recovered.backend,
             published.states.subscribe(),
             log.durable(),
-            recovered.in_rows,
-            rows_end,
+            recovered.backend_state,
+            backend_stop,
         );
         let machine = StateMachine::new(
             config.version,
@@ -185,44 +185,54 @@ impl Store {
             snapshots.clone(),
             log.clone(),
         )?;
-        let links = Links::new(seat.clone(), config.peer_tls.clone(), config.timings);
+        let links = Links::new(identity.clone(), config.peer_tls.clone(), config.timings);
         let links = Arc::new(links);
         let counted = log.clone();
-        let in_doubt = recovered.in_doubt;
+        let marked_corrupt = recovered.marked_corrupt;
         let digests = Digests::new(published.states.subscribe());
-        let keeper = Keeper::new(config.data.clone(), digests, in_doubt);
-        let (leadership, outgoing) = (Arc::<Leadership>::default(), Arc::<Outgoing>::default());
+        let monitor = IntegrityMonitor::new(config.data.clone(), digests, marked_corrupt);
+        let (acks, signals) = (
+            Arc::<LeaderAcks>::default(),
+            Arc::<RetentionSignals>::default(),
+        );
         let network = Network {
             links: links.clone(),
-            leadership: leadership.clone(),
-            outgoing: outgoing.clone(),
-            soundness: keeper.watch(),
+            acks: acks.clone(),
+            retention: signals.clone(),
+            integrity: monitor.watch(),
         };
-        let raft = Raft::new(seat.node(), Arc::new(raft_config), network, log, machine).await;
+        let raft = Raft::new(
+            identity.node(),
+            Arc::new(raft_config),
+            network,
+            log,
+            machine,
+        )
+        .await;
         let raft = raft.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
 
         let tasks = Tasks::default();
-        tasks.spawn("applied rows", rows.run());
+        tasks.spawn("applied rows", backend.run());
         let states = published.states.subscribe();
         let newest = snapshots.newest().map_or(0, |snapshot| snapshot.index());
-        let retention = Retention::new(raft.clone(), states, config.snapshots, newest, outgoing);
+        let retention = Retention::new(raft.clone(), states, config.snapshots, newest, signals);
         tasks.spawn("log retention", retention.run());
-        let parts = Parts {
+        let parts = Components {
             version: config.version,
             peer_tls: config.peer_tls,
             log: counted,
-            end_rows,
+            stop_backend,
             raft,
-            seat,
+            identity,
             links,
             commit_times,
-            leadership,
+            acks,
             snapshots,
             published,
-            keeper: Arc::new(keeper),
-            compare_every: config.compare_every,
+            monitor: Arc::new(monitor),
+            corruption_check_interval: config.corruption_check_interval,
         };
-        Ok(parts.wire(recovered.recovery, tasks))
+        Ok(parts.start_tasks(recovered.recovery, tasks))
     }
 
     /// How the peer ports of the other members are called; `None`: in plain text.
@@ -288,9 +298,10 @@ impl Store {
     /// Returns when the image holds all that was committed when this process first heard a leader,
     /// or began to lead: what is on its way before is history. For ever without a leader.
     pub async fn caught_up(&self) {
-        let (mut status, mut told) = (self.status_watch(), self.inner.pulse.first_commit());
+        let (mut status, mut first_commit) =
+            (self.status_watch(), self.inner.liveness.first_commit());
         let led = status.wait_for(|status| status.role == Role::Leader);
-        let followed = told.wait_for(Option::is_some);
+        let followed = first_commit.wait_for(Option::is_some);
         let index = tokio::select! {
             led = led => led.map_or(0, |status| status.last_log),
             followed = followed => followed.map_or(0, |index| index.unwrap_or(0)),
@@ -314,25 +325,25 @@ impl Store {
     }
 
     /// Whether this member's state is sound, as far as is known; whenever that changes.
-    pub fn soundness(&self) -> watch::Receiver<Soundness> {
-        self.inner.keeper.watch()
+    pub fn integrity(&self) -> watch::Receiver<Integrity> {
+        self.inner.monitor.watch()
     }
 
     /// Why nothing may be answered from this member's state now, if so: see
-    /// [`Soundness::damage`].
-    pub fn damage(&self) -> Option<String> {
-        self.inner.keeper.damage()
+    /// [`Integrity::corruption`].
+    pub fn corruption(&self) -> Option<String> {
+        self.inner.monitor.corruption()
     }
 
     /// On the leader: has the members compare their states now, whatever the configured time says;
-    /// elsewhere nothing. What comes out is in each member's [`Store::soundness`].
-    pub fn compare(&self) {
-        self.inner.compare.notify_one();
+    /// elsewhere nothing. What comes out is in each member's [`Store::integrity`].
+    pub fn check_corruption(&self) {
+        self.inner.check_trigger.notify_one();
     }
 
     /// What this store did since it started.
     pub fn counters(&self) -> Counters {
-        self.inner.counting.snapshot()
+        self.inner.counters.snapshot()
     }
 
     /// How many proposals wait or are under way on this node.
@@ -347,7 +358,7 @@ impl Store {
 
     /// This node.
     pub fn id(&self) -> NodeId {
-        self.inner.seat.node()
+        self.inner.identity.node()
     }
 
     /// This node's version.
@@ -357,21 +368,21 @@ impl Store {
 
     /// The mesh, once this node belongs to one.
     pub fn mesh_id(&self) -> Option<MeshId> {
-        self.inner.seat.mesh()
+        self.inner.identity.mesh()
     }
 
     /// Tells where the living members say that they are called, `HOST:PORT` by node, in place of
     /// what was told before. It counts more than what the log records, which may be from before a
     /// move.
-    pub fn tell_addresses(&self, told: BTreeMap<NodeId, String>) {
-        self.inner.links.addresses.tell(told);
+    pub fn set_gossiped_addresses(&self, addresses: BTreeMap<NodeId, String>) {
+        self.inner.links.addresses.set_gossiped(addresses);
     }
 
     /// Ends this node's part in elections for this process: it was removed from the mesh and knows
     /// it only from others. It follows nobody any more; its image stays as it is.
     pub fn retire(&self) {
         self.inner.raft.runtime_config().elect(false);
-        self.inner.pulse.retire();
+        self.inner.liveness.retire();
     }
 
     /// The service that the other members call; serve it on the peer port.
@@ -379,22 +390,22 @@ impl Store {
         let Inner {
             raft,
             links,
-            pulse,
+            liveness,
             snapshots,
-            keeper,
-            hang_up,
+            monitor,
+            close_streams,
             ..
         } = &*self.inner;
         let (raft, links) = (raft.clone(), links.clone());
-        let (pulse, snapshots) = (pulse.clone(), snapshots.clone());
-        let (keeper, hang_up) = (keeper.clone(), hang_up.handle());
-        PeerService::new(raft, links, pulse, snapshots, keeper, hang_up).into_server()
+        let (liveness, snapshots) = (liveness.clone(), snapshots.clone());
+        let (monitor, close_streams) = (monitor.clone(), close_streams.handle());
+        PeerService::new(raft, links, liveness, snapshots, monitor, close_streams).into_server()
     }
 
     /// Ends the streams on which the leader appends, which last as long as it leads, so that a
     /// server that waits for its connections can stop. For a node that is about to.
-    pub fn hang_up(&self) {
-        self.inner.hang_up.request();
+    pub fn close_streams(&self) {
+        self.inner.close_streams.request();
     }
 
     /// Writes a snapshot now, whatever the limits say. Returns when it was asked for.
@@ -406,30 +417,36 @@ impl Store {
     /// Waits for a task of this store to end that should have run on, as all of Raft does when the
     /// disk fails ([`RaftStatus::fatal`] tells that). For ever when that does not happen before
     /// [`Store::shutdown`].
-    pub async fn ended(&self) -> TaskFault {
-        self.inner.tasks.ended().await
+    pub async fn task_failed(&self) -> TaskFailure {
+        self.inner.tasks.first_failure().await
     }
 
     /// Stops Raft. Whoever waits gets an error; what is acknowledged is on disk, and the applied rows
     /// are where the log is: the next start has nothing to replay, whatever version it is of.
     pub async fn shutdown(&self) {
-        self.inner.tasks.expect_ends();
+        self.inner.tasks.expect_exits();
         if self.inner.raft.shutdown().await.is_err() {
             tracing::warn!("raft ended by a panic");
         }
         // Those who watch the status learn it; the task ends by itself once Raft has.
         let mut status = self.status_watch();
-        let told = status.wait_for(|status| status.role == Role::Stopped);
-        if tokio::time::timeout(self.deadline(), told).await.is_err() {
+        let stopped = status.wait_for(|status| status.role == Role::Stopped);
+        if tokio::time::timeout(self.request_timeout(), stopped)
+            .await
+            .is_err()
+        {
             tracing::warn!("the status did not follow the stop");
         }
         // An error means that it was asked before, or has ended.
-        let _ = self.inner.end_rows.try_send(());
-        let ended = self.inner.end_rows.closed();
-        if tokio::time::timeout(self.deadline(), ended).await.is_err() {
+        let _ = self.inner.stop_backend.try_send(());
+        let ended = self.inner.stop_backend.closed();
+        if tokio::time::timeout(self.request_timeout(), ended)
+            .await
+            .is_err()
+        {
             tracing::warn!("the applied rows did not follow the stop; the next start takes longer");
         }
-        self.inner.tasks.stopped().await;
+        self.inner.tasks.stop_and_wait().await;
     }
 
     pub(crate) fn state(&self) -> State {
@@ -445,12 +462,12 @@ impl Store {
         &self.inner.raft
     }
 
-    pub(crate) fn seat(&self) -> &MeshSeat {
-        &self.inner.seat
+    pub(crate) fn identity(&self) -> &LocalIdentity {
+        &self.inner.identity
     }
 
-    pub(crate) fn deadline(&self) -> Duration {
-        self.inner.deadline
+    pub(crate) fn request_timeout(&self) -> Duration {
+        self.inner.request_timeout
     }
 }
 
@@ -470,8 +487,8 @@ fn open(config: &StoreConfig) -> Result<Opened, StartError> {
     }
     let snapshots = open_snapshots(&config.data)?;
     let recovered = recovery::recover(&config.data, &snapshots, Some(&wal))?;
-    recovered.check_reach(&wal)?;
-    recovered.check_log(&wal)?;
+    recovered.check_no_gap(&wal)?;
+    recovered.check_not_truncated(&wal)?;
     tracing::info!(recovery = ?recovered.recovery, "recovered the store");
     let log = LogStore::new(wal, snapshots.clone());
     log.durable().raise(recovered.state.applied_index());

@@ -35,16 +35,16 @@ use tokio::time::Instant;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 
-use crate::corruption_check::Soundness;
-use crate::retention::Outgoing;
+use crate::corruption_check::Integrity;
+use crate::retention::RetentionSignals;
 use crate::snapshot::{SnapshotFile, chunks};
-use crate::transport::acks::{Leadership, NO_QUORUM_KEY};
-use crate::transport::identity::Address;
+use crate::transport::acks::{LeaderAcks, NO_QUORUM_KEY};
+use crate::transport::identity::PeerMetadata;
 use crate::types::{LeaderId, MemberInfo, Types, VoteId};
 use crate::wire;
 
-pub(crate) use calls::Calls;
-use connection::Lane;
+pub(crate) use calls::PeerClients;
+use connection::Purpose;
 pub(crate) use connection::RAFT_MESSAGE_MAX;
 use heartbeat::Heartbeats;
 pub(crate) use links::Links;
@@ -53,25 +53,25 @@ pub use links::PeerStats;
 /// Makes one [`Peer`] for each member and purpose.
 pub(crate) struct Network {
     pub(crate) links: Arc<Links>,
-    pub(crate) leadership: Arc<Leadership>,
-    pub(crate) outgoing: Arc<Outgoing>,
-    pub(crate) soundness: watch::Receiver<Soundness>,
+    pub(crate) acks: Arc<LeaderAcks>,
+    pub(crate) retention: Arc<RetentionSignals>,
+    pub(crate) integrity: watch::Receiver<Integrity>,
 }
 
 impl Network {
-    fn peer(&self, target: NodeId, info: &MemberInfo, lane: Lane) -> Peer {
+    fn peer(&self, target: NodeId, info: &MemberInfo, purpose: Purpose) -> Peer {
         // Whoever calls others has a mesh; the member's own record stands in before the first save.
-        let mesh = self.links.seat.mesh().unwrap_or(info.mesh_id);
+        let mesh = self.links.identity.mesh().unwrap_or(info.mesh_id);
         Peer {
             target,
-            address: Address::new(mesh, target),
-            lane,
+            metadata: PeerMetadata::new(mesh, target),
+            purpose,
             links: self.links.clone(),
             client: self.links.connect(&info.peer_addr),
             heartbeats: Heartbeats::default(),
-            leadership: self.leadership.clone(),
-            outgoing: self.outgoing.clone(),
-            soundness: self.soundness.clone(),
+            acks: self.acks.clone(),
+            retention: self.retention.clone(),
+            integrity: self.integrity.clone(),
             connected: info.peer_addr.clone(),
         }
     }
@@ -81,31 +81,31 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: NodeId, node: &MemberInfo) -> Peer {
-        self.peer(target, node, Lane::Log)
+        self.peer(target, node, Purpose::Log)
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, node: &MemberInfo) -> Peer {
-        self.peer(target, node, Lane::Heartbeat)
+        self.peer(target, node, Purpose::Heartbeat)
     }
 
     async fn new_snapshot_client(&mut self, target: NodeId, node: &MemberInfo) -> Peer {
-        self.peer(target, node, Lane::Snapshot)
+        self.peer(target, node, Purpose::Snapshot)
     }
 }
 
 /// One member, seen from here, for one purpose.
 pub(crate) struct Peer {
     target: NodeId,
-    address: Address,
-    lane: Lane,
+    metadata: PeerMetadata,
+    purpose: Purpose,
     links: Arc<Links>,
     /// An address that cannot be one fails each call, so that the others go on.
     client: Result<RaftClient<Channel>, String>,
     heartbeats: Heartbeats,
     /// Hears who still follows.
-    leadership: Arc<Leadership>,
-    outgoing: Arc<Outgoing>,
-    soundness: watch::Receiver<Soundness>,
+    acks: Arc<LeaderAcks>,
+    retention: Arc<RetentionSignals>,
+    integrity: watch::Receiver<Integrity>,
     /// The address that `client` calls.
     connected: String,
 }
@@ -132,7 +132,7 @@ impl Peer {
     /// Counts `message` as sent, and addresses it to the member.
     fn request<T: prost::Message>(&self, message: T) -> tonic::Request<T> {
         self.links.sent(self.target, &message);
-        self.address.request(message)
+        self.metadata.request(message)
     }
 
     /// Waits for the response to a call, for at most `timeout`, and counts it.
@@ -159,7 +159,7 @@ fn unreachable(reason: impl ToString) -> RPCError<Types> {
     RPCError::Unreachable(Unreachable::from_string(reason))
 }
 
-fn garbled(error: wire::WireError) -> RPCError<Types> {
+fn malformed(error: wire::WireError) -> RPCError<Types> {
     unreachable(error)
 }
 
@@ -175,19 +175,19 @@ impl RaftNetworkV2<Types> for Peer {
         let mut client = self.control()?;
         let (term, previous) = (request.vote.leader_id.term, request.prev_log_id);
         let mut request = self.request(wire::append_to_pb(request));
-        if self.leadership.has_lost_quorum(term) {
+        if self.acks.has_lost_quorum(term) {
             let flag = MetadataValue::from_static("1");
             request.metadata_mut().insert(NO_QUORUM_KEY, flag);
         }
-        let (links, leadership) = (self.links.clone(), self.leadership.clone());
-        let (target, asked) = (self.target, Instant::now());
+        let (links, acks) = (self.links.clone(), self.acks.clone());
+        let (target, sent_at) = (self.target, Instant::now());
         let call = async move {
             let call = client.append_entries(request);
             let reply = links.call(target, links.timings.call(), call).await?;
             links.received(target, &reply);
-            let response = wire::append_reply_from_pb(reply).map_err(garbled)?;
+            let response = wire::append_reply_from_pb(reply).map_err(malformed)?;
             if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-                leadership.answered(target, term, asked);
+                acks.record_ack(target, term, sent_at);
             }
             Ok(response)
         };
@@ -207,9 +207,9 @@ impl RaftNetworkV2<Types> for Peer {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        match self.lane {
-            Lane::Log => self.pipeline(input).boxed(),
-            Lane::Heartbeat | Lane::Snapshot => stream_append_sequential(self, input, option),
+        match self.purpose {
+            Purpose::Log => self.pipeline(input).boxed(),
+            Purpose::Heartbeat | Purpose::Snapshot => stream_append_sequential(self, input, option),
         }
     }
 
@@ -222,7 +222,7 @@ impl RaftNetworkV2<Types> for Peer {
         let mut client = self.control()?;
         let request = self.request(wire::vote_request_to_pb(&request));
         let reply = self.call(option.hard_ttl(), client.vote(request)).await?;
-        wire::vote_reply_from_pb(&reply).map_err(garbled)
+        wire::vote_reply_from_pb(&reply).map_err(malformed)
     }
 
     async fn pre_vote(
@@ -235,7 +235,7 @@ impl RaftNetworkV2<Types> for Peer {
         let reply = self
             .call(option.hard_ttl(), client.pre_vote(request))
             .await?;
-        wire::vote_reply_from_pb(&reply).map_err(garbled)
+        wire::vote_reply_from_pb(&reply).map_err(malformed)
     }
 
     async fn transfer_leader(
@@ -248,7 +248,7 @@ impl RaftNetworkV2<Types> for Peer {
         let reply = self
             .call(option.hard_ttl(), client.transfer_leader(request))
             .await?;
-        wire::transfer_reply_from_pb(reply).map_err(garbled)
+        wire::transfer_reply_from_pb(reply).map_err(malformed)
     }
 
     async fn full_snapshot(
@@ -258,7 +258,7 @@ impl RaftNetworkV2<Types> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        if self.soundness.borrow().damage.is_some() {
+        if self.integrity.borrow().corruption.is_some() {
             // It may have been written from the same damage, which the other one would take for sound.
             let reason = format!(
                 "{}: this member is damaged, and sends no state",
@@ -271,20 +271,20 @@ impl RaftNetworkV2<Types> for Peer {
             vote,
             &snapshot.meta,
             snapshot.snapshot,
-            self.outgoing.clone(),
+            self.retention.clone(),
         );
         let (links, target) = (self.links.clone(), self.target);
         let chunks = chunks.map(move |chunk| {
             links.sent(target, &chunk);
             chunk
         });
-        let request = self.address.request(chunks);
+        let request = self.metadata.request(chunks);
         let call = self.call(option.hard_ttl(), client.install_snapshot(request));
         let reply = tokio::select! {
             reply = call => reply?,
             closed = cancel => return Err(closed.into()),
         };
-        let vote = wire::vote_from_pb(reply.vote.as_ref()).map_err(garbled)?;
+        let vote = wire::vote_from_pb(reply.vote.as_ref()).map_err(malformed)?;
         Ok(SnapshotResponse::new(vote))
     }
 

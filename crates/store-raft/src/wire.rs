@@ -179,7 +179,7 @@ pub(crate) fn meta_from_pb(meta: pb::SnapshotMeta) -> Result<SnapshotMeta, WireE
 pub(crate) fn digest_to_pb(digest: &Digest) -> pb::StateDigest {
     let Digest {
         index,
-        form,
+        format: form,
         crc32,
         length,
     } = *digest;
@@ -194,7 +194,7 @@ pub(crate) fn digest_to_pb(digest: &Digest) -> pb::StateDigest {
 pub(crate) fn digest_from_pb(digest: Option<pb::StateDigest>) -> Option<Digest> {
     digest.map(|digest| Digest {
         index: digest.index,
-        form: digest.form,
+        format: digest.form,
         crc32: digest.crc32,
         length: digest.length,
     })
@@ -261,11 +261,11 @@ pub(crate) fn append_from_pb(
 }
 
 /// What a follower answers to one request of a stream.
-pub(crate) type StreamAnswer = Result<Option<LogId>, StreamAppendError<Types>>;
+pub(crate) type StreamResponse = Result<Option<LogId>, StreamAppendError<Types>>;
 
-pub(crate) fn stream_answer_to_pb(answer: StreamAnswer) -> pb::AppendEntriesReply {
+pub(crate) fn stream_response_to_pb(response: StreamResponse) -> pb::AppendEntriesReply {
     use pb::append_entries_reply::Result as Reply;
-    let result = match answer {
+    let result = match response {
         Ok(last) => Reply::Success(pb::Stored {
             last_log_id: opt_to_pb(last.as_ref()),
         }),
@@ -279,9 +279,9 @@ pub(crate) fn stream_answer_to_pb(answer: StreamAnswer) -> pb::AppendEntriesRepl
     }
 }
 
-pub(crate) fn stream_answer_from_pb(
+pub(crate) fn stream_response_from_pb(
     reply: pb::AppendEntriesReply,
-) -> Result<StreamAnswer, WireError> {
+) -> Result<StreamResponse, WireError> {
     use pb::append_entries_reply::Result as Reply;
     Ok(match reply.result.ok_or(WireError::Missing("result"))? {
         Reply::Success(stored) | Reply::Partial(stored) => {

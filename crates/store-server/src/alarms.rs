@@ -22,9 +22,9 @@ const SINCE: Version = Version { major: 0, minor: 2 };
 const ALARMS_MAX: usize = 256;
 
 /// The alarms that are raised in `image`.
-pub(crate) fn raised(image: &Image) -> impl Iterator<Item = AlarmMember> {
+pub(crate) fn active(image: &Image) -> impl Iterator<Item = AlarmMember> {
     static KEYS: LazyLock<KeyRange> = LazyLock::new(|| KeyRange::prefix(PREFIX));
-    image.live(&KEYS).filter_map(|row| parse(&row.key))
+    image.live(&KEYS).filter_map(|kv| parse(&kv.key))
 }
 
 /// The command that raises `alarm`.
@@ -70,21 +70,21 @@ pub(crate) fn is_change(command: &Command) -> bool {
 ///
 /// # Errors
 /// etcd's.
-pub(crate) fn admit(image: &Image, caller: &Caller, command: &Command) -> Result<(), Status> {
+pub(crate) fn check_write(image: &Image, caller: &Caller, command: &Command) -> Result<(), Status> {
     let refusal = if is_change(command) {
         let raises = matches!(command, Command::Put(_));
-        let is_full = raises && raised(image).count() >= ALARMS_MAX;
+        let is_full = raises && active(image).count() >= ALARMS_MAX;
         let denied = image.auth().check_root(caller).map_err(auth_error).err();
         let too_early = || check_version(image).err().filter(|_| raises);
         denied.or_else(too_early).or_else(|| is_full.then(too_many))
     } else if matches!(command, Command::SetClusterVersion(op) if op.version < SINCE) {
         // An older leader could not clear the alarm.
         let text = "skein: clear the alarms before the downgrade, with `etcdctl alarm disarm`";
-        raised(image)
+        active(image)
             .next()
             .map(|_| Status::failed_precondition(text))
     } else {
-        raised(image).find_map(|alarm| match alarm.alarm() {
+        active(image).find_map(|alarm| match alarm.alarm() {
             AlarmType::Corrupt if uses_data(command) => Some(errors::corrupt()),
             AlarmType::Nospace if adds_data(command) => Some(errors::no_space()),
             _ => None,
@@ -97,8 +97,8 @@ pub(crate) fn admit(image: &Image, caller: &Caller, command: &Command) -> Result
 ///
 /// # Errors
 /// etcd's "corrupt cluster".
-pub(crate) fn admit_read(image: &Image) -> Result<(), Status> {
-    if raised(image).any(|alarm| alarm.alarm() == AlarmType::Corrupt) {
+pub(crate) fn check_read(image: &Image) -> Result<(), Status> {
+    if active(image).any(|alarm| alarm.alarm() == AlarmType::Corrupt) {
         return Err(Proposed::No.mark(errors::corrupt()));
     }
     Ok(())
@@ -177,18 +177,25 @@ mod tests {
         let raise = |id| Command::Put(PutOp::new(key(no_space(id)), ""));
         let set_version =
             |version, downgrade| Command::SetClusterVersion(SetVersionOp { version, downgrade });
-        assert!(admit(&machine.image(), &Caller::Nobody, &raise(0)).is_err());
-        let upgraded = machine.apply(&Proposal::own(set_version(SINCE, false)));
+        assert!(check_write(&machine.image(), &Caller::Anonymous, &raise(0)).is_err());
+        let upgraded = machine.apply(&Proposal::internal(set_version(SINCE, false)));
         upgraded.result.unwrap();
         for id in 0..ALARMS_MAX as u64 {
-            admit(&machine.image(), &Caller::Nobody, &raise(id)).unwrap();
+            check_write(&machine.image(), &Caller::Anonymous, &raise(id)).unwrap();
             machine.apply(&Proposal::new(raise(id)));
         }
         let image = machine.image();
-        assert!(admit(&image, &Caller::Nobody, &raise(u64::MAX)).is_err());
-        assert!(admit(&image, &Caller::Nobody, &set_version(Version::FIRST, true)).is_err());
+        assert!(check_write(&image, &Caller::Anonymous, &raise(u64::MAX)).is_err());
+        assert!(
+            check_write(
+                &image,
+                &Caller::Anonymous,
+                &set_version(Version::FIRST, true)
+            )
+            .is_err()
+        );
         let clear = deactivate(&image, no_space(3)).unwrap();
-        admit(&image, &Caller::Nobody, &clear).unwrap();
+        check_write(&image, &Caller::Anonymous, &clear).unwrap();
         assert_eq!(deactivate(&image, no_space(u64::MAX)), None);
     }
 

@@ -16,25 +16,25 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::limits::{HistoryLimits, Limits};
 
 /// How often history is looked at.
-const EVERY: Duration = Duration::from_millis(500);
+const INTERVAL: Duration = Duration::from_millis(500);
 /// Revisions that one log entry gives up: a few milliseconds of every member's time.
 const STEP: i64 = 2_000;
 /// Samples of one keeping time: history goes in pieces of about this part of it.
-const SAMPLES: u32 = 64;
+const SAMPLES_PER_RETENTION: u32 = 64;
 /// Above a bound of bytes, history goes down to so many sixteenths of it, and not again with every
 /// write.
-const ROOM_SIXTEENTHS: u64 = 15;
+const TARGET_SIXTEENTHS: u64 = 15;
 
 /// What the decision looks at in an image.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct View {
+pub(crate) struct HistoryStats {
     revision: i64,
     compact_revision: i64,
     history_bytes: u64,
     live_bytes: u64,
 }
 
-impl View {
+impl HistoryStats {
     fn of(image: &Image) -> Self {
         Self {
             revision: image.revision(),
@@ -52,7 +52,7 @@ impl View {
 
 /// Which revision was the newest at what time, as far back as it matters.
 #[derive(Debug, Clone)]
-pub(crate) struct HistoryClock {
+pub(crate) struct CompactionPolicy {
     limits: HistoryLimits,
     /// The history and the current rows together.
     quota: u64,
@@ -65,7 +65,7 @@ struct Sample {
     revision: i64,
 }
 
-impl HistoryClock {
+impl CompactionPolicy {
     pub(crate) fn new(limits: HistoryLimits, quota: u64) -> Self {
         Self {
             limits,
@@ -75,9 +75,9 @@ impl HistoryClock {
     }
 
     /// At `now`, counted from any fixed moment, `revision` is the newest.
-    pub(crate) fn note(&mut self, now: Duration, revision: i64) {
-        let keep = self.limits.keep;
-        let spaced = |last: &Sample| now.saturating_sub(last.at) >= keep / SAMPLES;
+    pub(crate) fn observe(&mut self, now: Duration, revision: i64) {
+        let keep = self.limits.retention;
+        let spaced = |last: &Sample| now.saturating_sub(last.at) >= keep / SAMPLES_PER_RETENTION;
         if self.samples.back().is_none_or(spaced) {
             self.samples.push_back(Sample { at: now, revision });
         }
@@ -92,64 +92,65 @@ impl HistoryClock {
     }
 
     /// Up to where to compact next, if anything is due. Told again after each step.
-    pub(crate) fn due(&self, now: Duration, view: View) -> Option<i64> {
-        let start = view.start();
-        let room = self.room(view);
-        let to = if view.history_bytes > room {
-            start.saturating_add(share(view, room))
+    pub(crate) fn next_target(&self, now: Duration, stats: HistoryStats) -> Option<i64> {
+        let start = stats.start();
+        let budget = self.byte_budget(stats);
+        let to = if stats.history_bytes > budget {
+            start.saturating_add(excess_revisions(stats, budget))
         } else {
-            self.spare(now, view)
+            self.expired_revision(now, stats)
         };
-        let to = to.min(start.saturating_add(STEP)).min(view.revision);
+        let to = to.min(start.saturating_add(STEP)).min(stats.revision);
         (to > start).then_some(to)
     }
 
     /// Up to where neither age nor number wants it kept.
-    fn spare(&self, now: Duration, view: View) -> i64 {
-        let old = |first: &&Sample| now.saturating_sub(first.at) >= self.limits.keep;
+    fn expired_revision(&self, now: Duration, stats: HistoryStats) -> i64 {
+        let old = |first: &&Sample| now.saturating_sub(first.at) >= self.limits.retention;
         let aged = self.samples.front().filter(old);
         let kept = i64::try_from(self.limits.min_revisions).unwrap_or(i64::MAX);
-        let unneeded = view.revision.saturating_sub(kept);
+        let unneeded = stats.revision.saturating_sub(kept);
         aged.map_or(i64::MIN, |aged| aged.revision.min(unneeded))
     }
 
     /// What history may take: its own bound, and what the current rows leave of the quota. It makes
     /// way before the quota is reached, or writes were refused for the sake of the past.
-    fn room(&self, view: View) -> u64 {
-        let free = sixteenths(self.quota).saturating_sub(view.live_bytes);
+    fn byte_budget(&self, stats: HistoryStats) -> u64 {
+        let free = with_headroom(self.quota).saturating_sub(stats.live_bytes);
         self.limits.max_bytes.min(free)
     }
 }
 
-fn sixteenths(bytes: u64) -> u64 {
-    bytes / 16 * ROOM_SIXTEENTHS
+fn with_headroom(bytes: u64) -> u64 {
+    bytes / 16 * TARGET_SIXTEENTHS
 }
 
 /// How many revisions to give up so that what is left fits `room`, if all were equally large.
-fn share(view: View, room: u64) -> i64 {
-    let excess = view.history_bytes.saturating_sub(sixteenths(room));
-    let revisions = u128::try_from(view.revision.saturating_sub(view.start())).unwrap_or(0);
-    let share = revisions * u128::from(excess) / u128::from(view.history_bytes.max(1));
+fn excess_revisions(stats: HistoryStats, budget: u64) -> i64 {
+    let excess = stats.history_bytes.saturating_sub(with_headroom(budget));
+    let revisions = u128::try_from(stats.revision.saturating_sub(stats.start())).unwrap_or(0);
+    let share = revisions * u128::from(excess) / u128::from(stats.history_bytes.max(1));
     i64::try_from(share + 1).unwrap_or(i64::MAX)
 }
 
 /// Keeps history within its bounds while this node leads; runs until it stops.
 pub(crate) async fn run(store: Store, limits: Limits, mut shutdown: Shutdown) {
-    let begun = Instant::now();
-    let mut history = HistoryClock::new(limits.history, limits.quota_bytes);
-    let mut clock = interval(EVERY);
-    clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let started = Instant::now();
+    let mut policy = CompactionPolicy::new(limits.history, limits.quota_bytes);
+    let mut ticker = interval(INTERVAL);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
-            _ = clock.tick() => {}
+            _ = ticker.tick() => {}
             () = shutdown.requested() => return,
         }
         // Noted on every node, so that a new leader knows the past.
-        history.note(begun.elapsed(), store.image().revision());
+        policy.observe(started.elapsed(), store.image().revision());
         while store.status().role == Role::Leader
-            && let Some(revision) = history.due(begun.elapsed(), View::of(&store.image()))
+            && let Some(revision) =
+                policy.next_target(started.elapsed(), HistoryStats::of(&store.image()))
         {
-            let proposal = Proposal::own(Command::Compact { revision });
+            let proposal = Proposal::internal(Command::Compact { revision });
             match store.propose(&proposal).await {
                 Ok(_) => tracing::debug!(revision, "compacted the history"),
                 Err(error) => {
@@ -175,11 +176,11 @@ pub(crate) async fn compact(
         let store = store.clone();
         async move { store.propose(&proposal).await }
     };
-    in_steps(|| View::of(&store.image()), propose, caller, to).await
+    compact_in_steps(|| HistoryStats::of(&store.image()), propose, caller, to).await
 }
 
-async fn in_steps<F>(
-    view: impl Fn() -> View,
+async fn compact_in_steps<F>(
+    read_stats: impl Fn() -> HistoryStats,
     propose: impl Fn(Proposal) -> F,
     caller: Caller,
     to: i64,
@@ -187,14 +188,14 @@ async fn in_steps<F>(
 where
     F: Future<Output = Result<Outcome, ProposeError>>,
 {
-    let mut is_begun = false;
+    let mut is_partly_done = false;
     loop {
-        let view = view();
+        let stats = read_stats();
         // What apply refuses is refused at once.
-        let step = if to > view.revision || to <= view.start() {
+        let step = if to > stats.revision || to <= stats.start() {
             to
         } else {
-            to.min(view.start().saturating_add(STEP))
+            to.min(stats.start().saturating_add(STEP))
         };
         let proposal = Proposal {
             caller: caller.clone(),
@@ -205,14 +206,14 @@ where
             Err(error @ (ProposeError::NotLeader { .. } | ProposeError::NoQuorum)) => {
                 return Err(error);
             }
-            Err(error) if is_begun => {
+            Err(error) if is_partly_done => {
                 let text = format!("compacted in part: {error}");
                 return Err(ProposeError::OutcomeUnknown(text));
             }
             outcome => outcome?,
         };
         match &outcome.result {
-            Ok(_) if step < to => is_begun = true,
+            Ok(_) if step < to => is_partly_done = true,
             // Somebody else was faster; the image has it by now.
             Err(CommandError::Compacted(_)) if step < to => {}
             _ => return Ok(outcome),

@@ -5,14 +5,14 @@
 
 use store_api::etcdserverpb::{AlarmMember, AlarmType};
 use store_api::verdict::Proposed;
-use store_raft::{Soundness, Store};
+use store_raft::{Integrity, Store};
 use tonic::Status;
 
 use crate::alarms;
 use crate::watch::WatchHub;
 
 /// Calls that tell about the node and the mesh, and nothing from the state.
-const TELLING: [&str; 4] = [
+const STATUS_METHODS: [&str; 4] = [
     "/etcdserverpb.Maintenance/Status",
     "/etcdserverpb.Maintenance/Alarm",
     "/grpc.health.v1.Health/",
@@ -25,7 +25,7 @@ const TELLING: [&str; 4] = [
 /// # Errors
 /// `Unavailable` names the fault and the remedy.
 pub(crate) fn check(store: &Store) -> Result<(), Status> {
-    match store.damage() {
+    match store.corruption() {
         None => Ok(()),
         Some(damage) => Err(refusal(&damage)),
     }
@@ -36,12 +36,12 @@ pub(crate) fn check(store: &Store) -> Result<(), Status> {
 /// # Errors
 /// As for [`check`].
 pub(crate) fn check_path(store: &Store, path: &str) -> Result<(), Status> {
-    if TELLING.iter().any(|telling| path.starts_with(telling)) {
+    if STATUS_METHODS.iter().any(|prefix| path.starts_with(prefix)) {
         return Ok(());
     }
     check(store)?;
     if path.starts_with("/etcdserverpb.KV/") {
-        alarms::admit_read(&store.image())?;
+        alarms::check_read(&store.image())?;
     }
     Ok(())
 }
@@ -53,9 +53,9 @@ fn refusal(damage: &str) -> Status {
 /// The alarm that etcd's clients know: of this member if it is damaged, of member 0, as in etcd, if
 /// nobody can tell which one is.
 pub(crate) fn alarm(store: &Store) -> Option<AlarmMember> {
-    let soundness = store.soundness();
-    let known = soundness.borrow();
-    let member_id = match (&known.damage, &known.undecided) {
+    let soundness = store.integrity();
+    let state = soundness.borrow();
+    let member_id = match (&state.corruption, &state.no_majority) {
         (Some(_), _) => store.id().0,
         (None, Some(_)) => 0,
         (None, None) => return None,
@@ -65,28 +65,30 @@ pub(crate) fn alarm(store: &Store) -> Option<AlarmMember> {
 }
 
 /// What is wrong with the state, in words.
-pub fn fault(store: &Store) -> Option<String> {
-    let soundness = store.soundness();
-    let Soundness {
-        damage, undecided, ..
+pub fn state_error(store: &Store) -> Option<String> {
+    let soundness = store.integrity();
+    let Integrity {
+        corruption: damage,
+        no_majority: undecided,
+        ..
     } = &*soundness.borrow();
     damage.as_ref().or(undecided.as_ref()).cloned()
 }
 
 /// Ends all watches when damage is found; runs until the store is gone.
-pub(crate) async fn follow(store: Store, hub: std::sync::Arc<WatchHub>) {
-    let mut soundness = store.soundness();
+pub(crate) async fn reset_on_corruption(store: Store, hub: std::sync::Arc<WatchHub>) {
+    let mut soundness = store.integrity();
     loop {
-        let damaged = soundness.wait_for(|known| known.damage.is_some());
+        let damaged = soundness.wait_for(|known| known.corruption.is_some());
         if damaged.await.is_err() {
             return std::future::pending().await;
         }
-        hub.begin_anew().await;
-        let healed = soundness.wait_for(|known| known.damage.is_none());
+        hub.reset().await;
+        let healed = soundness.wait_for(|known| known.corruption.is_none());
         if healed.await.is_err() {
             return std::future::pending().await;
         }
         // What was handed out meanwhile may go beyond what there is.
-        hub.begin_anew().await;
+        hub.reset().await;
     }
 }

@@ -11,12 +11,12 @@ use model::{MeshId, NodeId, Version};
 use store_disk::DataDir;
 use store_mvcc::{Command, Image, Machine, Op, Proposal, PutOp, TxnOp};
 use store_raft::{
-    Leader, Member, RaftStatus, Recovery, Role, Source, Store, StoreConfig, Uncompacted,
+    Leader, Member, RaftStatus, Recovery, RecoverySource, Role, Store, StoreConfig, Uncompacted,
 };
 use tokio::sync::watch;
 
 use crate::watch::WatchHub;
-use crate::{Admission, Judgement, Limits, Liveness, Refusal, StoreServer};
+use crate::{Admission, AdmissionError, Limits, Liveness, MemberState, StoreServer};
 
 /// Node 1 leads mesh 9 in term 3, with a log of 1000 entries and no members yet.
 pub(crate) fn leading_status() -> RaftStatus {
@@ -39,12 +39,12 @@ pub(crate) fn leading_status() -> RaftStatus {
         joint: false,
         learners: Arc::default(),
         matched: Vec::new(),
-        answering: Vec::new(),
+        responsive: Vec::new(),
         fatal: None,
         recovery: Recovery {
-            source: Source::Nothing,
+            source: RecoverySource::Empty,
             index: 0,
-            damage: Vec::new(),
+            corruption: Vec::new(),
         },
     }
 }
@@ -75,7 +75,7 @@ pub(crate) fn images(puts: usize) -> impl Iterator<Item = Image> {
 }
 
 /// How often another task of the only thread ran while the work was done many times.
-pub(crate) fn others_run(mut work: impl FnMut() + Send + 'static) -> usize {
+pub(crate) fn other_task_polls(mut work: impl FnMut() + Send + 'static) -> usize {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(1).build().unwrap();
     let runs = Arc::new(AtomicUsize::new(0));
@@ -94,7 +94,7 @@ pub(crate) fn others_run(mut work: impl FnMut() + Send + 'static) -> usize {
 }
 
 /// The only member of a mesh, without ports.
-pub(crate) async fn alone(dir: &Path, shutdown: Shutdown) -> (Store, StoreServer) {
+pub(crate) async fn single_member(dir: &Path, shutdown: Shutdown) -> (Store, StoreServer) {
     let config = StoreConfig::new(DataDir::open(dir).unwrap());
     let store = Store::start(config).await.unwrap();
     let member = Member {
@@ -106,27 +106,27 @@ pub(crate) async fn alone(dir: &Path, shutdown: Shutdown) -> (Store, StoreServer
     store.initialize(vec![member], MeshId(9)).await.unwrap();
     let mut status = store.status_watch();
     status.wait_for(|now| now.leader.is_some()).await.unwrap();
-    let (node, limits) = (Arc::new(Indifferent), Limits::default());
+    let (node, limits) = (Arc::new(PermissiveNode), Limits::default());
     let server = StoreServer::new(store.clone(), node.clone(), node, limits, shutdown);
     (store, server)
 }
 
 /// A node that admits everything, and knows nothing of others.
-struct Indifferent;
+struct PermissiveNode;
 
-impl Admission for Indifferent {
-    fn admit(&self, _: &Image, command: Command) -> Result<Command, Refusal> {
+impl Admission for PermissiveNode {
+    fn admit(&self, _: &Image, command: Command) -> Result<Command, AdmissionError> {
         Ok(command)
     }
 
-    fn conceal(&self, command: Command) -> Command {
+    fn seal_for_forwarding(&self, command: Command) -> Command {
         command
     }
 }
 
-impl Liveness for Indifferent {
-    fn judge(&self, _: NodeId) -> Judgement {
-        Judgement::Unknown
+impl Liveness for PermissiveNode {
+    fn state(&self, _: NodeId) -> MemberState {
+        MemberState::Unknown
     }
 
     fn version(&self, _: NodeId) -> Option<Version> {

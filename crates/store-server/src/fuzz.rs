@@ -12,10 +12,10 @@ use store_api::verdict::Proposed;
 use store_mvcc::{Caller, TokenKey};
 
 use crate::auth::tokens::Tokens;
-use crate::forward::client::written;
+use crate::forward::client::outcome_from_reply;
 use crate::membership::changes::{joinable, peer_address};
-use crate::membership::join_client::{join_request, members};
-use crate::membership::join_handler::{asking, member_to_pb};
+use crate::membership::join_client::{join_request, joined_from_pb};
+use crate::membership::join_handler::{member_from_request, member_to_pb};
 use crate::write::WriteError;
 use crate::{gateway, watch};
 
@@ -47,18 +47,18 @@ fn member_calls(bytes: &[u8]) {
 /// A node is asked for as it asks.
 fn join(request: pb::JoinRequest) {
     let (mesh, returning) = (MeshId(request.mesh_id), request.returning);
-    let asks = pb::JoinRequest {
+    let rebuilt = pb::JoinRequest {
         version: request.version,
-        ..join_request(&asking(request.clone()), mesh, returning)
+        ..join_request(&member_from_request(request.clone()), mesh, returning)
     };
-    assert_eq!(asks, request);
+    assert_eq!(rebuilt, request);
 }
 
 /// The members are those that the leader told.
-fn joined(told: pb::Joined) {
-    let known = members(told.clone()).members;
-    for (known, told) in known.iter().zip(told.members) {
-        assert_eq!(member_to_pb(known, MeshId(told.mesh_id)), told);
+fn joined(response: pb::Joined) {
+    let known = joined_from_pb(response.clone()).members;
+    for (known, reply) in known.iter().zip(response.members) {
+        assert_eq!(member_to_pb(known, MeshId(reply.mesh_id)), reply);
     }
 }
 
@@ -77,26 +77,26 @@ fn change(request: pb::ChangeMembersRequest) {
 
 /// Who is taken in has no mesh, and is called as he calls himself.
 fn introduced(reply: pb::IntroduceReply) {
-    let told = reply.node.clone().unwrap_or_default();
-    if let Ok(member) = joinable(reply, &told.peer_addr, MeshId(9)) {
-        assert_eq!(member_to_pb(&member, MeshId(0)), told);
+    let node = reply.node.clone().unwrap_or_default();
+    if let Ok(member) = joinable(reply, &node.peer_addr, MeshId(9)) {
+        assert_eq!(member_to_pb(&member, MeshId(0)), node);
     }
 }
 
 /// A write is tried again only if the leader says that it surely was not proposed.
 fn proposed(reply: pb::ProposeReply) {
-    let surely_not = match &reply.result {
+    let not_proposed = match &reply.result {
         Some(pb::propose_reply::Result::Failure(failure)) => {
             failure.proposed() == pb::failure::Proposed::No
         }
         _ => false,
     };
-    let is_tried_again = match written(reply) {
+    let is_retried = match outcome_from_reply(reply) {
         Ok(_) => false,
-        Err(WriteError::Elsewhere(_)) => true,
+        Err(WriteError::NotLeader(_)) => true,
         Err(WriteError::Final(status)) => Proposed::of(&status) == Some(Proposed::No),
     };
-    assert_eq!(is_tried_again, surely_not);
+    assert_eq!(is_retried, not_proposed);
 }
 
 /// No bytes are a token, but those that were issued.

@@ -15,12 +15,12 @@ mod transcode;
 
 use std::sync::Arc;
 
-use rpc::{Answer, Answering, Call, CallMetrics, InProcess};
+use rpc::{Answering, Call, CallMetrics, Handler, InProcess};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http;
 
-use crate::auth::guard::Guarded;
+use crate::auth::guard::GuardedServices;
 
 use self::pages::Page;
 use self::routes::Methods;
@@ -29,7 +29,11 @@ pub use self::pages::MetricsText;
 pub(crate) use self::pages::Pages;
 
 /// `services`, and for all other paths the gateway to them.
-pub(crate) fn beside(services: Guarded, calls: &CallMetrics, pages: Pages) -> Arc<dyn Answer> {
+pub(crate) fn with_gateway(
+    services: GuardedServices,
+    calls: &CallMetrics,
+    pages: Pages,
+) -> Arc<dyn Handler> {
     Arc::new(Gateway(Arc::new(Shared {
         methods: Methods::all(),
         counted: calls.counting(services.clone()),
@@ -42,30 +46,30 @@ struct Gateway(Arc<Shared>);
 
 struct Shared {
     methods: Methods,
-    services: Guarded,
+    services: GuardedServices,
     /// The same services. As in etcd, a JSON call counts as the gRPC call that it stands for.
-    counted: Arc<dyn Answer>,
+    counted: Arc<dyn Handler>,
     pages: Pages,
 }
 
-impl Answer for Gateway {
-    fn answer(&self, call: Call) -> Answering {
-        if speaks_grpc(&call) && self.0.services.have(&call) {
-            return self.0.counted.answer(call);
+impl Handler for Gateway {
+    fn handle(&self, call: Call) -> Answering {
+        if is_grpc_over_http2(&call) && self.0.services.contains(&call) {
+            return self.0.counted.handle(call);
         }
         let shared = Arc::clone(&self.0);
-        Box::pin(async move { shared.answer(call).await })
+        Box::pin(async move { shared.handle_http(call).await })
     }
 }
 
 impl Shared {
-    async fn answer(&self, request: http::Request<Body>) -> http::Response<Body> {
+    async fn handle_http(&self, request: http::Request<Body>) -> http::Response<Body> {
         let path = request.uri().path();
         if is_grpc(request.headers()) {
             return Status::unimplemented(format!("skein: there is no method {path}")).into_http();
         }
         if let Some(page) = Page::at(path) {
-            return self.pages.answer(page, request).await;
+            return self.pages.serve(page, request).await;
         }
         let Some(method) = self.methods.find(path) else {
             return error::not_found(path);
@@ -76,7 +80,7 @@ impl Shared {
         // Only browsers say it. A page of any site could write here with the rights of whoever
         // looks at it: such calls need no permission of ours to be sent.
         if request.headers().contains_key(http::header::ORIGIN) {
-            return error::from_a_web_page();
+            return error::cross_origin();
         }
         let services = InProcess(Arc::clone(&self.counted));
         call::call(services, method.clone(), request).await
@@ -85,7 +89,7 @@ impl Shared {
 
 /// As gRPC's clients do, and no web page can without being asked first: what a form or a script sends over
 /// HTTP/1.1 would write here with the rights of whoever looks at that page.
-fn speaks_grpc(call: &Call) -> bool {
+fn is_grpc_over_http2(call: &Call) -> bool {
     call.version() == http::Version::HTTP_2 && is_grpc(call.headers())
 }
 

@@ -27,19 +27,19 @@ mod write;
 
 pub use auth::guard::caller_of;
 pub use auth::passwords::{PasswordError, hash_password};
-pub use corruption::fault as state_fault;
+pub use corruption::state_error;
 pub use forward::data_keys::share_keys;
 pub use gateway::MetricsText;
 pub use limits::{
     AUTH_TOKEN_TTL, HistoryLimits, LEASE_TTL_MIN, Limits, QUOTA_BYTES, REMOVE_DEAD_AFTER,
     REQUEST_BYTES, TXN_OPS,
 };
-pub use membership::autopilot::{Judgement, Liveness, VOTERS_MAX, VOTERS_MIN};
-pub use membership::join_client::{JoinError, Joined, request_join, request_record};
-pub use request::deadline::Patience;
-pub use request::response::{Answer, Written};
+pub use membership::autopilot::{Liveness, MemberState, VOTERS_MAX, VOTERS_MIN};
+pub use membership::join_client::{JoinError, Joined, request_join, request_rejoin};
+pub use request::deadline::LeaderDeadline;
+pub use request::response::{CommandResponse, WriteOutcome};
 pub use server::StoreServer;
-pub use services::forward::{ForwardService, Introduction, KeyShelf};
+pub use services::forward::{DataKeyStore, ForwardService, NodeDescription};
 pub use watch::WatchHub;
-pub use write::Writes;
-pub use write::admission::{Admission, Refusal};
+pub use write::Writer;
+pub use write::admission::{Admission, AdmissionError};

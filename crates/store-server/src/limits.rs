@@ -25,36 +25,36 @@ pub(crate) const REQUEST_SLACK: usize = 5 << 19;
 pub(crate) const JSON_BYTES_MAX: usize = 6 << 20;
 /// The time for the body of a JSON request to arrive. Later ones get "deadline exceeded". A stream
 /// of requests has no end to wait for.
-pub(crate) const JSON_BODY_WAIT: Duration = Duration::from_secs(30);
+pub(crate) const JSON_BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// From so many bytes on, nothing else waits while JSON is read or written.
-pub(crate) const JSON_ASIDE_BYTES: usize = 128 << 10;
+pub(crate) const JSON_OFFLOAD_BYTES: usize = 128 << 10;
 /// Snapshots that clients take away from one node at one time: each keeps an old state in memory and
 /// a thread busy. One more gets "too many requests".
 pub(crate) const SNAPSHOTS_MAX: usize = 4;
 /// A client that takes nothing of its snapshot for so long has lost it: its stream ends.
-pub(crate) const SNAPSHOT_STALL: Duration = Duration::from_secs(30);
+pub(crate) const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pages of metrics that are put together at one time; more wait.
-pub(crate) const METRICS_AT_ONCE_MAX: usize = 2;
+pub(crate) const CONCURRENT_SCRAPES_MAX: usize = 2;
 /// The largest request between nodes on the `Forward` service, in bytes: more than the largest
 /// proposal that Raft takes. Larger ones are refused by the transport.
 pub(crate) const FORWARD_BYTES_MAX: usize = 16 << 20;
 /// The largest answer that is taken from the leader, in bytes: a transaction may read a lot.
-pub(crate) const FORWARD_ANSWER_MAX: usize = 512 << 20;
+pub(crate) const FORWARD_RESPONSE_BYTES_MAX: usize = 512 << 20;
 /// The largest answer to one proposal of another node, in bytes: its message has room for others.
-pub(crate) const REPLY_BYTES_MAX: usize = FORWARD_ANSWER_MAX - 2 * RELAY_MESSAGE_BYTES;
+pub(crate) const REPLY_BYTES_MAX: usize = FORWARD_RESPONSE_BYTES_MAX - 2 * FORWARD_BATCH_BYTES;
 /// A message of relayed proposals, or of their answers, takes no more of them once it has so many
 /// bytes,
-pub(crate) const RELAY_MESSAGE_BYTES: usize = 1 << 20;
+pub(crate) const FORWARD_BATCH_BYTES: usize = 1 << 20;
 /// or, of proposals, so many: the rest goes into the next message.
-pub(crate) const RELAY_MESSAGE_PROPOSALS: usize = 1_024;
+pub(crate) const FORWARD_BATCH_PROPOSALS: usize = 1_024;
 /// Config changes that wait for their turn in the serial lane. One more gets "too many requests".
-pub(crate) const LANE_WAITING_MAX: usize = 256;
+pub(crate) const ADMISSION_QUEUE_MAX: usize = 256;
 /// How often one config change is admitted anew because the config moved under it. After that it
 /// gets "too many requests".
-pub(crate) const ADMISSIONS_MAX: usize = 8;
+pub(crate) const ADMISSION_ATTEMPTS_MAX: usize = 8;
 /// The longest text of a refusal, in bytes: it travels in an HTTP/2 header, which peers limit to
 /// 16 KiB. The rest is cut off.
-pub(crate) const REFUSAL_TEXT_MAX: usize = 4096;
+pub(crate) const REJECTION_TEXT_MAX: usize = 4096;
 
 /// Leases that are kept alive through one node by one proposal. More wait for the next one. (A proposal of so
 /// many has 1 MiB.)
@@ -62,13 +62,13 @@ pub(crate) const KEEP_ALIVES_MAX: usize = 128 * 1024;
 
 /// The longest time between two proposals of keep-alives through one node: a proposal costs all
 /// members the same, whether it keeps one lease or a thousand. Far below the shortest lease.
-pub(crate) const KEEP_ALIVES_EVERY: Duration = Duration::from_millis(500);
+pub(crate) const KEEP_ALIVE_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
 /// That time is no longer than this part of the shortest lease that was kept alive the last time.
-pub(crate) const KEEP_ALIVES_PART: u32 = 20;
+pub(crate) const KEEP_ALIVE_TTL_DIVISOR: u32 = 20;
 
 /// That time where somebody asks for a lease that is about to end. It is never shorter: a lease of a second has it.
-pub(crate) const KEEP_ALIVES_LEAST: Duration = Duration::from_millis(50);
+pub(crate) const KEEP_ALIVE_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 /// What a test or an operator may want otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -91,7 +91,7 @@ pub struct Limits {
     /// surely undone, and may be tried at another node.
     pub leader_wait: Duration,
     /// How often a watcher that asked for it and had no event is told that it misses nothing.
-    pub watch_progress_every: Duration,
+    pub watch_progress_interval: Duration,
     /// The least time to live that a lease is granted, in seconds: shorter ones are raised to it.
     /// As in etcd: longer than an election takes, so that there is time for a keep-alive.
     pub lease_ttl_min: i64,
@@ -114,7 +114,7 @@ pub const REMOVE_DEAD_AFTER: Duration = Duration::from_secs(72 * 3600);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HistoryLimits {
     /// As long as this.
-    pub keep: Duration,
+    pub retention: Duration,
     /// At least so many revisions, however old.
     pub min_revisions: u64,
     /// At most so many bytes, however young. Less, when the current rows leave less of the quota.
@@ -124,7 +124,7 @@ pub struct HistoryLimits {
 impl Default for HistoryLimits {
     fn default() -> Self {
         Self {
-            keep: Duration::from_secs(3_600),
+            retention: Duration::from_secs(3_600),
             min_revisions: 10_000,
             max_bytes: 256 << 20,
         }
@@ -141,7 +141,7 @@ impl Default for Limits {
             history: HistoryLimits::default(),
             request_deadline: Duration::from_secs(7),
             leader_wait: Duration::from_secs(4),
-            watch_progress_every: Duration::from_secs(600),
+            watch_progress_interval: Duration::from_secs(600),
             lease_ttl_min: 2,
             auth_token_ttl: AUTH_TOKEN_TTL,
             remove_dead_after: Some(REMOVE_DEAD_AFTER),

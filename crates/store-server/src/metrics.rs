@@ -32,7 +32,7 @@ pub(crate) struct StoreCollector {
 }
 
 /// A metric's name, help and value.
-type Figure = (&'static str, &'static str, u64);
+type Sample = (&'static str, &'static str, u64);
 
 impl fmt::Debug for StoreCollector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -48,7 +48,7 @@ impl Collector for StoreCollector {
             gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
         }
         // The format adds `_total` to the name of a counter.
-        let totals: [Figure; 2] = [
+        let totals: [Sample; 2] = [
             (
                 "etcd_server_leader_changes_seen",
                 "The number of leader changes seen",
@@ -69,7 +69,7 @@ impl Collector for StoreCollector {
                 counter.metric_type(),
             )?)?;
         }
-        for (name, help, label, value) in self.names() {
+        for (name, help, label, value) in self.info_metrics() {
             let gauge = encoder.encode_descriptor(name, help, None, MetricType::Gauge);
             gauge?
                 .encode_family(&[(label, value)])?
@@ -85,7 +85,7 @@ impl Collector for StoreCollector {
 
 impl StoreCollector {
     /// What is told by a label alone: a metric's name, help, label and the label's value.
-    fn names(&self) -> [(&'static str, &'static str, &'static str, String); 3] {
+    fn info_metrics(&self) -> [(&'static str, &'static str, &'static str, String); 3] {
         let minor = API_VERSION
             .rsplit_once('.')
             .map_or(API_VERSION, |(minor, _)| minor);
@@ -111,7 +111,7 @@ impl StoreCollector {
         ]
     }
 
-    fn server(&self) -> [Figure; 7] {
+    fn server(&self) -> [Sample; 7] {
         let status = self.store.status();
         let has_leader = has_leader(&status);
         let is = |role| u64::from(status.role == role);
@@ -154,7 +154,7 @@ impl StoreCollector {
         ]
     }
 
-    fn image(&self) -> [Figure; 6] {
+    fn image(&self) -> [Sample; 6] {
         let image = self.store.image();
         let revision = |revision: i64| u64::try_from(revision).unwrap_or(0);
         [

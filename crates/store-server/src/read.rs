@@ -15,48 +15,48 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
 use crate::corruption;
-use crate::forward::client::LeaderCalls;
+use crate::forward::client::LeaderClient;
 use crate::limits::Limits;
-use crate::request::deadline::Patience;
+use crate::request::deadline::LeaderDeadline;
 
 /// Reads of this node. A clone is another handle.
 #[derive(Clone)]
-pub(crate) struct Reads {
+pub(crate) struct Reader {
     inner: Arc<Inner>,
 }
 
 struct Inner {
     store: Store,
-    leader: Arc<LeaderCalls>,
+    leader: Arc<LeaderClient>,
     limits: Limits,
     /// The call that is still to be sent; whoever asks now shares it. Those who wait for it hold it: it
     /// holds this.
-    next: Mutex<Option<WeakShared<Ask>>>,
+    next: Mutex<Option<WeakShared<ReadIndexCall>>>,
     /// One call is under way at a time; those who ask meanwhile gather for the next.
-    turn: tokio::sync::Mutex<()>,
+    in_flight: tokio::sync::Mutex<()>,
 }
 
 /// Learns the leader's read index.
-type Ask = BoxFuture<'static, Result<u64, Status>>;
+type ReadIndexCall = BoxFuture<'static, Result<u64, Status>>;
 /// The same, for many who wait for it.
-type Round = Shared<Ask>;
+type Round = Shared<ReadIndexCall>;
 
-impl Reads {
-    pub(crate) fn new(store: Store, leader: Arc<LeaderCalls>, limits: Limits) -> Self {
-        let (next, turn) = (Mutex::default(), tokio::sync::Mutex::default());
+impl Reader {
+    pub(crate) fn new(store: Store, leader: Arc<LeaderClient>, limits: Limits) -> Self {
+        let (next, in_flight) = (Mutex::default(), tokio::sync::Mutex::default());
         Self {
             inner: Arc::new(Inner {
                 store,
                 leader,
                 limits,
                 next,
-                turn,
+                in_flight,
             }),
         }
     }
 
     /// The newest image of this node, which may lack what it has not applied yet.
-    pub(crate) fn here(&self) -> Image {
+    pub(crate) fn local(&self) -> Image {
         self.inner.store.image()
     }
 
@@ -64,7 +64,10 @@ impl Reads {
     ///
     /// # Errors
     /// `Unavailable` when no leader answered in time.
-    pub(crate) async fn linearizable(&self, patience: Patience) -> Result<Image, Status> {
+    pub(crate) async fn linearizable(
+        &self,
+        leader_deadline: LeaderDeadline,
+    ) -> Result<Image, Status> {
         let store = &self.inner.store;
         corruption::check(store)?;
         let deadline = Instant::now() + self.inner.limits.request_deadline;
@@ -83,7 +86,7 @@ impl Reads {
                     // One that has gone may be asked in vain for long after there is another.
                     let other = status.wait_for(|now| (now.role, &now.leader) != (role, &leader));
                     tokio::select! {
-                        attempt = self.follow(deadline) => attempt,
+                        attempt = self.catch_up(deadline) => attempt,
                         Ok(_) = other => Err(errors::leader_changed()),
                     }
                 }
@@ -96,16 +99,16 @@ impl Reads {
                 }
                 // Reads change nothing, so any doubt is worth another try.
                 Err(error) if error.code() != Code::Unavailable => return Err(error),
-                Err(error) if patience.is_over() => return Err(error),
+                Err(error) if leader_deadline.is_expired() => return Err(error),
                 Err(_) => {}
             }
-            let news = status.wait_for(|now| (now.role, &now.leader) != (role, &leader));
-            let _ = timeout_at(patience.next_look(), news).await;
+            let leader_change = status.wait_for(|now| (now.role, &now.leader) != (role, &leader));
+            let _ = timeout_at(leader_deadline.next_attempt(), leader_change).await;
         }
     }
 
     /// Learns the leader's read index, and waits until this node has applied that far.
-    async fn follow(&self, deadline: Instant) -> Result<(), Status> {
+    async fn catch_up(&self, deadline: Instant) -> Result<(), Status> {
         let round = self.join_round(deadline);
         let index = round.await?;
         self.inner
@@ -117,9 +120,14 @@ impl Reads {
 
     fn join_round(&self, deadline: Instant) -> Round {
         let mut next = self.inner.lock_next();
-        let gathering = next.as_ref().and_then(WeakShared::upgrade);
-        gathering.unwrap_or_else(|| {
-            let round = self.inner.clone().ask(deadline).boxed().shared();
+        let pending = next.as_ref().and_then(WeakShared::upgrade);
+        pending.unwrap_or_else(|| {
+            let round = self
+                .inner
+                .clone()
+                .request_read_index(deadline)
+                .boxed()
+                .shared();
             *next = round.downgrade();
             round
         })
@@ -127,12 +135,12 @@ impl Reads {
 }
 
 impl Inner {
-    fn lock_next(&self) -> MutexGuard<'_, Option<WeakShared<Ask>>> {
+    fn lock_next(&self) -> MutexGuard<'_, Option<WeakShared<ReadIndexCall>>> {
         self.next.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn ask(self: Arc<Self>, deadline: Instant) -> Result<u64, Status> {
-        let _turn = self.turn.lock().await;
+    async fn request_read_index(self: Arc<Self>, deadline: Instant) -> Result<u64, Status> {
+        let _guard = self.in_flight.lock().await;
         // Whoever is about to ask gets into the same round.
         tokio::task::yield_now().await;
         // From here on nobody can join, so the call is younger than all who wait for it.

@@ -6,7 +6,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use lifecycle::Shutdown;
-use rpc::{Answer, CallMetrics, MessageLimits, Services};
+use rpc::{CallMetrics, Handler, MessageLimits, Services};
 use store_api::etcdserverpb::auth_server::AuthServer;
 use store_api::etcdserverpb::cluster_server::ClusterServer;
 use store_api::etcdserverpb::kv_server::KvServer;
@@ -21,46 +21,46 @@ use telemetry::Registry;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use crate::auth::guard::{Access, Guarded};
+use crate::auth::guard::{Authorizer, GuardedServices};
 use crate::compaction;
 use crate::corruption;
-use crate::forward::client::LeaderCalls;
+use crate::forward::client::LeaderClient;
 use crate::gateway::{self, MetricsText, Pages};
 use crate::limits::{Limits, REQUEST_SLACK};
 use crate::membership::autopilot::{self, Liveness};
-use crate::membership::changes::Members;
-use crate::membership::cluster_version::Versions;
+use crate::membership::changes::MembershipChanges;
+use crate::membership::cluster_version::ClusterVersion;
 use crate::metrics::{StoreCollector, call_metrics};
-use crate::read::Reads;
-use crate::request::deadline::Patience;
-use crate::request::header::Headers;
+use crate::read::Reader;
+use crate::request::deadline::LeaderDeadline;
+use crate::request::header::HeaderBuilder;
 use crate::request::require_leader::{self, RequireLeader};
 use crate::services::auth::AuthService;
 use crate::services::cluster::ClusterService;
 use crate::services::election::ElectionService;
-use crate::services::forward::{ForwardService, Introduction, KeyShelf};
+use crate::services::forward::{DataKeyStore, ForwardService, NodeDescription};
 use crate::services::health::HealthService;
 use crate::services::kv::KvService;
-use crate::services::lease::{LeaseService, LeaseTime};
+use crate::services::lease::{LeaseClock, LeaseService};
 use crate::services::lock::LockService;
 use crate::services::maintenance::MaintenanceService;
-use crate::services::wait_queue::{Calls, Turns};
+use crate::services::wait_queue::{LocalWaiters, WaitQueues};
 use crate::watch::{WatchHub, WatchService};
-use crate::write::Writes;
+use crate::write::Writer;
 use crate::write::admission::Admission;
 
 /// The servers of one store. A clone serves the same.
 #[derive(Clone)]
 pub struct StoreServer {
     store: Store,
-    writes: Writes,
-    reads: Reads,
-    access: Access,
-    lease_time: LeaseTime,
-    leader: Arc<LeaderCalls>,
-    members: Members,
+    writer: Writer,
+    reader: Reader,
+    authorizer: Authorizer,
+    lease_clock: LeaseClock,
+    leader: Arc<LeaderClient>,
+    members: MembershipChanges,
     hub: Arc<WatchHub>,
-    headers: Headers,
+    headers: HeaderBuilder,
     calls: CallMetrics,
     liveness: Arc<dyn Liveness>,
     limits: Limits,
@@ -77,36 +77,36 @@ impl StoreServer {
         limits: Limits,
         shutdown: Shutdown,
     ) -> Self {
-        let leader = Arc::new(LeaderCalls::new(
+        let leader = Arc::new(LeaderClient::new(
             store.status_watch(),
             store.peer_tls().cloned(),
         ));
-        let versions = Versions::new(store.clone(), liveness.clone());
-        let lease_time = LeaseTime::default();
-        let reads = Reads::new(store.clone(), leader.clone(), limits.clone());
-        let access = Access::new(store.clone(), reads.clone(), limits.clone());
-        let writes = Writes::new(
+        let versions = ClusterVersion::new(store.clone(), liveness.clone());
+        let lease_clock = LeaseClock::default();
+        let reader = Reader::new(store.clone(), leader.clone(), limits.clone());
+        let authorizer = Authorizer::new(store.clone(), reader.clone(), limits.clone());
+        let writer = Writer::new(
             admission,
             versions,
             leader.clone(),
-            access.clone(),
-            lease_time.clone(),
+            authorizer.clone(),
+            lease_clock.clone(),
             limits.clone(),
         );
         Self {
-            writes,
-            reads,
-            access,
+            writer,
+            reader,
+            authorizer,
             leader,
-            members: Members::new(store.clone(), liveness.clone()),
+            members: MembershipChanges::new(store.clone(), liveness.clone()),
             hub: WatchHub::new(
                 (store.images(), store.uncompacted()),
                 store.status_watch(),
                 shutdown.clone(),
             ),
-            headers: Headers::new(store.status_watch()),
+            headers: HeaderBuilder::new(store.status_watch()),
             calls: call_metrics(),
-            lease_time,
+            lease_clock,
             store,
             liveness,
             limits,
@@ -125,8 +125,8 @@ impl StoreServer {
     }
 
     /// The way into the log, for the node's own services.
-    pub fn writes(&self) -> Writes {
-        self.writes.clone()
+    pub fn writer(&self) -> Writer {
+        self.writer.clone()
     }
 
     /// An image that has everything that was acknowledged before this call, for the node's own
@@ -134,67 +134,81 @@ impl StoreServer {
     ///
     /// # Errors
     /// `Unavailable` when no leader answered in time.
-    pub async fn linearizable_image(&self, patience: Patience) -> Result<Image, Status> {
-        self.reads.linearizable(patience).await
+    pub async fn linearizable_image(
+        &self,
+        leader_deadline: LeaderDeadline,
+    ) -> Result<Image, Status> {
+        self.reader.linearizable(leader_deadline).await
     }
 
     /// Whether `caller` may have `command` done, for the node's own services.
     ///
     /// # Errors
     /// etcd's.
-    pub async fn admit(
+    pub async fn authorize(
         &self,
         caller: &Caller,
         command: &Command,
-        patience: Patience,
+        leader_deadline: LeaderDeadline,
     ) -> Result<(), Status> {
-        self.access.admit(caller, command, patience).await
+        self.authorizer
+            .authorize(caller, command, leader_deadline)
+            .await
     }
 
     /// How long a request with this metadata, arrived now, looks for a leader.
-    pub fn patience(&self, metadata: &MetadataMap) -> Patience {
-        Patience::of(metadata, &self.limits)
+    pub fn leader_deadline(&self, metadata: &MetadataMap) -> LeaderDeadline {
+        LeaderDeadline::of(metadata, &self.limits)
     }
 
     /// The services of the client port, with the node's own, which `also` has, and their JSON gateway.
     /// `metrics` tells the node's metrics. Every call is asked who makes it: [`crate::caller_of`] tells.
-    pub fn client_services(&self, metrics: MetricsText, also: Services) -> Arc<dyn Answer> {
+    pub fn client_services(
+        &self,
+        metrics: MetricsText,
+        node_services: Services,
+    ) -> Arc<dyn Handler> {
         let Self {
             store,
-            writes,
-            reads,
-            access,
+            writer: writes,
+            reader,
+            authorizer: access,
             headers,
             ..
         } = self;
         let kv = KvService::new(
             store.clone(),
             writes.clone(),
-            reads.clone(),
+            reader.clone(),
             headers.clone(),
             self.limits.clone(),
         );
-        let turns = Turns {
-            writes: writes.clone(),
-            reads: reads.clone(),
+        let queues = WaitQueues {
+            writer: writes.clone(),
+            reader: reader.clone(),
             hub: self.hub.clone(),
             headers: headers.clone(),
             limits: self.limits.clone(),
-            calls: Calls::default(),
+            waiters: LocalWaiters::default(),
         };
         let cluster = ClusterService {
             store: store.clone(),
-            reads: reads.clone(),
+            reader: reader.clone(),
             members: self.members.clone(),
             leader: self.leader.clone(),
             headers: headers.clone(),
             limits: self.limits.clone(),
         };
         let maintenance = self.maintenance();
-        let auth = AuthService::new(writes.clone(), reads.clone(), headers.clone(), &self.limits);
+        let auth = AuthService::new(
+            writes.clone(),
+            reader.clone(),
+            headers.clone(),
+            &self.limits,
+        );
         let pages = Pages::new(
             store.clone(),
-            reads.clone(),
+            reader.clone(),
             maintenance.clone(),
             self.limits.clone(),
             metrics,
@@ -203,29 +217,29 @@ impl StoreServer {
             request: self.limits.request_bytes + REQUEST_SLACK,
             ..MessageLimits::default()
         };
-        let services = also
+        let services = node_services
             .with(KvServer::new(kv).with_limits(limits))
             .with(self.watch())
             .with(ClusterServer::new(cluster))
             .with(MaintenanceServer::new(maintenance))
             .with(HealthService::new(
                 self.store.status_watch(),
-                self.store.soundness(),
+                self.store.integrity(),
                 self.shutdown.clone(),
             ))
             .with(LeaseServer::new(self.lease()))
             .with(AuthServer::new(auth))
-            .with(LockServer::new(LockService::new(turns.clone())))
-            .with(ElectionServer::new(ElectionService::new(turns)));
-        let required = RequireLeader::new(self.store.status_watch());
-        let guarded = Guarded::new(services, access.clone(), required);
-        gateway::beside(guarded, &self.calls, pages)
+            .with(LockServer::new(LockService::new(queues.clone())))
+            .with(ElectionServer::new(ElectionService::new(queues)));
+        let require_leader = RequireLeader::new(self.store.status_watch());
+        let guarded = GuardedServices::new(services, access.clone(), require_leader);
+        gateway::with_gateway(guarded, &self.calls, pages)
     }
 
     fn lease(&self) -> LeaseService {
         LeaseService::new(
-            self.writes.clone(),
-            self.reads.clone(),
+            self.writer.clone(),
+            self.reader.clone(),
             self.headers.clone(),
             self.limits.clone(),
             self.shutdown.clone(),
@@ -234,9 +248,9 @@ impl StoreServer {
 
     fn maintenance(&self) -> MaintenanceService {
         MaintenanceService::new(
-            self.writes.clone(),
-            self.reads.clone(),
-            self.access.clone(),
+            self.writer.clone(),
+            self.reader.clone(),
+            self.authorizer.clone(),
             self.headers.clone(),
             self.limits.clone(),
             self.shutdown.clone(),
@@ -246,7 +260,7 @@ impl StoreServer {
     fn watch(&self) -> WatchService {
         WatchService::new(
             self.hub.clone(),
-            Some(self.reads.clone()),
+            Some(self.reader.clone()),
             self.headers.clone(),
             self.limits.clone(),
         )
@@ -256,15 +270,15 @@ impl StoreServer {
     /// node is, each time that somebody asks; `keys` are its data keys.
     pub fn forward_service(
         &self,
-        introduction: Arc<dyn Fn() -> Introduction + Send + Sync>,
-        keys: Arc<dyn KeyShelf>,
+        describe: Arc<dyn Fn() -> NodeDescription + Send + Sync>,
+        keys: Arc<dyn DataKeyStore>,
     ) -> ForwardServer<ForwardService> {
         ForwardService::new(
             self.store.clone(),
-            self.writes.clone(),
+            self.writer.clone(),
             self.members.clone(),
             self.liveness.clone(),
-            introduction,
+            describe,
             keys,
         )
         .into_server()
@@ -272,21 +286,21 @@ impl StoreServer {
 
     /// Hands the store's changes to watchers until the store or the node stops: run it as a task.
     pub fn watch_task(&self) -> impl Future<Output = ()> + Send + 'static {
-        let damage = corruption::follow(self.store.clone(), self.hub.clone());
-        let leader_wait = require_leader::patience(self.store.timings());
-        let hub = self.hub.clone().follow(leader_wait);
+        let reset = corruption::reset_on_corruption(self.store.clone(), self.hub.clone());
+        let leader_wait = require_leader::grace_period(self.store.timings());
+        let hub = self.hub.clone().run(leader_wait);
         async move {
             tokio::select! {
                 () = hub => {}
-                () = damage => {}
+                () = reset => {}
             }
         }
     }
 
     /// Counts the time of leases while this node leads: run it as a task.
     pub fn lease_task(&self) -> impl Future<Output = ()> + Send + 'static {
-        let lease_time = self.lease_time.clone();
-        lease_time.run(self.store.clone(), self.shutdown.clone())
+        let lease_clock = self.lease_clock.clone();
+        lease_clock.run(self.store.clone(), self.shutdown.clone())
     }
 
     /// Looks after the membership, the mesh's version and the history while this node leads: run it
@@ -298,7 +312,7 @@ impl StoreServer {
             self.limits.remove_dead_after,
             self.shutdown.clone(),
         );
-        let versions = Versions::new(self.store.clone(), self.liveness.clone());
+        let versions = ClusterVersion::new(self.store.clone(), self.liveness.clone());
         let versions = versions.run(self.shutdown.clone());
         let (limits, shutdown) = (self.limits.clone(), self.shutdown.clone());
         let history = compaction::run(self.store.clone(), limits, shutdown);

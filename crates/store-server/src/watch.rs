@@ -22,49 +22,49 @@ mod woken;
 use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
-use rpc::{Answering, Call, KeptBody, Service};
+use rpc::{Answering, Call, Service, TrackedResponseBody};
 use store_api::etcdserverpb::WatchRequest;
 use tonic::body::Body;
 use tonic::server::{Grpc, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
 
-pub(crate) use self::batch::Wants;
+pub(crate) use self::batch::WatchFilter;
 pub use self::hub::WatchHub;
 
 use self::frame::{Frame, WatchCodec};
 use self::session::Session;
 use crate::auth::guard::caller_of;
 use crate::limits::{Limits, REQUEST_SLACK};
-use crate::read::Reads;
-use crate::request::header::Headers;
+use crate::read::Reader;
+use crate::request::header::HeaderBuilder;
 use crate::request::require_leader;
 
 /// The service for the client port. A clone serves the same hub.
 #[derive(Clone)]
 pub(crate) struct WatchService {
-    shared: Arc<Shared>,
+    context: Arc<WatchContext>,
 }
 
 /// What all sessions share.
-pub(crate) struct Shared {
+pub(crate) struct WatchContext {
     pub(crate) hub: Arc<WatchHub>,
     /// Where a session learns what this node may not have heard of yet.
-    pub(crate) reads: Option<Reads>,
-    pub(crate) headers: Headers,
+    pub(crate) reader: Option<Reader>,
+    pub(crate) headers: HeaderBuilder,
     pub(crate) limits: Limits,
 }
 
 impl WatchService {
     pub(crate) fn new(
         hub: Arc<WatchHub>,
-        reads: Option<Reads>,
-        headers: Headers,
+        reader: Option<Reader>,
+        headers: HeaderBuilder,
         limits: Limits,
     ) -> Self {
         Self {
-            shared: Arc::new(Shared {
+            context: Arc::new(WatchContext {
                 hub,
-                reads,
+                reader,
                 headers,
                 limits,
             }),
@@ -73,7 +73,7 @@ impl WatchService {
 }
 
 /// The service's only method.
-struct OpenSession(Arc<Shared>);
+struct OpenSession(Arc<WatchContext>);
 
 impl StreamingService<WatchRequest> for OpenSession {
     type Response = Frame;
@@ -81,10 +81,10 @@ impl StreamingService<WatchRequest> for OpenSession {
     type Future = std::future::Ready<Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<WatchRequest>>) -> Self::Future {
-        let wants_leader = require_leader::is_asked(request.metadata().as_ref());
+        let requires_leader = require_leader::is_required(request.metadata().as_ref());
         let caller = caller_of(&request);
         let requests = request.into_inner().boxed();
-        let session = Session::open(self.0.clone(), requests, caller, wants_leader);
+        let session = Session::open(self.0.clone(), requests, caller, requires_leader);
         let frames = stream::unfold(Some(Box::new(session)), async |session| {
             let mut session = session?;
             match session.next_frame().await {
@@ -103,13 +103,13 @@ impl Service for WatchService {
         if rpc::method(&call) != "Watch" {
             return rpc::no_such_method(&call);
         }
-        let shared = self.shared.clone();
+        let context = self.context.clone();
         Box::pin(async move {
-            let limit = shared.limits.request_bytes + REQUEST_SLACK;
+            let limit = context.limits.request_bytes + REQUEST_SLACK;
             let mut grpc = Grpc::new(WatchCodec).apply_max_message_size_config(Some(limit), None);
             let call = rpc::decompressed(call, limit);
-            let answer = grpc.streaming(OpenSession(shared), call).await;
-            answer.map(KeptBody).map(Body::new)
+            let response = grpc.streaming(OpenSession(context), call).await;
+            response.map(TrackedResponseBody).map(Body::new)
         })
     }
 }

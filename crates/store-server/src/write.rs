@@ -14,61 +14,63 @@ use std::time::Duration;
 use store_api::errors;
 use store_api::verdict::Proposed;
 use store_mvcc::{Caller, Command, Image, Outcome, Proposal};
-use store_raft::{Leader, ProposeError, RaftStatus, Role, Store, Unfit, check_fit};
+use store_raft::{
+    InvalidProposal, Leader, ProposeError, RaftStatus, Role, Store, validate_proposal,
+};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use crate::alarms;
-use crate::auth::guard::Access;
+use crate::auth::guard::Authorizer;
 use crate::compaction;
 use crate::corruption;
-use crate::forward::client::LeaderCalls;
+use crate::forward::client::LeaderClient;
 use crate::limits::Limits;
-use crate::membership::cluster_version::Versions;
-use crate::request::deadline::Patience;
-use crate::request::response::{Answer, Written, command_error};
-use crate::services::lease::LeaseTime;
+use crate::membership::cluster_version::ClusterVersion;
+use crate::request::deadline::LeaderDeadline;
+use crate::request::response::{CommandResponse, WriteOutcome, command_error};
+use crate::services::lease::LeaseClock;
 use crate::write::admission::Admission;
-use crate::write::admission_queue::Lane;
+use crate::write::admission_queue::AdmissionQueue;
 use crate::write::quota::Quota;
 use crate::write::reserved::{Route, check_compares, route};
 
 /// How long the answer to a forwarded write waits for this node to apply it. Where it lags further behind, its clients
 /// may read an older state than they wrote.
-const APPLIED_HERE_WAIT: Duration = Duration::from_millis(200);
+const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The way into the log. A clone is another handle.
 #[derive(Clone)]
-pub struct Writes {
+pub struct Writer {
     inner: Arc<Inner>,
 }
 
 struct Inner {
     store: Store,
-    lane: Lane,
-    versions: Versions,
+    admission_queue: AdmissionQueue,
+    versions: ClusterVersion,
     quota: Quota,
-    leader: Arc<LeaderCalls>,
-    access: Access,
-    lease_time: LeaseTime,
+    leader: Arc<LeaderClient>,
+    authorizer: Authorizer,
+    lease_clock: LeaseClock,
     limits: Limits,
 }
 
 /// How many operations a transaction may have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TxnSize {
+pub(crate) enum TxnLimit {
     /// etcd's limit, for clients.
-    Clients,
+    Client,
     /// As many as fit into a proposal, for Skein's own.
-    Own,
+    Internal,
 }
 
 /// Why an attempt gave no outcome.
 #[derive(Debug, Clone)]
 pub(crate) enum WriteError {
     /// Surely not proposed, and the leader may do it: this one if it is known.
-    Elsewhere(Option<Leader>),
+    NotLeader(Option<Leader>),
     /// What the client gets. Its metadata says whether the command was proposed.
     Final(Status),
 }
@@ -76,11 +78,11 @@ pub(crate) enum WriteError {
 impl From<ProposeError> for WriteError {
     fn from(error: ProposeError) -> Self {
         Self::Final(match error {
-            ProposeError::NotLeader { leader } => return Self::Elsewhere(leader),
+            ProposeError::NotLeader { leader } => return Self::NotLeader(leader),
             // The others may be slow for a moment, or about to elect another.
-            ProposeError::NoQuorum => return Self::Elsewhere(None),
+            ProposeError::NoQuorum => return Self::NotLeader(None),
             ProposeError::Overloaded => Proposed::No.mark(errors::too_many_requests()),
-            ProposeError::Unfit(unfit) => refusal_of(unfit),
+            ProposeError::Invalid(unfit) => status_of_unfit(unfit),
             ProposeError::NotProposed(text) => {
                 Proposed::No.mark(Status::unavailable(format!("skein: {text}")))
             }
@@ -94,34 +96,34 @@ impl From<ProposeError> for WriteError {
 }
 
 /// What the sender of a command that no node can propose gets.
-fn refusal_of(unfit: Unfit) -> Status {
+fn status_of_unfit(unfit: InvalidProposal) -> Status {
     Proposed::No.mark(match unfit {
-        Unfit::TooLarge(_) => errors::request_too_large(),
-        Unfit::TooDeep => Status::invalid_argument(format!("skein: {unfit}")),
+        InvalidProposal::TooLarge(_) => errors::request_too_large(),
+        InvalidProposal::TooDeep => Status::invalid_argument(format!("skein: {unfit}")),
     })
 }
 
-impl Writes {
+impl Writer {
     pub(crate) fn new(
         admission: Arc<dyn Admission>,
-        versions: Versions,
-        leader: Arc<LeaderCalls>,
-        access: Access,
-        lease_time: LeaseTime,
+        versions: ClusterVersion,
+        leader: Arc<LeaderClient>,
+        authorizer: Authorizer,
+        lease_clock: LeaseClock,
         limits: Limits,
     ) -> Self {
-        let store = access.store().clone();
-        let lane = Lane::new(admission);
+        let store = authorizer.store().clone();
+        let admission_queue = AdmissionQueue::new(admission);
         let quota = Quota::new(limits.quota_bytes, store.images());
         Self {
             inner: Arc::new(Inner {
                 store,
-                lane,
+                admission_queue,
                 versions,
                 quota,
                 leader,
-                access,
-                lease_time,
+                authorizer,
+                lease_clock,
                 limits,
             }),
         }
@@ -138,7 +140,7 @@ impl Writes {
     }
 
     /// The newest image of this node, which may lack what it has not applied yet.
-    pub(crate) fn here(&self) -> Image {
+    pub(crate) fn local_image(&self) -> Image {
         self.inner.store.image()
     }
 
@@ -154,75 +156,78 @@ impl Writes {
         &self,
         caller: &Caller,
         command: Command,
-        patience: Patience,
-    ) -> Result<Written, Status> {
-        self.submit_sized(caller, command, TxnSize::Own, patience)
+        leader_deadline: LeaderDeadline,
+    ) -> Result<WriteOutcome, Status> {
+        self.submit_limited(caller, command, TxnLimit::Internal, leader_deadline)
             .await
     }
 
-    /// As [`Writes::submit`], with the limit that `size` means.
-    pub(crate) async fn submit_sized(
+    /// As [`Writer::submit`], with the limit that `size` means.
+    pub(crate) async fn submit_limited(
         &self,
         caller: &Caller,
         command: Command,
-        size: TxnSize,
-        patience: Patience,
-    ) -> Result<Written, Status> {
-        let ops_max = match size {
-            TxnSize::Clients => self.inner.limits.txn_ops,
-            TxnSize::Own => usize::MAX,
+        limit: TxnLimit,
+        leader_deadline: LeaderDeadline,
+    ) -> Result<WriteOutcome, Status> {
+        let ops_max = match limit {
+            TxnLimit::Client => self.inner.limits.txn_ops,
+            TxnLimit::Internal => usize::MAX,
         };
         command
-            .check(ops_max)
+            .validate(ops_max)
             .map_err(|error| Proposed::No.mark(command_error(&error)))?;
         // Before anybody looks for a leader, who could do nothing about it.
         let proposal = Proposal {
             caller: caller.clone(),
             ..Proposal::new(command)
         };
-        check_fit(&proposal).map_err(refusal_of)?;
+        validate_proposal(&proposal).map_err(status_of_unfit)?;
         check_compares(&proposal.command).map_err(|refusal| refusal.to_status())?;
         corruption::check(&self.inner.store)?;
-        let access = &self.inner.access;
-        access.admit(caller, &proposal.command, patience).await?;
+        let authorizer = &self.inner.authorizer;
+        authorizer
+            .authorize(caller, &proposal.command, leader_deadline)
+            .await?;
         let deadline = Instant::now() + self.inner.limits.request_deadline;
         let mut status = self.inner.store.status_watch();
-        let mut known = Proposed::No;
+        let mut proposed = Proposed::No;
         loop {
             let (role, leader) = {
                 let status = status.borrow_and_update();
                 (status.role, status.leader.clone())
             };
             let attempt = match (role, &leader) {
-                (Role::Stopped, _) => return Err(known.mark(errors::stopped())),
+                (Role::Stopped, _) => return Err(proposed.mark(errors::stopped())),
                 (Role::Leader, _) => {
-                    self.submit_here(caller.clone(), proposal.command.clone())
+                    self.submit_as_leader(caller.clone(), proposal.command.clone())
                         .await
                 }
                 (_, Some(leader)) => {
-                    let sent = self.inner.lane.conceal(&proposal);
+                    let sent = self.inner.admission_queue.seal_for_forwarding(&proposal);
                     let written = self.inner.leader.propose(leader, &sent, deadline).await;
                     if let Ok(written) = &written {
-                        self.applied_here(written.revision, patience).await;
+                        self.wait_for_local_apply(written.revision, leader_deadline)
+                            .await;
                     }
                     written
                 }
-                (_, None) => Err(WriteError::Elsewhere(None)),
+                (_, None) => Err(WriteError::NotLeader(None)),
             };
-            let was_asked = role == Role::Leader || leader.is_some();
-            let is_left = was_asked && matches!(attempt, Err(WriteError::Elsewhere(_)));
-            if is_left && matches!(proposal.command, Command::Compact { .. }) {
+            let was_attempted = role == Role::Leader || leader.is_some();
+            let was_abandoned = was_attempted && matches!(attempt, Err(WriteError::NotLeader(_)));
+            if was_abandoned && matches!(proposal.command, Command::Compact { .. }) {
                 // It has steps, and some may have been done there.
-                known = Proposed::Unknown;
+                proposed = Proposed::Unknown;
             }
             match attempt {
                 Ok(written) => return Ok(written),
-                Err(WriteError::Final(status)) if known == Proposed::Unknown => {
-                    return Err(known.mark(status));
+                Err(WriteError::Final(status)) if proposed == Proposed::Unknown => {
+                    return Err(proposed.mark(status));
                 }
                 Err(WriteError::Final(status)) => return Err(status),
-                Err(WriteError::Elsewhere(_)) if !patience.is_over() => {}
-                Err(WriteError::Elsewhere(_)) => {
+                Err(WriteError::NotLeader(_)) if !leader_deadline.is_expired() => {}
+                Err(WriteError::NotLeader(_)) => {
                     let late = match (role, &leader) {
                         (Role::Leader, _) => {
                             Status::unavailable(format!("skein: {}", ProposeError::NoQuorum))
@@ -230,41 +235,43 @@ impl Writes {
                         (_, None) => errors::no_leader(),
                         (_, Some(_)) => errors::timeout(),
                     };
-                    return Err(known.mark(late));
+                    return Err(proposed.mark(late));
                 }
             }
-            let news = status.wait_for(|now| (now.role, &now.leader) != (role, &leader));
-            let _ = timeout_at(patience.next_look(), news).await;
+            let leader_change = status.wait_for(|now| (now.role, &now.leader) != (role, &leader));
+            let _ = timeout_at(leader_deadline.next_attempt(), leader_change).await;
         }
     }
 
     /// Waits until this node has a revision that the leader made for it, as etcd's members do before they answer:
     /// whoever wrote here reads and watches here.
-    async fn applied_here(&self, revision: i64, patience: Patience) {
+    async fn wait_for_local_apply(&self, revision: i64, leader_deadline: LeaderDeadline) {
         let mut images = self.inner.store.images();
         let applied = images.wait_for(|image| image.revision() >= revision);
         // Its caller must not give up a write that is done.
-        let late = patience.leader_by.min(Instant::now() + APPLIED_HERE_WAIT);
-        let _ = timeout_at(late, applied).await;
+        let deadline = leader_deadline.at.min(Instant::now() + LOCAL_APPLY_TIMEOUT);
+        let _ = timeout_at(deadline, applied).await;
     }
 
     /// Admits and proposes on this node, which should lead.
-    pub(crate) async fn submit_here(
+    pub(crate) async fn submit_as_leader(
         &self,
         caller: Caller,
         command: Command,
-    ) -> Result<Written, WriteError> {
+    ) -> Result<WriteOutcome, WriteError> {
         let Inner {
             store,
             versions,
             quota,
-            lease_time,
+            lease_clock: lease_time,
             limits,
             ..
         } = &*self.inner;
         let command = lease_time.stamp(command, &store.image(), limits);
-        versions.admit(&command).map_err(WriteError::Final)?;
-        alarms::admit(&store.image(), &caller, &command).map_err(WriteError::Final)?;
+        versions
+            .check_command(&command)
+            .map_err(WriteError::Final)?;
+        alarms::check_write(&store.image(), &caller, &command).map_err(WriteError::Final)?;
         let route = route(&command).map_err(|refusal| WriteError::Final(refusal.to_status()))?;
         let outcome = match route {
             Route::Direct => match command {
@@ -272,7 +279,7 @@ impl Writes {
                     compaction::compact(store, caller, revision).await?
                 }
                 command => {
-                    quota.admit(&command).map_err(WriteError::Final)?;
+                    quota.check(&command).map_err(WriteError::Final)?;
                     let proposal = Proposal {
                         caller,
                         ..Proposal::new(command)
@@ -280,7 +287,12 @@ impl Writes {
                     store.propose(&proposal).await?
                 }
             },
-            Route::Lane => self.inner.lane.run((store, quota), caller, command).await?,
+            Route::Admission => {
+                self.inner
+                    .admission_queue
+                    .run((store, quota), caller, command)
+                    .await?
+            }
         };
         let Outcome {
             revision,
@@ -288,15 +300,15 @@ impl Writes {
             result,
         } = outcome;
         let response = result.map_err(|error| WriteError::Final(command_error(&error)))?;
-        let answer = Answer::new(response, revision).ok_or_else(|| {
+        let command_response = CommandResponse::new(response, revision).ok_or_else(|| {
             WriteError::Final(Status::internal(
                 "skein: the outcome does not fit the command",
             ))
         })?;
-        Ok(Written {
+        Ok(WriteOutcome {
             revision,
             config_revision,
-            answer,
+            response: command_response,
         })
     }
 }

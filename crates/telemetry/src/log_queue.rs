@@ -119,7 +119,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     #[test]
     fn an_unread_log_drops_whole_lines_and_reports_the_gap() {
@@ -136,10 +136,10 @@ mod tests {
         let read = BufReader::new(reader).lines().take(4000 - dropped as usize);
         let numbers: Vec<u64> = read.map(|it| it.unwrap().parse().unwrap()).collect();
         assert!(numbers.is_sorted() && numbers[0] == 0);
-        assert!(queue.wait_until_written(PATIENCE));
+        assert!(queue.wait_until_written(TIMEOUT));
         let mut reported = 0;
         while reported < dropped {
-            reported += gaps.recv_timeout(PATIENCE).unwrap();
+            reported += gaps.recv_timeout(TIMEOUT).unwrap();
         }
         assert_eq!(reported, dropped);
     }
@@ -152,7 +152,7 @@ mod tests {
         let queue = LogQueue::start(writer, move |lines| _ = report.send(lines)).unwrap();
         for _ in 0..2 {
             queue.push(b"lost\n");
-            assert!(queue.wait_until_written(PATIENCE));
+            assert!(queue.wait_until_written(TIMEOUT));
         }
         assert_eq!(queue.dropped(), 2);
         assert!(gaps.try_recv().is_err());

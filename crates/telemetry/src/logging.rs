@@ -36,17 +36,17 @@ pub enum LoggingError {
     Format(String),
     /// `SKEIN_LOG` is not a filter.
     #[error(
-        "SKEIN_LOG `{filter}` is not a log filter ({fault}); try `info` or `info,openraft=debug`"
+        "SKEIN_LOG `{filter}` is not a log filter ({error}); try `info` or `info,openraft=debug`"
     )]
     Filter {
         /// What the variable holds.
         filter: String,
         /// What is wrong with it.
-        fault: String,
+        error: String,
     },
     /// Another part of the process was first.
     #[error("logging is already set up in this process")]
-    Twice,
+    AlreadyInitialized,
     /// The system has no more threads.
     #[error("cannot start the log writer: {0}")]
     Thread(#[from] std::io::Error),
@@ -71,8 +71,8 @@ const DEFAULT_FILTER: &str = "info,openraft=error,chitchat=error,sled=error";
 /// Sends the process's log to stderr in `format`, filtered by the variable `SKEIN_LOG`.
 pub fn init_logging(format: LogFormat) -> Result<(), LoggingError> {
     let filter = std::env::var("SKEIN_LOG").unwrap_or_else(|_| DEFAULT_FILTER.to_owned());
-    let filter = EnvFilter::try_new(&filter).map_err(|fault| LoggingError::Filter {
-        fault: fault.to_string(),
+    let filter = EnvFilter::try_new(&filter).map_err(|error| LoggingError::Filter {
+        error: error.to_string(),
         filter,
     })?;
     let report_gap =
@@ -92,8 +92,10 @@ pub fn init_logging(format: LogFormat) -> Result<(), LoggingError> {
             .try_init(),
         LogFormat::Json => lines.json().flatten_event(true).try_init(),
     }
-    .map_err(|_| LoggingError::Twice)?;
-    QUEUE.set(queue.clone()).map_err(|_| LoggingError::Twice)?;
+    .map_err(|_| LoggingError::AlreadyInitialized)?;
+    QUEUE
+        .set(queue.clone())
+        .map_err(|_| LoggingError::AlreadyInitialized)?;
     // The default hook writes to stderr directly too.
     std::panic::set_hook(Box::new(move |panic| {
         let thread = std::thread::current();

@@ -8,12 +8,12 @@ use webpki::EndEntityCert;
 use crate::load::pem_blocks::blocks;
 use crate::x509::subject::common_name;
 use crate::x509::validity::Validity;
-use crate::x509::xfcc::{element, said};
+use crate::x509::xfcc::{xfcc_element, xfcc_values};
 
-type Feed = fn(&[u8]);
+type Target = fn(&[u8]);
 
 /// By name.
-pub const TARGETS: &[(&str, Feed)] = &[("certificate", certificate)];
+pub const TARGETS: &[(&str, Target)] = &[("certificate", certificate)];
 
 /// Every block that is read survives being written and read again.
 fn pem_file(bytes: &[u8]) {
@@ -31,23 +31,23 @@ fn certificate(bytes: &[u8]) {
     pem_file(bytes);
     pem_file(&[b"-----BEGIN A-----\n", bytes, b"\n-----END A-----"].concat());
     let der = CertificateDer::from(bytes);
-    let told = element(&der);
+    let xfcc = xfcc_element(&der);
     assert!(
-        told.bytes().all(|byte| matches!(byte, b' '..=b'~')),
-        "{told:?}"
+        xfcc.bytes().all(|byte| matches!(byte, b' '..=b'~')),
+        "{xfcc:?}"
     );
     let names = EndEntityCert::try_from(&der).map(|certificate| {
         let hosts = certificate.valid_dns_names().count();
         (certificate.valid_uri_names().count(), hosts)
     });
     let (uris, hosts) = names.unwrap_or_default();
-    let count = |key| said(&told, key).count();
+    let count = |key| xfcc_values(&xfcc, key).count();
     assert_eq!(
         (count("Hash"), count("URI"), count("DNS")),
         (1, uris, hosts),
-        "{told}"
+        "{xfcc}"
     );
-    assert!(count("Subject") <= 1, "{told}");
+    assert!(count("Subject") <= 1, "{xfcc}");
 }
 
 #[cfg(test)]

@@ -21,76 +21,76 @@ const SYSTEM_CAS: [&str; 4] = [
 ];
 
 /// The file with the CAs of this system, or the one that `SSL_CERT_FILE` names.
-pub(crate) fn system_cas(setting: &'static str) -> Named {
+pub(crate) fn system_cas(setting: &'static str) -> PemSource {
     let named = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
     let usual = || {
         let mut usual = SYSTEM_CAS.iter().map(PathBuf::from);
         usual.find(|path| path.exists())
     };
     let path = named.or_else(usual);
-    Named::new(setting, path.unwrap_or_else(|| SYSTEM_CAS[0].into()))
+    PemSource::new(setting, path.unwrap_or_else(|| SYSTEM_CAS[0].into()))
 }
 
 /// A text in PEM: a file, with the setting that names it as people write it (`--client-cert-file`),
 /// or a field of a resource, which is here already.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Named {
+pub struct PemSource {
     pub(crate) setting: &'static str,
-    place: Place,
+    location: Location,
 }
 
 #[derive(Clone, PartialEq, Eq)]
-enum Place {
+enum Location {
     File(PathBuf),
     /// The resource as people call it, and the field's text.
-    Held(Box<str>, Arc<str>),
+    Inline(Box<str>, Arc<str>),
 }
 
-impl Named {
+impl PemSource {
     /// A file that this setting names.
     pub fn new(setting: &'static str, path: impl Into<PathBuf>) -> Self {
         Self {
             setting,
-            place: Place::File(path.into()),
+            location: Location::File(path.into()),
         }
     }
 
     /// The text of a field of a resource such as `Secret/shop`.
-    pub fn held(field: &'static str, resource: &str, text: impl Into<Arc<str>>) -> Self {
+    pub fn inline(field: &'static str, resource: &str, text: impl Into<Arc<str>>) -> Self {
         Self {
             setting: field,
-            place: Place::Held(resource.into(), text.into()),
+            location: Location::Inline(resource.into(), text.into()),
         }
     }
 
     /// The file or the resource.
-    pub(crate) fn place(&self) -> String {
-        match &self.place {
-            Place::File(path) => path.display().to_string(),
-            Place::Held(resource, _) => resource.to_string(),
+    pub(crate) fn location(&self) -> String {
+        match &self.location {
+            Location::File(path) => path.display().to_string(),
+            Location::Inline(resource, _) => resource.to_string(),
         }
     }
 
     /// What is wrong with it, and what helps.
-    pub fn fault(&self, what: impl fmt::Display, remedy: &'static str) -> Fault {
-        Fault {
-            named: self.to_string(),
-            what: what.to_string(),
+    pub fn error(&self, cause: impl fmt::Display, remedy: &'static str) -> LoadError {
+        LoadError {
+            origin: self.to_string(),
+            cause: cause.to_string(),
             remedy,
         }
     }
 }
 
-impl fmt::Display for Named {
+impl fmt::Display for PemSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.place {
-            Place::File(path) => write!(f, "{} {}", self.setting, path.display()),
-            Place::Held(resource, _) => write!(f, "{resource}: {}", self.setting),
+        match &self.location {
+            Location::File(path) => write!(f, "{} {}", self.setting, path.display()),
+            Location::Inline(resource, _) => write!(f, "{resource}: {}", self.setting),
         }
     }
 }
 
-impl fmt::Debug for Named {
+impl fmt::Debug for PemSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Not the text: it may be a private key.
         write!(f, "Named({self})")
@@ -99,50 +99,50 @@ impl fmt::Debug for Named {
 
 /// The files of one end of TLS, all in PEM.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Files {
+pub struct TlsFiles {
     /// What this end shows: a certificate with those between it and its CA, and its private key.
-    pub own: Option<(Named, Named)>,
+    pub identity: Option<(PemSource, PemSource)>,
     /// The CAs of those whom this end believes.
-    pub trusted_ca: Option<Named>,
+    pub trusted_ca: Option<PemSource>,
 }
 
 /// A file or a field cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{named}: {what}; {remedy}")]
-pub struct Fault {
-    /// As [`Named`] is shown.
-    named: String,
-    what: String,
+#[error("{origin}: {cause}; {remedy}")]
+pub struct LoadError {
+    /// As [`PemSource`] is shown.
+    origin: String,
+    cause: String,
     remedy: &'static str,
 }
 
 /// What the files held when they were read.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Contents {
-    pub(crate) own: Option<(Vec<u8>, Vec<u8>)>,
+    pub(crate) identity: Option<(Vec<u8>, Vec<u8>)>,
     pub(crate) trusted_ca: Option<Vec<u8>>,
 }
 
 impl Contents {
     /// Reads them all.
-    pub(crate) fn read(files: &Files) -> Result<Self, Fault> {
-        let own = files.own.as_ref();
+    pub(crate) fn read(files: &TlsFiles) -> Result<Self, LoadError> {
+        let own = files.identity.as_ref();
         let own = own.map(|(certificate, key)| Ok((read(certificate)?, read(key)?)));
         Ok(Self {
-            own: own.transpose()?,
+            identity: own.transpose()?,
             trusted_ca: files.trusted_ca.as_ref().map(read).transpose()?,
         })
     }
 }
 
-pub(crate) fn read(file: &Named) -> Result<Vec<u8>, Fault> {
-    let path = match &file.place {
-        Place::File(path) => path,
-        Place::Held(_, text) => return Ok(text.as_bytes().to_vec()),
+pub(crate) fn read(file: &PemSource) -> Result<Vec<u8>, LoadError> {
+    let path = match &file.location {
+        Location::File(path) => path,
+        Location::Inline(_, text) => return Ok(text.as_bytes().to_vec()),
     };
-    let unreadable = |fault| {
-        file.fault(
-            fault,
+    let unreadable = |error| {
+        file.error(
+            error,
             "give a PEM file that the user of this process may read",
         )
     };
@@ -151,7 +151,7 @@ pub(crate) fn read(file: &Named) -> Result<Vec<u8>, Fault> {
     let mut limited = opened.take(FILE_BYTES_MAX + 1);
     limited.read_to_end(&mut content).map_err(unreadable)?;
     if content.len() as u64 > FILE_BYTES_MAX {
-        return Err(file.fault("it is larger than 1 MiB", "give a PEM file"));
+        return Err(file.error("it is larger than 1 MiB", "give a PEM file"));
     }
     Ok(content)
 }

@@ -13,13 +13,13 @@ mod cycles;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
-use super::{Violation, told};
-use crate::history::{Call, End};
+use super::{Anomaly, describe};
+use crate::history::{Call, Completion};
 use cycles::{Edge, Graph};
 
 /// One step of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Micro {
+pub(crate) enum MicroOp {
     Append {
         key: u32,
         value: u64,
@@ -31,27 +31,27 @@ pub(crate) enum Micro {
     },
 }
 
-type Transaction = Call<Vec<Micro>, Vec<Micro>>;
+type Transaction = Call<Vec<MicroOp>, Vec<MicroOp>>;
 
 /// Refuses every history that no order of its transactions explains, and names the anomaly.
-pub(crate) fn check(calls: &[Transaction]) -> Result<(), Violation> {
-    let facts = Facts::gather(calls)?;
-    facts.lost()?;
-    let graph = facts.graph();
+pub(crate) fn check(calls: &[Transaction]) -> Result<(), Anomaly> {
+    let analysis = Analysis::new(calls)?;
+    analysis.check_lost_appends()?;
+    let graph = analysis.graph();
     let Some((name, cycle)) = graph.worst() else {
         return Ok(());
     };
     let evidence = cycle.into_iter().map(|(call, edge)| {
-        let why = match edge {
+        let cause = match edge {
             Edge::Ww => "appended before the next one did",
             Edge::Wr => "appended what the next one read",
             Edge::Rw => "did not see what the next one appended",
             Edge::Realtime | Edge::Onward => "ended before the next one began",
         };
-        format!("{}; it {why}", told(&calls[call]))
+        format!("{}; it {cause}", describe(&calls[call]))
     });
     let what = format!("{name}: transactions that each come before the next, in a circle");
-    Err(Violation::new(what, evidence))
+    Err(Anomaly::new(what, evidence))
 }
 
 /// What a transaction found in a list before it appended to it.
@@ -61,7 +61,7 @@ struct View<'a> {
     found: &'a [u64],
 }
 
-struct Facts<'a> {
+struct Analysis<'a> {
     calls: &'a [Transaction],
     /// Who appended a value to a key.
     writers: HashMap<(u32, u64), usize>,
@@ -72,16 +72,16 @@ struct Facts<'a> {
     unseen: BTreeMap<u32, Vec<(usize, u64)>>,
 }
 
-impl<'a> Facts<'a> {
-    fn gather(calls: &'a [Transaction]) -> Result<Self, Violation> {
+impl<'a> Analysis<'a> {
+    fn new(calls: &'a [Transaction]) -> Result<Self, Anomaly> {
         let writers = writers(calls)?;
         let mut views = Vec::new();
         for (call, transaction) in calls.iter().enumerate() {
-            if let End::Done { output, .. } = &transaction.end {
-                let found = found(output).ok_or_else(|| {
+            if let Completion::Ok { output, .. } = &transaction.completion {
+                let found = external_reads(output).ok_or_else(|| {
                     let what =
                         "internal: a transaction contradicts what it read or appended itself";
-                    Violation::new(what, [told(transaction)])
+                    Anomaly::new(what, [describe(transaction)])
                 })?;
                 views.extend(
                     found
@@ -92,7 +92,7 @@ impl<'a> Facts<'a> {
         }
         let mut longest: BTreeMap<u32, &View<'_>> = BTreeMap::new();
         for view in &views {
-            sources(calls, &writers, view)?;
+            check_sources(calls, &writers, view)?;
             let known = longest.entry(view.key).or_insert(view);
             let (short, long) = if view.found.len() > known.found.len() {
                 (*known, view)
@@ -101,9 +101,9 @@ impl<'a> Facts<'a> {
             };
             if !long.found.starts_with(short.found) {
                 let what = format!("incompatible orders of the appends to key {}", view.key);
-                return Err(Violation::new(
+                return Err(Anomaly::new(
                     what,
-                    [short, long].map(|view| told(&calls[view.call])),
+                    [short, long].map(|view| describe(&calls[view.call])),
                 ));
             }
             *known = long;
@@ -123,7 +123,7 @@ impl<'a> Facts<'a> {
     }
 
     /// Acknowledged appends that even later reads do not show.
-    fn lost(&self) -> Result<(), Violation> {
+    fn check_lost_appends(&self) -> Result<(), Anomaly> {
         let mut latest: HashMap<u32, usize> = HashMap::new();
         for view in &self.views {
             let known = latest.entry(view.key).or_insert(view.call);
@@ -138,9 +138,9 @@ impl<'a> Facts<'a> {
                     && at < reader.invoked
                 {
                     let what = format!("lost append: nobody ever saw {value} in key {key}");
-                    return Err(Violation::new(
+                    return Err(Anomaly::new(
                         what,
-                        [told(&self.calls[call]), told(reader)],
+                        [describe(&self.calls[call]), describe(reader)],
                     ));
                 }
             }
@@ -177,13 +177,13 @@ impl<'a> Facts<'a> {
                 }
             }
         }
-        self.link_times(&mut graph);
+        self.link_realtime(&mut graph);
         graph
     }
 
     /// Joins who ended with who began later, by a chain of one node for each end instead of an
     /// edge for each pair.
-    fn link_times(&self, graph: &mut Graph) {
+    fn link_realtime(&self, graph: &mut Graph) {
         let mut ends: Vec<_> = (0..self.calls.len())
             .filter_map(|call| Some((ended(&self.calls[call])?, call)))
             .collect();
@@ -208,21 +208,21 @@ impl<'a> Facts<'a> {
 }
 
 fn ended(call: &Transaction) -> Option<Duration> {
-    match call.end {
-        End::Done { at, .. } => Some(at),
+    match call.completion {
+        Completion::Ok { at, .. } => Some(at),
         _ => None,
     }
 }
 
-fn writers(calls: &[Transaction]) -> Result<HashMap<(u32, u64), usize>, Violation> {
+fn writers(calls: &[Transaction]) -> Result<HashMap<(u32, u64), usize>, Anomaly> {
     let mut writers = HashMap::new();
     for (call, transaction) in calls.iter().enumerate() {
         for (key, value) in appends(transaction) {
             if let Some(other) = writers.insert((key, value), call) {
                 let what = format!("the workload appended {value} to key {key} twice");
-                return Err(Violation::new(
+                return Err(Anomaly::new(
                     what,
-                    [other, call].map(|call| told(&calls[call])),
+                    [other, call].map(|call| describe(&calls[call])),
                 ));
             }
         }
@@ -231,21 +231,21 @@ fn writers(calls: &[Transaction]) -> Result<HashMap<(u32, u64), usize>, Violatio
 }
 
 fn appends(transaction: &Transaction) -> impl Iterator<Item = (u32, u64)> {
-    transaction.input.iter().filter_map(|micro| match micro {
-        Micro::Append { key, value } => Some((*key, *value)),
-        Micro::Read { .. } => None,
+    transaction.input.iter().filter_map(|op| match op {
+        MicroOp::Append { key, value } => Some((*key, *value)),
+        MicroOp::Read { .. } => None,
     })
 }
 
 /// What an answered transaction found in each list that it read, without its own appends; None if
 /// it contradicts itself.
-fn found(answer: &[Micro]) -> Option<BTreeMap<u32, &[u64]>> {
+fn external_reads(response: &[MicroOp]) -> Option<BTreeMap<u32, &[u64]>> {
     let mut found: BTreeMap<u32, &[u64]> = BTreeMap::new();
     let mut own: HashMap<u32, Vec<u64>> = HashMap::new();
-    for micro in answer {
-        match micro {
-            Micro::Append { key, value } => own.entry(*key).or_default().push(*value),
-            Micro::Read { key, values } => {
+    for op in response {
+        match op {
+            MicroOp::Append { key, value } => own.entry(*key).or_default().push(*value),
+            MicroOp::Read { key, values } => {
                 let Some(values) = values else { continue };
                 let own = own.entry(*key).or_default();
                 let before = values.strip_suffix(own.as_slice())?;
@@ -259,28 +259,28 @@ fn found(answer: &[Micro]) -> Option<BTreeMap<u32, &[u64]>> {
 }
 
 /// Every value that was read was appended once, by a transaction that was not refused.
-fn sources(
+fn check_sources(
     calls: &[Transaction],
     writers: &HashMap<(u32, u64), usize>,
     view: &View<'_>,
-) -> Result<(), Violation> {
+) -> Result<(), Anomaly> {
     let mut once = HashSet::new();
     for value in view.found {
         let writer = writers
             .get(&(view.key, *value))
             .map(|&writer| &calls[writer]);
-        let fault = match writer {
+        let problem = match writer {
             None => "never appended: read all the same is",
             Some(Call {
-                end: End::Refused { .. },
+                completion: Completion::Fail { .. },
                 ..
             }) => "G1a: a refused transaction appended",
             Some(_) if !once.insert(value) => "duplicate: a read shows twice",
             Some(_) => continue,
         };
-        let what = format!("{fault} {value} in key {}", view.key);
+        let what = format!("{problem} {value} in key {}", view.key);
         let calls = writer.into_iter().chain([&calls[view.call]]);
-        return Err(Violation::new(what, calls.map(told)));
+        return Err(Anomaly::new(what, calls.map(describe)));
     }
     Ok(())
 }

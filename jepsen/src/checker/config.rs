@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
-use super::Violation;
+use super::Anomaly;
 
 /// What one answer of a node's proxy told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct ProxyResponse {
     pub(crate) node: usize,
     /// Which start of the node it was: what a node serves may go back when it starts anew.
     pub(crate) start: u32,
@@ -23,7 +23,7 @@ pub(crate) struct Seen {
 
 /// What a node said that it has in force.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct InForce {
+pub(crate) struct ActiveConfig {
     pub(crate) node: usize,
     /// Of the config.
     pub(crate) revision: u64,
@@ -32,20 +32,20 @@ pub(crate) struct InForce {
 }
 
 /// One revision is one config, whoever has it in force; and each of so many nodes said what it has.
-pub(crate) fn check_alike(told: &[InForce], nodes: usize) -> Result<(), Violation> {
-    if let Some(silent) = (0..nodes).find(|&node| told.iter().all(|one| one.node != node)) {
+pub(crate) fn check_consistent(configs: &[ActiveConfig], nodes: usize) -> Result<(), Anomaly> {
+    if let Some(silent) = (0..nodes).find(|&node| configs.iter().all(|item| item.node != node)) {
         let what = format!("n{} never said what it has in force", silent + 1);
-        return Err(Violation::new(what, []));
+        return Err(Anomaly::new(what, []));
     }
     let mut known = BTreeMap::new();
-    for one in told {
-        match known.entry(one.revision) {
-            Entry::Vacant(place) => _ = place.insert(one),
-            Entry::Occupied(first) if first.get().content == one.content => {}
+    for item in configs {
+        match known.entry(item.revision) {
+            Entry::Vacant(slot) => _ = slot.insert(item),
+            Entry::Occupied(first) if first.get().content == item.content => {}
             Entry::Occupied(first) => {
                 let what = "two nodes made different configs of one revision";
-                let both = [*first.get(), one];
-                return Err(Violation::new(what, both.map(|it| format!("{it:?}"))));
+                let both = [*first.get(), item];
+                return Err(Anomaly::new(what, both.map(|it| format!("{it:?}"))));
             }
         }
     }
@@ -54,31 +54,31 @@ pub(crate) fn check_alike(told: &[InForce], nodes: usize) -> Result<(), Violatio
 
 /// Both generations are alike in every answer, never go back while a node runs, and the last one of
 /// each of so many nodes is `last`.
-pub(crate) fn check(seen: &[Seen], nodes: usize, last: u64) -> Result<(), Violation> {
+pub(crate) fn check(seen: &[ProxyResponse], nodes: usize, last: u64) -> Result<(), Anomaly> {
     if let Some(torn) = seen.iter().find(|seen| seen.listener != seen.host) {
-        return Err(shown("half of a change was applied", &[torn]));
+        return Err(anomaly("half of a change was applied", &[torn]));
     }
     for node in 0..nodes {
-        let mut seen: Vec<&Seen> = seen.iter().filter(|seen| seen.node == node).collect();
+        let mut seen: Vec<&ProxyResponse> = seen.iter().filter(|seen| seen.node == node).collect();
         seen.sort_by_key(|seen| seen.at);
         let back = seen
             .windows(2)
             .find(|pair| pair[0].start == pair[1].start && pair[1].listener < pair[0].listener);
         if let Some(pair) = back {
-            return Err(shown("a node went back to an older config", pair));
+            return Err(anomaly("a node went back to an older config", pair));
         }
         let end = seen.last().copied();
         if end.is_none_or(|end| end.listener != last) {
             let name = node + 1;
             let what = format!("n{name} did not end with the last config, generation {last}");
-            return Err(shown(&what, end.as_slice()));
+            return Err(anomaly(&what, end.as_slice()));
         }
     }
     Ok(())
 }
 
-fn shown(what: &str, seen: &[&Seen]) -> Violation {
-    Violation::new(what, seen.iter().map(|seen| format!("{seen:?}")))
+fn anomaly(what: &str, seen: &[&ProxyResponse]) -> Anomaly {
+    Anomaly::new(what, seen.iter().map(|seen| format!("{seen:?}")))
 }
 
 #[cfg(test)]
@@ -86,8 +86,8 @@ mod tests {
     use super::super::ms;
     use super::*;
 
-    fn seen(node: usize, start: u32, at: u64, generation: u64) -> Seen {
-        Seen {
+    fn seen(node: usize, start: u32, at: u64, generation: u64) -> ProxyResponse {
+        ProxyResponse {
             node,
             start,
             at: ms(at),
@@ -96,8 +96,8 @@ mod tests {
         }
     }
 
-    fn fault(seen: &[Seen]) -> String {
-        check(seen, 2, 3).expect_err("a violation").what
+    fn summary(seen: &[ProxyResponse]) -> String {
+        check(seen, 2, 3).expect_err("a violation").summary
     }
 
     #[test]
@@ -114,31 +114,38 @@ mod tests {
 
     #[test]
     fn one_revision_is_one_config() {
-        let told = |node, revision, content| InForce {
+        let active = |node, revision, content| ActiveConfig {
             node,
             revision,
             content,
         };
-        let good = [told(0, 1, 10), told(1, 2, 20), told(1, 1, 10)];
-        assert_eq!(check_alike(&good, 2), Ok(()));
-        let bad = [told(0, 1, 10), told(0, 2, 10), told(1, 2, 20)];
-        let fault = |nodes| check_alike(&bad, nodes).expect_err("a violation").what;
-        assert_eq!(fault(2), "two nodes made different configs of one revision");
-        assert_eq!(fault(3), "n3 never said what it has in force");
+        let good = [active(0, 1, 10), active(1, 2, 20), active(1, 1, 10)];
+        assert_eq!(check_consistent(&good, 2), Ok(()));
+        let bad = [active(0, 1, 10), active(0, 2, 10), active(1, 2, 20)];
+        let summary = |nodes| {
+            check_consistent(&bad, nodes)
+                .expect_err("a violation")
+                .summary
+        };
+        assert_eq!(
+            summary(2),
+            "two nodes made different configs of one revision"
+        );
+        assert_eq!(summary(3), "n3 never said what it has in force");
     }
 
     #[test]
     fn each_fault_is_named() {
-        let torn = Seen {
+        let torn = ProxyResponse {
             host: 2,
             ..seen(0, 0, 1, 3)
         };
-        assert_eq!(fault(&[torn]), "half of a change was applied");
+        assert_eq!(summary(&[torn]), "half of a change was applied");
         let back = [seen(0, 0, 1, 3), seen(0, 0, 2, 2), seen(0, 0, 3, 3)];
-        assert_eq!(fault(&back), "a node went back to an older config");
+        assert_eq!(summary(&back), "a node went back to an older config");
         let behind = [seen(0, 0, 1, 3), seen(1, 0, 2, 2)];
         let late = "n2 did not end with the last config, generation 3";
-        assert_eq!(fault(&behind), late);
-        assert_eq!(fault(&behind[..1]), late);
+        assert_eq!(summary(&behind), late);
+        assert_eq!(summary(&behind[..1]), late);
     }
 }

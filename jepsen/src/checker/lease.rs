@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use super::Violation;
+use super::Anomaly;
 
 /// One lease with a key, as its keeper saw it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Leased {
+pub(crate) struct LeaseRecord {
     pub(crate) id: i64,
     /// When the grant and each renewal that succeeded were invoked.
     pub(crate) renewed: Vec<Duration>,
@@ -21,7 +21,7 @@ pub(crate) struct Leased {
 
 /// One holding of a lock: by the holder's own clock, it ends when its lease may have.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct LockHold {
     pub(crate) lock: u32,
     pub(crate) from: Duration,
     pub(crate) until: Duration,
@@ -30,7 +30,7 @@ pub(crate) struct Held {
 }
 
 /// No key with a lease was missed before the last renewal's invocation plus the lease's time.
-pub(crate) fn check_leases(leases: &[Leased]) -> Result<(), Violation> {
+pub(crate) fn check_leases(leases: &[LeaseRecord]) -> Result<(), Anomaly> {
     for lease in leases {
         let (Some(missing), Some(renewed)) = (lease.seen_missing, lease.renewed.iter().max())
         else {
@@ -50,30 +50,30 @@ pub(crate) fn check_leases(leases: &[Leased]) -> Result<(), Violation> {
             "lease {}: last renewed {renewed:.3?}, for {:?}; the key was missed {missing:.3?}",
             lease.id, lease.ttl
         );
-        return Err(Violation::new(what, [evidence]));
+        return Err(Anomaly::new(what, [evidence]));
     }
     Ok(())
 }
 
 /// No two holdings of one lock overlap, and each has a greater token than those before it.
-pub(crate) fn check_locks(held: &[Held]) -> Result<(), Violation> {
+pub(crate) fn check_locks(held: &[LockHold]) -> Result<(), Anomaly> {
     let mut held: Vec<_> = held.iter().collect();
     held.sort_by_key(|held| (held.lock, held.from));
     // Neighbours are enough: if any two overlap, then the first of them and its next do.
-    let shared = |pair: &&[&Held]| pair[0].lock == pair[1].lock && pair[1].from < pair[0].until;
+    let shared = |pair: &&[&LockHold]| pair[0].lock == pair[1].lock && pair[1].from < pair[0].until;
     if let Some(pair) = held.windows(2).find(shared) {
-        return Err(shown("a lock had two holders at once", pair));
+        return Err(anomaly("a lock had two holders at once", pair));
     }
     held.retain(|held| held.token.is_some());
-    let back = |pair: &&[&Held]| pair[0].lock == pair[1].lock && pair[1].token <= pair[0].token;
+    let back = |pair: &&[&LockHold]| pair[0].lock == pair[1].lock && pair[1].token <= pair[0].token;
     match held.windows(2).find(back) {
-        Some(pair) => Err(shown("a later holder has no greater token", pair)),
+        Some(pair) => Err(anomaly("a later holder has no greater token", pair)),
         None => Ok(()),
     }
 }
 
-fn shown(what: &str, held: &[&Held]) -> Violation {
-    Violation::new(what, held.iter().map(|held| format!("{held:?}")))
+fn anomaly(what: &str, held: &[&LockHold]) -> Anomaly {
+    Anomaly::new(what, held.iter().map(|held| format!("{held:?}")))
 }
 
 #[cfg(test)]
@@ -81,8 +81,8 @@ mod tests {
     use super::super::ms;
     use super::*;
 
-    fn lease(renewed: &[u64], missing: Option<u64>, revoked: Option<u64>) -> Leased {
-        Leased {
+    fn lease(renewed: &[u64], missing: Option<u64>, revoked: Option<u64>) -> LeaseRecord {
+        LeaseRecord {
             id: 7,
             renewed: renewed.iter().map(|&at| ms(at)).collect(),
             ttl: ms(100),
@@ -103,21 +103,24 @@ mod tests {
 
     #[test]
     fn a_lease_that_ended_early_is_found() {
-        let fault = |lease| check_leases(&[lease]).expect_err("a violation").what;
+        let summary = |lease| check_leases(&[lease]).expect_err("a violation").summary;
         let early = lease(&[0, 50], Some(149), None);
-        assert_eq!(fault(early), "a key was gone before its lease ended");
+        assert_eq!(summary(early), "a key was gone before its lease ended");
         let revoked_later = lease(&[0], Some(50), Some(60));
         assert_eq!(
-            fault(revoked_later),
+            summary(revoked_later),
             "a key was gone before its lease ended"
         );
         let revived = lease(&[0, 200], Some(150), None);
-        assert_eq!(fault(revived), "a lease was renewed after its key was gone");
+        assert_eq!(
+            summary(revived),
+            "a lease was renewed after its key was gone"
+        );
     }
 
     #[test]
     fn holders_of_one_lock_follow_each_other() {
-        let held = |lock, from, until| Held {
+        let held = |lock, from, until| LockHold {
             lock,
             from: ms(from),
             until: ms(until),
@@ -131,7 +134,7 @@ mod tests {
 
     #[test]
     fn tokens_of_one_lock_grow() {
-        let held = |lock, from, token| Held {
+        let held = |lock, from, token| LockHold {
             lock,
             from: ms(from),
             until: ms(from + 5),
@@ -145,7 +148,7 @@ mod tests {
         ];
         assert_eq!(check_locks(&good), Ok(()));
         let bad = [held(1, 0, Some(7)), held(1, 10, None), held(1, 20, Some(7))];
-        let fault = check_locks(&bad).expect_err("a violation").what;
-        assert_eq!(fault, "a later holder has no greater token");
+        let summary = check_locks(&bad).expect_err("a violation").summary;
+        assert_eq!(summary, "a later holder has no greater token");
     }
 }

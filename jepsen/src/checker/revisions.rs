@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use super::Violation;
+use super::Anomaly;
 
 /// One answered call and the revision in the header of its answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Stamped {
+pub(crate) struct ObservedRevision {
     pub(crate) invoked: Duration,
     pub(crate) ended: Duration,
     pub(crate) revision: i64,
@@ -18,22 +18,22 @@ pub(crate) struct Stamped {
 
 /// If A ended before B began, B's revision is not smaller, and greater if B wrote; no two writes
 /// share one.
-pub(crate) fn check(calls: &[Stamped]) -> Result<(), Violation> {
+pub(crate) fn check(calls: &[ObservedRevision]) -> Result<(), Anomaly> {
     let mut writes: Vec<_> = calls.iter().filter(|call| call.wrote).collect();
     writes.sort_by_key(|call| call.revision);
     if let Some(pair) = writes
         .windows(2)
         .find(|pair| pair[0].revision == pair[1].revision)
     {
-        return Err(shown("two writes share a revision", pair[0], pair[1]));
+        return Err(anomaly("two writes share a revision", pair[0], pair[1]));
     }
-    let mut begun: Vec<_> = calls.iter().collect();
-    let mut ended = begun.clone();
-    begun.sort_by_key(|call| call.invoked);
+    let mut invoked: Vec<_> = calls.iter().collect();
+    let mut ended = invoked.clone();
+    invoked.sort_by_key(|call| call.invoked);
     ended.sort_by_key(|call| call.ended);
     let mut ended = ended.into_iter().peekable();
-    let mut newest: Option<&Stamped> = None;
-    for call in begun {
+    let mut newest: Option<&ObservedRevision> = None;
+    for call in invoked {
         while let Some(before) = ended.next_if(|before| before.ended < call.invoked) {
             if newest.is_none_or(|newest| newest.revision < before.revision) {
                 newest = Some(before);
@@ -41,10 +41,10 @@ pub(crate) fn check(calls: &[Stamped]) -> Result<(), Violation> {
         }
         match newest {
             Some(newest) if call.revision < newest.revision => {
-                return Err(shown("the revision went back", newest, call));
+                return Err(anomaly("the revision went back", newest, call));
             }
             Some(newest) if call.wrote && call.revision == newest.revision => {
-                return Err(shown("a write made no new revision", newest, call));
+                return Err(anomaly("a write made no new revision", newest, call));
             }
             _ => {}
         }
@@ -52,8 +52,8 @@ pub(crate) fn check(calls: &[Stamped]) -> Result<(), Violation> {
     Ok(())
 }
 
-fn shown(what: &str, first: &Stamped, second: &Stamped) -> Violation {
-    Violation::new(what, [first, second].map(|call| format!("{call:?}")))
+fn anomaly(what: &str, first: &ObservedRevision, second: &ObservedRevision) -> Anomaly {
+    Anomaly::new(what, [first, second].map(|call| format!("{call:?}")))
 }
 
 #[cfg(test)]
@@ -63,8 +63,8 @@ mod tests {
     use super::super::ms;
     use super::*;
 
-    fn call(invoked: u64, ended: u64, revision: i64, wrote: bool) -> Stamped {
-        Stamped {
+    fn call(invoked: u64, ended: u64, revision: i64, wrote: bool) -> ObservedRevision {
+        ObservedRevision {
             invoked: ms(invoked),
             ended: ms(ended),
             revision,
@@ -72,8 +72,8 @@ mod tests {
         }
     }
 
-    fn fault(calls: &[Stamped]) -> String {
-        check(calls).expect_err("a violation").what
+    fn summary(calls: &[ObservedRevision]) -> String {
+        check(calls).expect_err("a violation").summary
     }
 
     #[test]
@@ -90,11 +90,11 @@ mod tests {
     #[test]
     fn each_fault_is_named() {
         let back = [call(0, 1, 5, true), call(2, 3, 4, false)];
-        assert_eq!(fault(&back), "the revision went back");
+        assert_eq!(summary(&back), "the revision went back");
         let still = [call(0, 1, 5, false), call(2, 3, 5, true)];
-        assert_eq!(fault(&still), "a write made no new revision");
+        assert_eq!(summary(&still), "a write made no new revision");
         let shared = [call(0, 9, 5, true), call(2, 3, 5, true)];
-        assert_eq!(fault(&shared), "two writes share a revision");
+        assert_eq!(summary(&shared), "two writes share a revision");
     }
 
     proptest! {

@@ -5,14 +5,14 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use super::{Violation, told};
-use crate::history::{Call, End};
+use super::{Anomaly, describe};
+use crate::history::{Call, Completion};
 
 type Add = Call<u64, ()>;
 type Read = Call<(), Vec<u64>>;
 
 /// An answered read, ready to be asked.
-struct Answer<'a> {
+struct CompletedRead<'a> {
     call: &'a Read,
     ended: Duration,
     elements: HashSet<u64>,
@@ -20,124 +20,128 @@ struct Answer<'a> {
 
 /// Every element is in all reads that began after it was surely there, and in none that ended
 /// before it was added.
-pub(crate) fn check(adds: &[Add], reads: &[Read]) -> Result<(), Violation> {
-    let answers = answers(reads)?;
+pub(crate) fn check(adds: &[Add], reads: &[Read]) -> Result<(), Anomaly> {
+    let completed = completed_reads(reads)?;
     let added: HashMap<u64, &Add> = adds.iter().map(|add| (add.input, add)).collect();
     // When each element was surely there: its addition was answered, or a read had shown it.
-    let mut there: HashMap<u64, Duration> = HashMap::new();
-    let mut sure = |element, at: Duration| {
-        let known = there.entry(element).or_insert(at);
+    let mut present_since: HashMap<u64, Duration> = HashMap::new();
+    let mut mark_present = |element, at: Duration| {
+        let known = present_since.entry(element).or_insert(at);
         *known = at.min(*known);
     };
     for add in adds {
-        if let End::Done { at, .. } = add.end {
-            sure(add.input, at);
+        if let Completion::Ok { at, .. } = add.completion {
+            mark_present(add.input, at);
         }
     }
-    for answer in &answers {
-        for &element in &answer.elements {
+    for response in &completed {
+        for &element in &response.elements {
             match added.get(&element) {
-                None => return Err(shown("was never added", element, None, &[answer])),
-                Some(add) if matches!(add.end, End::Refused { .. }) => {
-                    return Err(shown(
+                None => return Err(anomaly("was never added", element, None, &[response])),
+                Some(add) if matches!(add.completion, Completion::Fail { .. }) => {
+                    return Err(anomaly(
                         "is there although refused",
                         element,
                         Some(add),
-                        &[answer],
+                        &[response],
                     ));
                 }
-                Some(add) if answer.ended < add.invoked => {
-                    return Err(shown(
+                Some(add) if response.ended < add.invoked => {
+                    return Err(anomaly(
                         "was there before it was added",
                         element,
                         Some(add),
-                        &[answer],
+                        &[response],
                     ));
                 }
-                Some(_) => sure(element, answer.ended),
+                Some(_) => mark_present(element, response.ended),
             }
         }
     }
     for add in adds {
-        let Some(&since) = there.get(&add.input) else {
+        let Some(&since) = present_since.get(&add.input) else {
             continue;
         };
-        let missed = |answer: &&Answer<'_>| {
-            since < answer.call.invoked && !answer.elements.contains(&add.input)
+        let missed = |response: &&CompletedRead<'_>| {
+            since < response.call.invoked && !response.elements.contains(&add.input)
         };
-        if let Some(missing) = answers.iter().find(missed) {
-            return Err(gone(add, missing, &answers));
+        if let Some(missing) = completed.iter().find(missed) {
+            return Err(classify_missing(add, missing, &completed));
         }
     }
     Ok(())
 }
 
 /// The answered reads in the order in which they began.
-fn answers(reads: &[Read]) -> Result<Vec<Answer<'_>>, Violation> {
-    let mut answers = Vec::new();
+fn completed_reads(reads: &[Read]) -> Result<Vec<CompletedRead<'_>>, Anomaly> {
+    let mut completed = Vec::new();
     for call in reads {
-        let End::Done { at, output } = &call.end else {
+        let Completion::Ok { at, output } = &call.completion else {
             continue;
         };
         let elements: HashSet<u64> = output.iter().copied().collect();
         if elements.len() < output.len() {
-            return Err(Violation::new(
+            return Err(Anomaly::new(
                 "a read shows an element twice",
-                [told(call)],
+                [describe(call)],
             ));
         }
-        answers.push(Answer {
+        completed.push(CompletedRead {
             call,
             ended: *at,
             elements,
         });
     }
-    answers.sort_by_key(|answer| answer.call.invoked);
-    Ok(answers)
+    completed.sort_by_key(|response| response.call.invoked);
+    Ok(completed)
 }
 
 /// Names what became of an element that `missing` should have shown.
-fn gone(add: &Add, missing: &Answer<'_>, answers: &[Answer<'_>]) -> Violation {
+fn classify_missing(
+    add: &Add,
+    missing: &CompletedRead<'_>,
+    answers: &[CompletedRead<'_>],
+) -> Anomaly {
     let element = add.input;
-    let shows = |answer: &&Answer<'_>| answer.elements.contains(&element);
+    let shows = |response: &&CompletedRead<'_>| response.elements.contains(&element);
     let before = answers
         .iter()
         .filter(shows)
-        .find(|answer| answer.ended < missing.call.invoked);
+        .find(|response| response.ended < missing.call.invoked);
     let after = answers
         .iter()
         .filter(shows)
-        .find(|answer| missing.ended < answer.call.invoked);
+        .find(|response| missing.ended < response.call.invoked);
     match (before, after) {
-        (_, None) => shown("is lost", element, Some(add), &[missing]),
+        (_, None) => anomaly("is lost", element, Some(add), &[missing]),
         (Some(before), Some(after)) => {
             let reads = [before, missing, after];
-            shown("was resurrected", element, Some(add), &reads)
+            anomaly("was resurrected", element, Some(add), &reads)
         }
         (None, Some(after)) => {
             let reads = [missing, after];
-            shown("was missing from a stale read", element, Some(add), &reads)
+            anomaly("was missing from a stale read", element, Some(add), &reads)
         }
     }
 }
 
-fn shown(what: &str, element: u64, add: Option<&Add>, reads: &[&Answer<'_>]) -> Violation {
-    let read = |answer: &&Answer<'_>| {
-        let shows = if answer.elements.contains(&element) {
+fn anomaly(what: &str, element: u64, add: Option<&Add>, reads: &[&CompletedRead<'_>]) -> Anomaly {
+    let read = |response: &&CompletedRead<'_>| {
+        let shows = if response.elements.contains(&element) {
             "shows it"
         } else {
             "does not show it"
         };
         let Read {
             process, invoked, ..
-        } = answer.call;
+        } = response.call;
         format!(
             "process {process}, {invoked:.6?} to {:.6?}: a read {shows}",
-            answer.ended
+            response.ended
         )
     };
-    let evidence = add.map(told).into_iter().chain(reads.iter().map(read));
-    Violation::new(format!("element {element} {what}"), evidence)
+    let evidence = add.map(describe).into_iter().chain(reads.iter().map(read));
+    Anomaly::new(format!("element {element} {what}"), evidence)
 }
 
 #[cfg(test)]
@@ -145,18 +149,18 @@ mod tests {
     use super::super::ms;
     use super::*;
 
-    fn add(from: u64, element: u64, end: End<()>) -> Add {
+    fn add(from: u64, element: u64, end: Completion<()>) -> Add {
         Call {
             process: 1,
             invoked: ms(from),
             input: element,
-            end,
+            completion: end,
         }
     }
 
     fn added(from: u64, until: u64, element: u64) -> Add {
         let at = ms(until);
-        add(from, element, End::Done { at, output: () })
+        add(from, element, Completion::Ok { at, output: () })
     }
 
     fn read(from: u64, until: u64, elements: &[u64]) -> Read {
@@ -164,24 +168,24 @@ mod tests {
             process: 2,
             invoked: ms(from),
             input: (),
-            end: End::Done {
+            completion: Completion::Ok {
                 at: ms(until),
                 output: elements.to_vec(),
             },
         }
     }
 
-    fn fault(adds: &[Add], reads: &[Read]) -> String {
-        check(adds, reads).expect_err("a violation").what
+    fn summary(adds: &[Add], reads: &[Read]) -> String {
+        check(adds, reads).expect_err("a violation").summary
     }
 
     #[test]
     fn what_is_under_way_may_be_seen_or_not() {
         let adds = [
             added(0, 10, 1),
-            add(0, 2, End::Unknown),
-            add(0, 3, End::Unknown),
-            add(0, 4, End::Refused { at: ms(5) }),
+            add(0, 2, Completion::Unknown),
+            add(0, 3, Completion::Unknown),
+            add(0, 4, Completion::Fail { at: ms(5) }),
         ];
         let reads = [
             read(1, 5, &[]),
@@ -194,30 +198,33 @@ mod tests {
 
     #[test]
     fn each_fault_is_named() {
-        let one = [added(0, 10, 1)];
-        assert_eq!(fault(&one, &[read(11, 12, &[])]), "element 1 is lost");
+        let item = [added(0, 10, 1)];
+        assert_eq!(summary(&item, &[read(11, 12, &[])]), "element 1 is lost");
         let later = [read(11, 12, &[]), read(13, 14, &[1])];
         assert_eq!(
-            fault(&one, &later),
+            summary(&item, &later),
             "element 1 was missing from a stale read"
         );
-        let unknown = [add(0, 1, End::Unknown)];
+        let unknown = [add(0, 1, Completion::Unknown)];
         let back = [read(1, 2, &[1]), read(3, 4, &[]), read(5, 6, &[1])];
-        assert_eq!(fault(&unknown, &back), "element 1 was resurrected");
-        assert_eq!(fault(&unknown, &back[..2]), "element 1 is lost");
-        assert_eq!(fault(&[], &[read(0, 1, &[7])]), "element 7 was never added");
-        let early = [read(0, 1, &[1])];
-        let refused = [add(0, 1, End::Refused { at: ms(5) })];
+        assert_eq!(summary(&unknown, &back), "element 1 was resurrected");
+        assert_eq!(summary(&unknown, &back[..2]), "element 1 is lost");
         assert_eq!(
-            fault(&refused, &early),
+            summary(&[], &[read(0, 1, &[7])]),
+            "element 7 was never added"
+        );
+        let early = [read(0, 1, &[1])];
+        let refused = [add(0, 1, Completion::Fail { at: ms(5) })];
+        assert_eq!(
+            summary(&refused, &early),
             "element 1 is there although refused"
         );
         let future = [added(2, 3, 1)];
         assert_eq!(
-            fault(&future, &early),
+            summary(&future, &early),
             "element 1 was there before it was added"
         );
         let twice = [read(11, 12, &[1, 1])];
-        assert_eq!(fault(&one, &twice), "a read shows an element twice");
+        assert_eq!(summary(&item, &twice), "a read shows an element twice");
     }
 }

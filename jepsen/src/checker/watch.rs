@@ -8,12 +8,12 @@ mod changelog;
 
 use std::collections::HashSet;
 
-use super::Violation;
-use changelog::Truth;
+use super::Anomaly;
+use changelog::Changelog;
 
 /// One watcher with all its sessions. All observers watch the same keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Observer {
+pub(crate) struct Watcher {
     pub(crate) name: String,
     pub(crate) filter: Filter,
     pub(crate) sessions: Vec<Session>,
@@ -61,7 +61,7 @@ pub(crate) struct Event {
 /// An acknowledged write with all that it changed among the watched keys. What deleted a key that
 /// did not exist changed nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Acknowledged {
+pub(crate) struct AcknowledgedWrite {
     pub(crate) revision: i64,
     pub(crate) changes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
@@ -94,42 +94,42 @@ impl Session {
 }
 
 /// Checks every session against the order of its own events, and all against what all say together.
-pub(crate) fn check(observers: &[Observer], writes: &[Acknowledged]) -> Result<(), Violation> {
+pub(crate) fn check(watchers: &[Watcher], writes: &[AcknowledgedWrite]) -> Result<(), Anomaly> {
     let sessions = || {
-        let of = |observer: &'_ Observer| observer.sessions.len();
-        observers
+        let of = |watcher: &'_ Watcher| watcher.sessions.len();
+        watchers
             .iter()
-            .flat_map(move |observer| (0..of(observer)).map(move |at| (observer, at)))
+            .flat_map(move |watcher| (0..of(watcher)).map(move |at| (watcher, at)))
     };
-    for (observer, at) in sessions() {
-        let fault = |what: String| blame(observer, at, &what);
-        in_order(&observer.sessions[at]).map_err(fault)?;
-        permitted(&observer.sessions[at], observer.filter).map_err(fault)?;
+    for (watcher, at) in sessions() {
+        let to_anomaly = |what: String| session_anomaly(watcher, at, &what);
+        check_order(&watcher.sessions[at]).map_err(to_anomaly)?;
+        check_requested(&watcher.sessions[at], watcher.filter).map_err(to_anomaly)?;
     }
-    let truth = Truth::gather(observers, writes)?;
-    for (observer, at) in sessions() {
-        complete(&observer.sessions[at], observer.filter, &truth)
-            .map_err(|what| blame(observer, at, &what))?;
+    let changelog = Changelog::new(watchers, writes)?;
+    for (watcher, at) in sessions() {
+        check_complete(&watcher.sessions[at], watcher.filter, &changelog)
+            .map_err(|what| session_anomaly(watcher, at, &what))?;
     }
-    truth.check_past(observers)
+    changelog.check_key_history(watchers)
 }
 
-fn blame(observer: &Observer, session: usize, what: &str) -> Violation {
+fn session_anomaly(watcher: &Watcher, session: usize, what: &str) -> Anomaly {
     let Session {
         start_revision,
         batches,
         compacted,
-    } = &observer.sessions[session];
+    } = &watcher.sessions[session];
     let shown = format!(
         "{}, session {session}, from revision {start_revision}: {} batches, compacted: {compacted:?}",
-        observer.name,
+        watcher.name,
         batches.len()
     );
-    Violation::new(what, [shown])
+    Anomaly::new(what, [shown])
 }
 
 /// Ordered, unique, atomic, bookmarkable: what a session shows by itself.
-fn in_order(session: &Session) -> Result<(), String> {
+fn check_order(session: &Session) -> Result<(), String> {
     let mut seen = HashSet::new();
     let mut last = 0;
     let mut notice = 0;
@@ -171,7 +171,7 @@ fn in_order(session: &Session) -> Result<(), String> {
 
 /// Resumable and filter: nothing that was not asked for; and compaction ends only who needs what
 /// it took.
-fn permitted(session: &Session, filter: Filter) -> Result<(), String> {
+fn check_requested(session: &Session, filter: Filter) -> Result<(), String> {
     for event in session.batches.iter().flat_map(|batch| &batch.events) {
         let Event {
             revision, value, ..
@@ -199,7 +199,11 @@ fn permitted(session: &Session, filter: Filter) -> Result<(), String> {
 }
 
 /// Reliable: all that happened from the start to the last revision heard of was delivered.
-fn complete(session: &Session, filter: Filter, truth: &Truth<'_>) -> Result<(), String> {
+fn check_complete(
+    session: &Session,
+    filter: Filter,
+    changelog: &Changelog<'_>,
+) -> Result<(), String> {
     let Some((first, last)) = session.delivered() else {
         return Ok(());
     };
@@ -207,13 +211,13 @@ fn complete(session: &Session, filter: Filter, truth: &Truth<'_>) -> Result<(), 
     let seen: HashSet<_> = events
         .map(|event| (event.revision, event.key.as_slice()))
         .collect();
-    for (revision, key, value) in truth.changes(first, last) {
+    for (revision, key, value) in changelog.changes(first, last) {
         if filter.wants(value) && !seen.contains(&(revision, key)) {
             let part = seen.iter().any(|(other, _)| *other == revision);
-            let promise = if part { "atomic" } else { "reliable" };
+            let guarantee = if part { "atomic" } else { "reliable" };
             let key = String::from_utf8_lossy(key);
             return Err(format!(
-                "{promise}: {key} at revision {revision} never came"
+                "{guarantee}: {key} at revision {revision} never came"
             ));
         }
     }

@@ -9,10 +9,10 @@ use anyhow::Context;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::Mesh;
+use super::Cluster;
 
 /// A byte of a log file's head, which has a checksum of its own.
-const SEGMENT_HEAD: usize = 8;
+const SEGMENT_HEADER_BYTE: usize = 8;
 /// So many bits are flipped in each file of a damaged folder.
 const FLIPS: usize = 3;
 /// The folder of the log.
@@ -21,69 +21,70 @@ const LOG: &str = "wal";
 const SNAPSHOTS: &str = "snapshots";
 
 /// What a node says when it returns after its log was damaged, also if it was killed just then.
-const RETURNS: [&str; 2] = [
+const REJOIN_MESSAGES: [&str; 2] = [
     "this node joins its mesh anew",
     "the content of the data directory was being exchanged",
 ];
 /// What it says of a damaged snapshot.
-const SKIPS: &str = "skipped a damaged snapshot";
+const SKIPPED_SNAPSHOT_MESSAGE: &str = "skipped a damaged snapshot";
 /// What it says where entries are neither in its log nor before it.
-const GAP: &str = "neither rows nor a snapshot reach the log";
+const LOG_GAP_MESSAGE: &str = "neither rows nor a snapshot reach the log";
 
 /// What was damaged at one time. Rows are not among it: a flip may hit what sled has no use for any more.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Damage {
+pub(crate) struct Corruption {
     /// So many bytes had the node said until then.
-    told_before: usize,
+    log_offset: usize,
     log: bool,
     snapshots: bool,
 }
 
 /// Where what a node `told` does not fit what was done to its disk.
-pub(crate) fn unnoticed(told: &[u8], damages: &[Damage]) -> Vec<String> {
-    let text = |from: usize, to: Option<&Damage>| {
-        String::from_utf8_lossy(&told[from..to.map_or(told.len(), |it| it.told_before)])
+pub(crate) fn undetected(log: &[u8], corruptions: &[Corruption]) -> Vec<String> {
+    let text = |from: usize, to: Option<&Corruption>| {
+        String::from_utf8_lossy(&log[from..to.map_or(log.len(), |it| it.log_offset)])
     };
-    let mut amiss = Vec::new();
+    let mut problems = Vec::new();
     // It heals itself of that, and so nobody else would see it.
-    if text(0, damages.iter().find(|it| it.snapshots)).contains(GAP) {
-        amiss.push(format!("{GAP}, though no snapshot was damaged"));
+    if text(0, corruptions.iter().find(|it| it.snapshots)).contains(LOG_GAP_MESSAGE) {
+        problems.push(format!("{LOG_GAP_MESSAGE}, though no snapshot was damaged"));
     }
-    for (at, damage) in damages.iter().enumerate() {
-        let after = text(damage.told_before, damages.get(at + 1));
-        let returned = RETURNS.iter().any(|line| after.contains(line));
+    for (at, damage) in corruptions.iter().enumerate() {
+        let after = text(damage.log_offset, corruptions.get(at + 1));
+        let rejoined = REJOIN_MESSAGES.iter().any(|line| after.contains(line));
         let missed = match damage {
-            Damage { log: true, .. } => (!returned).then_some("log"),
-            Damage {
+            Corruption { log: true, .. } => (!rejoined).then_some("log"),
+            Corruption {
                 snapshots: true, ..
-            } => (!after.contains(SKIPS)).then_some("snapshots"),
+            } => (!after.contains(SKIPPED_SNAPSHOT_MESSAGE)).then_some("snapshots"),
             _ => None,
         };
-        amiss.extend(missed.map(|what| format!("did not notice damage {} to its {what}", at + 1)));
+        problems
+            .extend(missed.map(|what| format!("did not notice damage {} to its {what}", at + 1)));
     }
-    amiss
+    problems
 }
 
-impl Mesh {
+impl Cluster {
     /// Flips bits on the disk of a node that does not run, and tells in which folders. Where what it holds is lost
     /// with that, the node will be a new one.
-    pub(crate) fn damage(&mut self, at: usize, seed: u64) -> anyhow::Result<String> {
+    pub(crate) fn corrupt(&mut self, at: usize, seed: u64) -> anyhow::Result<String> {
         let node = &mut self.nodes[at];
         // As for an empty disk: it may lose all by its rows and snapshots, too.
         node.is_newer = self.builds.next.is_some();
         let mut hit = Vec::new();
-        for &folder in folders(seed) {
-            let flipped = flip_bits(&node.data.join(folder), seed);
-            let flipped = flipped.with_context(|| format!("cannot damage {folder}"))?;
-            hit.extend((!flipped.is_empty()).then_some(folder));
+        for &dir in target_dirs(seed) {
+            let flipped = flip_bits(&node.data.join(dir), seed);
+            let flipped = flipped.with_context(|| format!("cannot damage {dir}"))?;
+            hit.extend((!flipped.is_empty()).then_some(dir));
             for (path, bytes) in flipped {
                 if let Some(disk) = &mut node.disk {
-                    disk.rest().overwrite(&path, bytes)?;
+                    disk.model().overwrite(&path, bytes)?;
                 }
             }
         }
-        node.damages.push(Damage {
-            told_before: std::fs::metadata(&node.log)?.len().try_into()?,
+        node.corruptions.push(Corruption {
+            log_offset: std::fs::metadata(&node.log)?.len().try_into()?,
             log: hit.contains(&LOG),
             snapshots: hit.contains(&SNAPSHOTS),
         });
@@ -92,7 +93,7 @@ impl Mesh {
 }
 
 /// The folders of a data directory that are damaged.
-fn folders(seed: u64) -> &'static [&'static str] {
+fn target_dirs(seed: u64) -> &'static [&'static str] {
     match seed % 6 {
         0 | 1 => &[LOG],
         2 => &["rows"],
@@ -103,10 +104,10 @@ fn folders(seed: u64) -> &'static [&'static str] {
 }
 
 /// Flips some bits in each file of a folder; returns what they are now.
-fn flip_bits(folder: &Path, seed: u64) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
+fn flip_bits(dir: &Path, seed: u64) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut flipped = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         // What was being made holds nothing yet.
         if path.is_dir() || path.extension() == Some("tmp".as_ref()) {
@@ -118,7 +119,7 @@ fn flip_bits(folder: &Path, seed: u64) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
         };
         if path.extension() == Some("wal".as_ref()) {
             // Damage in the last batch alone could pass for one that a crash cut off.
-            bytes[SEGMENT_HEAD] ^= 1;
+            bytes[SEGMENT_HEADER_BYTE] ^= 1;
         }
         for _ in 0..FLIPS {
             bytes[rng.random_range(0..=written)] ^= 1 << rng.random_range(0..8);
@@ -135,20 +136,25 @@ mod tests {
 
     #[test]
     fn each_damage_has_to_be_told_of_before_the_next() {
-        let damage = |told_before, log, snapshots| Damage {
-            told_before,
+        let damage = |log_offset, log, snapshots| Corruption {
+            log_offset,
             log,
             snapshots,
         };
-        let told = [SKIPS, GAP, RETURNS[0]].concat();
-        let judged = |damages: &[Damage]| unnoticed(told.as_bytes(), damages);
-        assert_eq!(judged(&[damage(0, false, true)]), [""; 0]);
-        assert_eq!(judged(&[damage(0, true, true)]), [""; 0]);
-        assert!(judged(&[damage(0, true, false)])[0].starts_with(GAP));
-        let late = [damage(0, false, true), damage(told.len(), true, false)];
-        assert_eq!(judged(&late), ["did not notice damage 2 to its log"]);
+        let output = [
+            SKIPPED_SNAPSHOT_MESSAGE,
+            LOG_GAP_MESSAGE,
+            REJOIN_MESSAGES[0],
+        ]
+        .concat();
+        let check = |corruptions: &[Corruption]| undetected(output.as_bytes(), corruptions);
+        assert_eq!(check(&[damage(0, false, true)]), [""; 0]);
+        assert_eq!(check(&[damage(0, true, true)]), [""; 0]);
+        assert!(check(&[damage(0, true, false)])[0].starts_with(LOG_GAP_MESSAGE));
+        let late = [damage(0, false, true), damage(output.len(), true, false)];
+        assert_eq!(check(&late), ["did not notice damage 2 to its log"]);
         let late = [damage(1, false, true)];
-        assert_eq!(judged(&late), ["did not notice damage 1 to its snapshots"]);
+        assert_eq!(check(&late), ["did not notice damage 1 to its snapshots"]);
     }
 
     #[test]

@@ -15,18 +15,19 @@ const SIZE: u64 = 1 << 30;
 /// A node that writes just then takes what was to be left.
 const ATTEMPTS: usize = 100;
 /// Puts what is there where no file system is mounted any more.
-const KEEP: &str = r#"cp -a "$0" "$0.kept" && umount "$0" && rmdir "$0" && mv "$0.kept" "$0""#;
+const PERSIST_SCRIPT: &str =
+    r#"cp -a "$0" "$0.kept" && umount "$0" && rmdir "$0" && mv "$0.kept" "$0""#;
 
 /// A mounted file system.
 #[derive(Debug)]
-pub(crate) struct Room(PathBuf);
+pub(crate) struct Tmpfs(PathBuf);
 
-impl Room {
+impl Tmpfs {
     /// An empty one in this folder.
-    pub(crate) fn new(folder: &Path) -> anyhow::Result<Self> {
-        mount("jepsen", folder, "tmpfs", MountFlags::empty(), &*size(SIZE))
-            .with_context(|| format!("cannot mount a file system at {}", folder.display()))?;
-        Ok(Self(folder.to_owned()))
+    pub(crate) fn new(dir: &Path) -> anyhow::Result<Self> {
+        mount("jepsen", dir, "tmpfs", MountFlags::empty(), &*size(SIZE))
+            .with_context(|| format!("cannot mount a file system at {}", dir.display()))?;
+        Ok(Self(dir.to_owned()))
     }
 
     /// There is no more than what is taken.
@@ -34,7 +35,7 @@ impl Room {
         let mut resized = Ok(());
         for _ in 0..ATTEMPTS {
             let now = statvfs(&self.0)?;
-            resized = self.resize(taken(&now));
+            resized = self.resize(used_bytes(&now));
             if resized.is_ok() {
                 break;
             }
@@ -43,7 +44,7 @@ impl Room {
     }
 
     /// There is enough.
-    pub(crate) fn make(&self) -> anyhow::Result<()> {
+    pub(crate) fn free(&self) -> anyhow::Result<()> {
         self.resize(SIZE)
     }
 
@@ -53,9 +54,9 @@ impl Room {
     }
 
     /// Leaves the files behind for whoever looks at the run.
-    pub(crate) fn keep(self) -> anyhow::Result<()> {
+    pub(crate) fn persist(self) -> anyhow::Result<()> {
         let kept = Command::new("sh")
-            .args(["-c", KEEP])
+            .args(["-c", PERSIST_SCRIPT])
             .arg(&self.0)
             .status()?;
         anyhow::ensure!(kept.success(), "cannot keep {}", self.0.display());
@@ -64,7 +65,7 @@ impl Room {
 }
 
 /// How much is taken, in bytes. It is a block at least, for a size of 0 is no limit.
-fn taken(now: &StatVfs) -> u64 {
+fn used_bytes(now: &StatVfs) -> u64 {
     (now.f_blocks - now.f_bfree).max(1) * now.f_frsize
 }
 
@@ -80,8 +81,8 @@ mod tests {
     fn an_empty_disk_can_be_full_too() {
         let mut now = statvfs("/").expect("a file system");
         (now.f_blocks, now.f_bfree, now.f_frsize) = (100, 40, 4_096);
-        assert_eq!(taken(&now), 60 * 4_096);
+        assert_eq!(used_bytes(&now), 60 * 4_096);
         now.f_bfree = 100;
-        assert_eq!(taken(&now), 4_096);
+        assert_eq!(used_bytes(&now), 4_096);
     }
 }

@@ -46,7 +46,7 @@ impl Content {
     }
 
     /// Writes all of it to an empty file.
-    pub(super) fn put(&self, file: &File) -> io::Result<()> {
+    pub(super) fn write_to(&self, file: &File) -> io::Result<()> {
         for (page, bytes) in &self.pages {
             file.write_all_at(&bytes[..], page * PAGE as u64)?;
         }

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 
 /// Bytes of the fixed part: two words of 32 bits, four of 64.
-const HEAD_BYTES: usize = 40;
+const HEADER_BYTES: usize = 40;
 
 /// One change in a data directory. A file is known by its inode, a path begins below the directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub(crate) enum Event {
         inode: u64,
         size: u64,
     },
-    MadeFolder(PathBuf),
+    CreatedDir(PathBuf),
     Removed(PathBuf),
     Renamed {
         from: PathBuf,
@@ -41,7 +41,7 @@ pub(crate) enum Event {
         size: u64,
     },
     /// The same of the names in a folder.
-    SyncedFolder {
+    SyncedDir {
         path: PathBuf,
         upto: u64,
     },
@@ -51,9 +51,9 @@ pub(crate) enum Event {
         upto: u64,
     },
     /// A sync of a folder failed. Its names are still to be written.
-    FailedFolder,
+    DirSyncFailed,
     /// Not told: a process begins, after so many events.
-    Begun(u64),
+    ProcessStarted(u64),
     /// Not told: the file has this inode, for the processes to come.
     Placed {
         path: PathBuf,
@@ -64,7 +64,7 @@ pub(crate) enum Event {
 impl Event {
     /// The next one; `None` once the process has ended. What it was telling just then did not happen.
     pub(super) fn read(from: &mut impl Read) -> Option<Self> {
-        let mut head = [0; HEAD_BYTES];
+        let mut head = [0; HEADER_BYTES];
         from.read_exact(&mut head).ok()?;
         let short = |at: usize| u32::from_ne_bytes(head[at..at + 4].try_into().expect("4 bytes"));
         let long = |at: usize| u64::from_ne_bytes(head[at..at + 8].try_into().expect("8 bytes"));
@@ -76,7 +76,7 @@ impl Event {
         let path = path_of(path);
         Some(match short(0) {
             1 => Self::Opened { path, inode, size },
-            2 => Self::MadeFolder(path),
+            2 => Self::CreatedDir(path),
             3 => Self::Removed(path),
             4 => Self::Renamed {
                 from: path,
@@ -88,8 +88,8 @@ impl Event {
                 size,
                 bytes: bytes.into(),
             },
-            6 if !path.as_os_str().is_empty() => Self::SyncedFolder { path, upto: offset },
-            7 if !path.as_os_str().is_empty() => Self::FailedFolder,
+            6 if !path.as_os_str().is_empty() => Self::SyncedDir { path, upto: offset },
+            7 if !path.as_os_str().is_empty() => Self::DirSyncFailed,
             6 => Self::Synced {
                 inode,
                 upto: offset,

@@ -8,16 +8,16 @@ use std::process::{Command, Stdio};
 use super::*;
 
 /// Every file below a folder, with what it holds.
-fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(next) = folders.pop() {
+    let mut dirs = vec![dir.to_owned()];
+    while let Some(next) = dirs.pop() {
         for entry in fs::read_dir(next).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             } else {
-                let name = path.strip_prefix(folder).unwrap().to_owned();
+                let name = path.strip_prefix(dir).unwrap().to_owned();
                 found.insert(name, fs::read(path).unwrap());
             }
         }
@@ -26,69 +26,76 @@ fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// What is left after a loss.
-fn left(disk: &Disk, loss: Loss) -> BTreeMap<PathBuf, Vec<u8>> {
+fn surviving_files(disk: &Disk, loss: Loss) -> BTreeMap<PathBuf, Vec<u8>> {
     let temp = tempfile::tempdir().unwrap();
     let mut disk = disk.clone();
     disk.lose_power(loss);
-    disk.put(&temp.path().join("disk")).unwrap();
+    disk.materialize(&temp.path().join("disk")).unwrap();
     files(&temp.path().join("disk"))
 }
 
 /// Writes, syncs and renames as the store does. Returns before `b` and the last bytes of `a` are synced.
-fn act(root: &Path) {
-    let folder = root.join("folder");
-    fs::create_dir(&folder).unwrap();
+fn write_files(root: &Path) {
+    let dir = root.join("folder");
+    fs::create_dir(&dir).unwrap();
     File::open(root).unwrap().sync_all().unwrap();
-    let temp = folder.join("a.tmp");
+    let temp = dir.join("a.tmp");
     let mut file = File::create(&temp).unwrap();
     // Nobody sees this call: it does not go through libc.
     let none = rustix::fs::FallocateFlags::empty();
     rustix::fs::fallocate(&file, none, 0, 5_000).unwrap();
     file.write_all(&[1; 1_000]).unwrap();
     file.sync_data().unwrap();
-    fs::rename(&temp, folder.join("a")).unwrap();
-    File::open(&folder).unwrap().sync_all().unwrap();
+    fs::rename(&temp, dir.join("a")).unwrap();
+    File::open(&dir).unwrap().sync_all().unwrap();
     file.write_all_at(&[2; 3_000], 1_000).unwrap();
-    fs::write(folder.join("b"), "b").unwrap();
-    fs::write(folder.join("c"), "c").unwrap();
-    fs::remove_file(folder.join("c")).unwrap();
-    fs::create_dir(folder.join("d")).unwrap();
-    fs::write(folder.join("d/e"), "e").unwrap();
-    fs::remove_dir_all(folder.join("d")).unwrap();
+    fs::write(dir.join("b"), "b").unwrap();
+    fs::write(dir.join("c"), "c").unwrap();
+    fs::remove_file(dir.join("c")).unwrap();
+    fs::create_dir(dir.join("d")).unwrap();
+    fs::write(dir.join("d/e"), "e").unwrap();
+    fs::remove_dir_all(dir.join("d")).unwrap();
 }
 
 /// This very test is also the process that is watched.
 #[test]
 fn a_power_loss_leaves_what_was_synced_and_of_the_rest_what_it_likes() {
     if let Some(root) = std::env::var_os("DISK_ROOT") {
-        return act(Path::new(&root));
+        return write_files(Path::new(&root));
     }
     let temp = tempfile::tempdir().unwrap();
     let root = temp.path().join("disk");
     let library = Library::build(temp.path()).unwrap();
-    let mut watched = Watched::new(&library, temp.path().join("page")).unwrap();
-    let (environment, told) = watched.start(&root).unwrap();
+    let mut watched = TracedDisk::new(&library, temp.path().join("page")).unwrap();
+    let (environment, pipe) = watched.start(&root).unwrap();
     let name = "disk::tests::a_power_loss_leaves_what_was_synced_and_of_the_rest_what_it_likes";
     let mut command = Command::new("env");
     command.args(environment);
     command.arg(format!("LD_PRELOAD={}", watched.library()));
     command.arg(std::env::current_exe().unwrap());
-    command.args([name, "--exact"]).stdin(told);
+    command.args([name, "--exact"]).stdin(pipe);
     let ended = command.stdout(Stdio::null()).status();
     drop(command);
     assert!(ended.unwrap().success());
-    let disk = watched.rest();
+    let disk = watched.model();
 
     let (a, b) = (PathBuf::from("folder/a"), PathBuf::from("folder/b"));
     let all = files(&root);
     assert_eq!(all.keys().collect::<Vec<_>>(), [&a, &b]);
-    assert_eq!(left(disk, Loss::None), all, "something was not seen");
+    assert_eq!(
+        surviving_files(disk, Loss::None),
+        all,
+        "something was not seen"
+    );
     let mut synced = vec![1; 1_000];
     synced.resize(5_000, 0);
-    assert_eq!(left(disk, Loss::All), BTreeMap::from([(a.clone(), synced)]));
+    assert_eq!(
+        surviving_files(disk, Loss::All),
+        BTreeMap::from([(a.clone(), synced)])
+    );
     let mut seen = BTreeSet::new();
     for seed in 0..50 {
-        let some = left(disk, Loss::Some(seed));
+        let some = surviving_files(disk, Loss::Some(seed));
         assert!(some[&a].starts_with(&[1; 1_000]) && some[&a].len() == 5_000);
         for sector in some[&a][1_024..3_584].chunks(512) {
             assert!(sector == [0; 512] || sector == [2; 512]);
@@ -114,7 +121,7 @@ fn what_a_failed_sync_should_have_kept_is_lost_even_if_a_later_one_succeeds() {
         size: 0,
     });
     let path = ".".into();
-    disk.apply(Event::SyncedFolder { path, upto: 1 });
+    disk.apply(Event::SyncedDir { path, upto: 1 });
     disk.apply(write(0, 1));
     disk.apply(Event::Lost { inode, upto: 3 });
     disk.apply(write(1, 2));
@@ -124,5 +131,5 @@ fn what_a_failed_sync_should_have_kept_is_lost_even_if_a_later_one_succeeds() {
         size: 2,
     });
     let kept = BTreeMap::from([("a".into(), vec![0, 2])]);
-    assert_eq!(left(&disk, Loss::All), kept);
+    assert_eq!(surviving_files(&disk, Loss::All), kept);
 }

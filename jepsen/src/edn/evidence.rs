@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::checker::config::{InForce, Seen};
-use crate::checker::lease::{Held, Leased};
-use crate::checker::local_reads::{Local, Rows};
-use crate::checker::revisions::Stamped;
-use crate::checker::watch::{Acknowledged, Event, Observer};
+use crate::checker::config::{ActiveConfig, ProxyResponse};
+use crate::checker::lease::{LeaseRecord, LockHold};
+use crate::checker::local_reads::{KeyValues, LocalRead};
+use crate::checker::revisions::ObservedRevision;
+use crate::checker::watch::{AcknowledgedWrite, Event, Watcher};
 
 /// Something that a checker judges.
 pub(crate) trait Evidence {
@@ -33,15 +33,15 @@ pub(crate) fn write(path: &Path, evidence: &impl Evidence) -> std::io::Result<()
     }
     let mut file = BufWriter::new(File::create(path)?);
     for line in lines {
-        writeln!(file, "{}", Form(&line))?;
+        writeln!(file, "{}", EdnValue(&line))?;
     }
     file.flush()
 }
 
 /// A value in EDN; the keys of its maps are keywords.
-pub(crate) struct Form<'a>(pub(crate) &'a Value);
+pub(crate) struct EdnValue<'a>(pub(crate) &'a Value);
 
-impl Display for Form<'_> {
+impl Display for EdnValue<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
         match self.0 {
             Value::Null => f.write_str("nil"),
@@ -88,20 +88,20 @@ impl<A: Evidence, B: Evidence> Evidence for (A, B) {
 
 /// Each session with where it began, then what came in it. Most watchers hear the same, so an event is told where it
 /// comes first, and named by its number from there on.
-impl Evidence for Vec<Observer> {
+impl Evidence for Vec<Watcher> {
     fn lines(&self) -> impl Iterator<Item = Value> {
-        let sessions = self.iter().flat_map(|observer| {
-            let sessions = observer.sessions.iter().enumerate();
-            sessions.map(move |(at, session)| (observer, at, session))
+        let sessions = self.iter().flat_map(|watcher| {
+            let sessions = watcher.sessions.iter().enumerate();
+            sessions.map(move |(at, session)| (watcher, at, session))
         });
-        let parts = sessions.flat_map(|(observer, at, session)| {
+        let parts = sessions.flat_map(|(watcher, at, session)| {
             let batches = session.batches.iter().map(Some);
             let parts = iter::once(None).chain(batches);
-            parts.map(move |batch| (observer, at, session, batch))
+            parts.map(move |batch| (watcher, at, session, batch))
         });
         let mut known = HashMap::new();
-        parts.flat_map(move |(observer, at, session, batch)| {
-            let Observer { name, filter, .. } = observer;
+        parts.flat_map(move |(watcher, at, session, batch)| {
+            let Watcher { name, filter, .. } = watcher;
             let Some(batch) = batch else {
                 return vec![json!({
                     "watcher": name, "session": at, "from": session.start_revision,
@@ -113,7 +113,7 @@ impl Evidence for Vec<Observer> {
                 let next = known.len();
                 let number = *known.entry(event).or_insert(next);
                 if number == next {
-                    lines.push(told(event, number));
+                    lines.push(event_json(event, number));
                 }
                 numbers.push(number);
             }
@@ -125,21 +125,21 @@ impl Evidence for Vec<Observer> {
     }
 }
 
-fn told(event: &Event, number: usize) -> Value {
-    let mut told = json!({
+fn event_json(event: &Event, number: usize) -> Value {
+    let mut line = json!({
         "event": number, "revision": event.revision, "key": text(&event.key),
         "value": event.value.as_deref().map(text),
         "created": event.create_revision, "version": event.version,
     });
     // Not nil, which is that there was none.
     if let Some(previous) = &event.previous {
-        told["previous"] = json!(previous.as_deref().map(text));
+        line["previous"] = json!(previous.as_deref().map(text));
     }
-    told
+    line
 }
 
 /// A write that was acknowledged.
-impl Evidence for Acknowledged {
+impl Evidence for AcknowledgedWrite {
     fn lines(&self) -> impl Iterator<Item = Value> {
         let changes = self.changes.iter();
         let changes = changes.map(|(key, value)| (text(key), value.as_deref().map(text)));
@@ -148,7 +148,7 @@ impl Evidence for Acknowledged {
     }
 }
 
-impl Evidence for Stamped {
+impl Evidence for ObservedRevision {
     fn lines(&self) -> impl Iterator<Item = Value> {
         iter::once(json!({
             "invoked": nanos(self.invoked), "ended": nanos(self.ended),
@@ -158,32 +158,32 @@ impl Evidence for Stamped {
 }
 
 /// What a node answered from its own copy.
-impl Evidence for Local {
+impl Evidence for LocalRead {
     fn lines(&self) -> impl Iterator<Item = Value> {
         iter::once(json!({
             "node": node(self.node), "start": self.start,
-            "revision": self.revision, "rows": rows(&self.rows),
+            "revision": self.revision, "rows": key_values(&self.kvs),
         }))
     }
 }
 
 /// What the store said afterwards that it had been.
-impl Evidence for BTreeMap<i64, Rows> {
+impl Evidence for BTreeMap<i64, KeyValues> {
     fn lines(&self) -> impl Iterator<Item = Value> {
         let states = self.iter();
-        states.map(|(revision, state)| json!({ "was": revision, "rows": rows(state) }))
+        states.map(|(revision, state)| json!({ "was": revision, "rows": key_values(state) }))
     }
 }
 
 /// Each with its value and the revision that wrote it.
-fn rows(rows: &Rows) -> Vec<(String, String, i64)> {
+fn key_values(rows: &KeyValues) -> Vec<(String, String, i64)> {
     let rows = rows.iter();
     rows.map(|(key, (value, written))| (text(key), text(value), *written))
         .collect()
 }
 
 /// What a proxy answered.
-impl Evidence for Seen {
+impl Evidence for ProxyResponse {
     fn lines(&self) -> impl Iterator<Item = Value> {
         iter::once(json!({
             "node": node(self.node), "start": self.start, "time": nanos(self.at),
@@ -192,7 +192,7 @@ impl Evidence for Seen {
     }
 }
 
-impl Evidence for InForce {
+impl Evidence for ActiveConfig {
     fn lines(&self) -> impl Iterator<Item = Value> {
         iter::once(json!({
             "node": node(self.node), "in-force": self.revision, "content": self.content,
@@ -200,7 +200,7 @@ impl Evidence for InForce {
     }
 }
 
-impl Evidence for Leased {
+impl Evidence for LeaseRecord {
     fn lines(&self) -> impl Iterator<Item = Value> {
         let renewed = self.renewed.iter().copied().map(nanos);
         iter::once(json!({
@@ -210,7 +210,7 @@ impl Evidence for Leased {
     }
 }
 
-impl Evidence for Held {
+impl Evidence for LockHold {
     fn lines(&self) -> impl Iterator<Item = Value> {
         iter::once(json!({
             "lock": self.lock, "from": nanos(self.from), "until": nanos(self.until), "token": self.token,
@@ -236,12 +236,12 @@ mod tests {
 
     use super::*;
     use crate::checker::watch::{Batch, Filter, Session};
-    use crate::checker::{Violation, local_reads, watch};
+    use crate::checker::{Anomaly, local_reads, watch};
 
     /// What a file says, read by its text alone.
     fn written(evidence: &impl Evidence) -> Vec<Value> {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("seen.edn");
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = dir.path().join("seen.edn");
         write(&path, evidence).expect("written");
         let text = std::fs::read_to_string(path).expect("readable");
         text.lines().map(|mut line| read(&mut line)).collect()
@@ -286,17 +286,17 @@ mod tests {
         value.as_i64().expect("a number")
     }
 
-    fn observers(lines: &[Value]) -> Vec<Observer> {
-        let (mut observers, mut events) = (Vec::<Observer>::new(), Vec::new());
+    fn watchers(lines: &[Value]) -> Vec<Watcher> {
+        let (mut watchers, mut events) = (Vec::<Watcher>::new(), Vec::new());
         for line in lines {
             let Some(name) = line["watcher"].as_str() else {
                 assert_eq!(line["event"], events.len());
                 events.push(event(line));
                 continue;
             };
-            if observers.last().is_none_or(|last| last.name != name) {
+            if watchers.last().is_none_or(|last| last.name != name) {
                 let wants = |kind: &str| line[kind].as_bool().expect("it is told first");
-                observers.push(Observer {
+                watchers.push(Watcher {
                     name: name.to_owned(),
                     filter: Filter {
                         put: wants("puts"),
@@ -305,7 +305,7 @@ mod tests {
                     sessions: Vec::new(),
                 });
             }
-            let sessions = &mut observers.last_mut().expect("one").sessions;
+            let sessions = &mut watchers.last_mut().expect("one").sessions;
             let Some(numbers) = line["events"].as_array() else {
                 sessions.push(Session {
                     start_revision: number(&line["from"]),
@@ -320,7 +320,7 @@ mod tests {
                 events: numbers.iter().map(seen).collect(),
             });
         }
-        observers
+        watchers
     }
 
     fn event(line: &Value) -> Event {
@@ -335,9 +335,9 @@ mod tests {
         }
     }
 
-    fn acknowledged(lines: &[Value]) -> Vec<Acknowledged> {
+    fn acknowledged(lines: &[Value]) -> Vec<AcknowledgedWrite> {
         let change = |it: &Value| (bytes(&it[0]), it[1].as_str().map(Into::into));
-        let line = |line: &Value| Acknowledged {
+        let line = |line: &Value| AcknowledgedWrite {
             revision: number(&line["revision"]),
             changes: line["changes"]
                 .as_array()
@@ -368,7 +368,7 @@ mod tests {
             put(3, b"2", Some(b"1")),
             put(4, b"3", Some(b"2")),
         ];
-        let observer = |name: &str, seen: &[usize]| Observer {
+        let watcher = |name: &str, seen: &[usize]| Watcher {
             name: name.to_owned(),
             filter: Filter {
                 put: true,
@@ -380,52 +380,52 @@ mod tests {
                 compacted: None,
             }],
         };
-        let mut seen = vec![observer("one", &[0, 1, 2]), observer("two", &[0, 2])];
+        let mut seen = vec![watcher("one", &[0, 1, 2]), watcher("two", &[0, 2])];
         seen[0].sessions[0].batches[1].events[0].previous = None;
-        let writes = vec![Acknowledged {
+        let writes = vec![AcknowledgedWrite {
             revision: 3,
             changes: vec![(all[1].key.clone(), Some(b"2".to_vec()))],
         }];
-        let (read_seen, read_writes) =
-            (observers(&written(&seen)), acknowledged(&written(&writes)));
+        let (read_seen, read_writes) = (watchers(&written(&seen)), acknowledged(&written(&writes)));
         assert_eq!((&read_seen, &read_writes), (&seen, &writes));
-        let fault = watch::check(&read_seen, &read_writes).expect_err("one is missing");
-        assert!(fault.what.starts_with("reliable: "), "{fault}");
+        let anomaly = watch::check(&read_seen, &read_writes).expect_err("one is missing");
+        assert!(anomaly.summary.starts_with("reliable: "), "{anomaly}");
     }
 
     #[test]
     fn a_copy_of_no_state_that_was_is_found_in_what_was_written() {
-        let state = |value: &str, revision| Rows::from([(b"a".to_vec(), (value.into(), revision))]);
-        let copy = |revision, rows| Local {
+        let state =
+            |value: &str, revision| KeyValues::from([(b"a".to_vec(), (value.into(), revision))]);
+        let copy = |revision, rows| LocalRead {
             node: 1,
             start: 3,
             revision,
-            rows,
+            kvs: rows,
         };
-        let copies = vec![copy(4, state("1", 4)), copy(6, state("2", 5))];
-        let truth = BTreeMap::from([(6, state("3", 5))]);
-        let rows = |line: &Value| -> Rows {
+        let reads = vec![copy(4, state("1", 4)), copy(6, state("2", 5))];
+        let reference = BTreeMap::from([(6, state("3", 5))]);
+        let rows = |line: &Value| -> KeyValues {
             let rows = line["rows"].as_array().expect("a list").iter();
             rows.map(|row| (bytes(&row[0]), (bytes(&row[1]), number(&row[2]))))
                 .collect()
         };
         let (mut read_copies, mut read_truth) = (Vec::new(), BTreeMap::new());
-        for line in written(&(copies.clone(), truth.clone())) {
+        for line in written(&(reads.clone(), reference.clone())) {
             if let Some(revision) = line["was"].as_i64() {
                 read_truth.insert(revision, rows(&line));
                 continue;
             }
             assert_eq!(line["node"], "n2");
-            read_copies.push(Local {
+            read_copies.push(LocalRead {
                 node: 1,
                 start: number(&line["start"]).try_into().expect("it is small"),
                 revision: number(&line["revision"]),
-                rows: rows(&line),
+                kvs: rows(&line),
             });
         }
-        assert_eq!((&read_copies, &read_truth), (&copies, &truth));
-        let fault = local_reads::check(&read_copies, &[0, 0], &read_truth, &BTreeMap::new());
-        let fault = fault.err().map(|Violation { what, .. }| what);
-        assert_eq!(fault.as_deref(), Some("a copy is of no state that was"));
+        assert_eq!((&read_copies, &read_truth), (&reads, &reference));
+        let anomaly = local_reads::check(&read_copies, &[0, 0], &read_truth, &BTreeMap::new());
+        let anomaly = anomaly.err().map(|Anomaly { summary: what, .. }| what);
+        assert_eq!(anomaly.as_deref(), Some("a copy is of no state that was"));
     }
 }

@@ -6,57 +6,67 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{Remedy, names};
-use crate::cluster::Mesh;
-use crate::disk::Trouble;
+use super::{Recovery, names};
+use crate::cluster::Cluster;
+use crate::disk::DiskFault;
 use crate::nemesis::schedule::Fault;
 
 /// How late syncs are just before the power goes.
-const LATE: Duration = Duration::from_millis(300);
+const SYNC_DELAY: Duration = Duration::from_millis(300);
 
 /// Begins a fault of disks; says what it is and what ends it.
-pub(super) async fn strike(
+pub(super) async fn inject(
     fault: Fault,
-    struck: Vec<usize>,
-    mesh: &mut Mesh,
-) -> anyhow::Result<(String, Remedy)> {
-    let whose = names(&struck, mesh);
+    targets: Vec<usize>,
+    mesh: &mut Cluster,
+) -> anyhow::Result<(String, Recovery)> {
+    let node_names = names(&targets, mesh);
     match fault {
         Fault::Disk { trouble, loss, .. } => {
-            for &at in &struck {
-                mesh.nodes[at].trouble(trouble)?;
+            for &at in &targets {
+                mesh.nodes[at].inject_disk_fault(trouble)?;
             }
             Ok(match trouble {
-                Trouble::Slow(by) => (format!("fsync {by:?} late {whose}"), Remedy::Quick(struck)),
-                Trouble::Sync(_) => (format!("fsync fails {whose}"), Remedy::Power(struck, loss)),
-                Trouble::Write(_) | Trouble::Full(_) => {
-                    (format!("write fails {whose}"), Remedy::Power(struck, loss))
-                }
+                DiskFault::Slow(by) => (
+                    format!("fsync {by:?} late {node_names}"),
+                    Recovery::RestoreSync(targets),
+                ),
+                DiskFault::Sync(_) => (
+                    format!("fsync fails {node_names}"),
+                    Recovery::Power(targets, loss),
+                ),
+                DiskFault::Write(_) | DiskFault::Full(_) => (
+                    format!("write fails {node_names}"),
+                    Recovery::Power(targets, loss),
+                ),
             })
         }
         Fault::Power { loss, .. } => {
             // Much is on its way to the disks then: what was acknowledged too early is surely among it.
-            for &at in &struck {
-                mesh.nodes[at].trouble(Trouble::Slow(LATE))?;
+            for &at in &targets {
+                mesh.nodes[at].inject_disk_fault(DiskFault::Slow(SYNC_DELAY))?;
             }
-            sleep(2 * LATE).await;
-            for &at in &struck {
+            sleep(2 * SYNC_DELAY).await;
+            for &at in &targets {
                 mesh.lose_power(at, loss)?;
             }
-            Ok((format!("power {whose}"), Remedy::Start(struck)))
+            Ok((format!("power {node_names}"), Recovery::Start(targets)))
         }
         _ => {
-            for &at in &struck {
+            for &at in &targets {
                 // One that never had anything to serve ends where it cannot write.
                 if !mesh.nodes[at].has_joined().await {
-                    let what = format!("{whose} had not joined the others yet");
-                    return Ok((what, Remedy::Missed));
+                    let what = format!("{node_names} had not joined the others yet");
+                    return Ok((what, Recovery::Skipped));
                 }
             }
-            for &at in &struck {
+            for &at in &targets {
                 mesh.nodes[at].fill_disk()?;
             }
-            Ok((format!("disk full {whose}"), Remedy::Room(struck)))
+            Ok((
+                format!("disk full {node_names}"),
+                Recovery::FreeSpace(targets),
+            ))
         }
     }
 }

@@ -3,55 +3,57 @@
 //! Owns the shapes of partitions. Never cuts the clients off.
 
 use super::names;
-use crate::cluster::Mesh;
-use crate::nemesis::schedule::{Cut, Target, Weather};
+use crate::cluster::Cluster;
+use crate::nemesis::schedule::{PacketFaults, Partition, Target};
 use crate::network::Link;
 
 /// Whom a cut names, if it names anybody.
-pub(super) fn target(cut: Cut) -> Option<Target> {
+pub(super) fn target(cut: Partition) -> Option<Target> {
     match cut {
-        Cut::Off(target) | Cut::Mute(target) | Cut::Deaf(target) => Some(target),
-        Cut::Halves(_) | Cut::Ring(_) => None,
+        Partition::Isolate(target)
+        | Partition::DropOutbound(target)
+        | Partition::DropInbound(target) => Some(target),
+        Partition::Halves(_) | Partition::Ring(_) => None,
     }
 }
 
 /// Cuts links; `struck` are those whom the cut names. Says what it did.
-pub(super) fn sever(cut: Cut, struck: &[usize], mesh: &Mesh) -> String {
+pub(super) fn partition(cut: Partition, targets: &[usize], mesh: &Cluster) -> String {
     let count = mesh.nodes.len();
     mesh.network.change(|from, to, link| {
         let among_nodes = from < count && to < count && from != to;
-        link.cut |= among_nodes && severs(cut, struck, count, from, to);
+        link.cut |= among_nodes && is_cut(cut, targets, count, from, to);
     });
     match cut {
-        Cut::Off(_) => format!("cut off {}", names(struck, mesh)),
-        Cut::Mute(_) => format!("nobody hears {}", names(struck, mesh)),
-        Cut::Deaf(_) => format!("deaf: {}", names(struck, mesh)),
-        Cut::Halves(first) => format!("halves, from {} on", names(&[first], mesh)),
-        Cut::Ring(first) => format!("ring, from {} on", names(&[first], mesh)),
+        Partition::Isolate(_) => format!("cut off {}", names(targets, mesh)),
+        Partition::DropOutbound(_) => format!("nobody hears {}", names(targets, mesh)),
+        Partition::DropInbound(_) => format!("deaf: {}", names(targets, mesh)),
+        Partition::Halves(first) => format!("halves, from {} on", names(&[first], mesh)),
+        Partition::Ring(first) => format!("ring, from {} on", names(&[first], mesh)),
     }
 }
 
 /// Whether a cut comes between any two nodes that run.
-pub(super) fn parts(cut: Cut, struck: &[usize], runs: &[bool]) -> bool {
+pub(super) fn separates_running(cut: Partition, targets: &[usize], runs: &[bool]) -> bool {
     let running = || (0..runs.len()).filter(|&at| runs[at]);
-    running().any(|from| running().any(|to| severs(cut, struck, runs.len(), from, to)))
+    running().any(|from| running().any(|to| is_cut(cut, targets, runs.len(), from, to)))
 }
 
 /// Whether a cut severs the way from one node to another.
-fn severs(cut: Cut, struck: &[usize], count: usize, from: usize, to: usize) -> bool {
-    let (speaks, listens) = (struck.contains(&from), struck.contains(&to));
+fn is_cut(cut: Partition, targets: &[usize], count: usize, from: usize, to: usize) -> bool {
+    let (is_sender, is_receiver) = (targets.contains(&from), targets.contains(&to));
     // Where a node is, counted from the first one.
-    let place = |first: usize, node: usize| (node + count - first) % count;
+    let position = |first: usize, node: usize| (node + count - first) % count;
     match cut {
-        Cut::Off(_) => speaks != listens,
-        Cut::Mute(_) => speaks && !listens,
-        Cut::Deaf(_) => listens && !speaks,
-        Cut::Halves(first) => {
-            let smaller = |node| place(first, node) < count / 2;
+        Partition::Isolate(_) => is_sender != is_receiver,
+        Partition::DropOutbound(_) => is_sender && !is_receiver,
+        Partition::DropInbound(_) => is_receiver && !is_sender,
+        Partition::Halves(first) => {
+            let smaller = |node| position(first, node) < count / 2;
             smaller(from) != smaller(to)
         }
-        Cut::Ring(first) => {
-            let apart = place(first, from).abs_diff(place(first, to));
+        Partition::Ring(first) => {
+            let apart = position(first, from).abs_diff(position(first, to));
             let closes_it = count > 3 && apart == count - 1;
             apart > 1 && !closes_it
         }
@@ -59,23 +61,23 @@ fn severs(cut: Cut, struck: &[usize], count: usize, from: usize, to: usize) -> b
 }
 
 /// All nodes reach each other again.
-pub(super) fn join(mesh: &Mesh) {
+pub(super) fn heal_partition(mesh: &Cluster) {
     mesh.network.change(|_, _, link| link.cut = false);
 }
 
 /// Makes all links bad. Says how.
-pub(super) fn disturb(weather: Weather, mesh: &Mesh) -> String {
-    let Weather {
+pub(super) fn degrade(packet_faults: PacketFaults, mesh: &Cluster) -> String {
+    let PacketFaults {
         loss,
-        twice,
+        duplication: twice,
         delay,
         jitter,
-    } = weather;
+    } = packet_faults;
     mesh.network.change(|_, _, link| {
         *link = Link {
             cut: link.cut,
             loss,
-            twice,
+            duplication: twice,
             delay,
             jitter,
         };
@@ -90,7 +92,7 @@ pub(super) fn disturb(weather: Weather, mesh: &Mesh) -> String {
 }
 
 /// All links are good again.
-pub(super) fn calm(mesh: &Mesh) {
+pub(super) fn restore(mesh: &Cluster) {
     mesh.network.change(|_, _, link| {
         *link = Link {
             cut: link.cut,
@@ -104,11 +106,11 @@ mod tests {
     use super::*;
 
     /// How many nodes each reaches, itself among them.
-    fn reached(cut: Cut, struck: &[usize], count: usize) -> Vec<usize> {
+    fn reached(cut: Partition, targets: &[usize], count: usize) -> Vec<usize> {
         let reaches = |from| {
             let others = (0..count).filter(move |&to| to != from);
             1 + others
-                .filter(|&to| !severs(cut, struck, count, from, to))
+                .filter(|&to| !is_cut(cut, targets, count, from, to))
                 .count()
         };
         (0..count).map(reaches).collect()
@@ -116,25 +118,32 @@ mod tests {
 
     #[test]
     fn cuts_have_the_shapes_that_their_names_say() {
-        let one = Target::One(1);
-        assert_eq!(reached(Cut::Off(one), &[1], 5), [4, 1, 4, 4, 4]);
-        assert_eq!(reached(Cut::Mute(one), &[1], 3), [3, 1, 3]);
-        assert_eq!(reached(Cut::Deaf(one), &[1], 3), [2, 3, 2]);
-        assert_eq!(reached(Cut::Halves(4), &[], 5), [2, 3, 3, 3, 2]);
+        let target = Target::One(1);
+        assert_eq!(
+            reached(Partition::Isolate(target), &[1], 5),
+            [4, 1, 4, 4, 4]
+        );
+        assert_eq!(reached(Partition::DropOutbound(target), &[1], 3), [3, 1, 3]);
+        assert_eq!(reached(Partition::DropInbound(target), &[1], 3), [2, 3, 2]);
+        assert_eq!(reached(Partition::Halves(4), &[], 5), [2, 3, 3, 3, 2]);
     }
 
     #[test]
     fn nobody_feels_a_cut_around_those_who_do_not_run() {
-        let off = Cut::Off(Target::One(1));
-        assert!(parts(off, &[1], &[true, true, false]));
-        assert!(!parts(off, &[1], &[true, false, true]));
-        assert!(!parts(off, &[1], &[false, true, false]));
-        assert!(!parts(Cut::Halves(0), &[], &[false, true, true]));
+        let off = Partition::Isolate(Target::One(1));
+        assert!(separates_running(off, &[1], &[true, true, false]));
+        assert!(!separates_running(off, &[1], &[true, false, true]));
+        assert!(!separates_running(off, &[1], &[false, true, false]));
+        assert!(!separates_running(
+            Partition::Halves(0),
+            &[],
+            &[false, true, true]
+        ));
     }
 
     #[test]
     fn in_a_ring_everybody_sees_a_majority() {
-        assert_eq!(reached(Cut::Ring(2), &[], 5), [3; 5]);
-        assert_eq!(reached(Cut::Ring(0), &[], 3), [2, 3, 2]);
+        assert_eq!(reached(Partition::Ring(2), &[], 5), [3; 5]);
+        assert_eq!(reached(Partition::Ring(0), &[], 3), [2, 3, 2]);
     }
 }

@@ -10,20 +10,20 @@ use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 
-use crate::disk::{Loss, Trouble};
+use crate::disk::{DiskFault, Loss};
 
 /// How long a fault lasts, in milliseconds.
-const LASTS_MS: std::ops::Range<u64> = 1_500..10_000;
+const DURATION_MS: std::ops::Range<u64> = 1_500..10_000;
 /// How long all is well between two, in milliseconds.
 const QUIET_MS: std::ops::Range<u64> = 3_000..8_000;
 /// How much longer a slow sync takes, in milliseconds.
 const SYNC_MS: std::ops::Range<u64> = 5..1_500;
 /// With several kinds, so often a second one joins the first.
-const JOINED: f64 = 0.4;
+const OVERLAP_PROBABILITY: f64 = 0.4;
 
 /// A kind of fault, as the command line names it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum)]
-pub(crate) enum Kind {
+pub(crate) enum FaultKind {
     /// `kill -9` of one node, the leader, a majority or all
     Kill,
     /// Processes that stand still for a while
@@ -52,7 +52,7 @@ pub(crate) enum Kind {
     Upgrade,
 }
 
-impl Kind {
+impl FaultKind {
     /// As the command line names it.
     pub(crate) fn name(self) -> String {
         let value = self.to_possible_value();
@@ -65,7 +65,7 @@ impl Kind {
 pub(crate) struct Step {
     pub(crate) from: Duration,
     pub(crate) until: Duration,
-    pub(crate) kind: Kind,
+    pub(crate) kind: FaultKind,
     pub(crate) fault: Fault,
 }
 
@@ -74,8 +74,8 @@ pub(crate) struct Step {
 pub(crate) enum Fault {
     Kill(Target),
     Pause(Target),
-    Partition(Cut),
-    Network(Weather),
+    Partition(Partition),
+    Network(PacketFaults),
     /// The disk is lost; an empty one takes its place.
     Replace(Target),
     /// The same, and somebody promotes the learner that it becomes without waiting for the mesh to do so.
@@ -111,7 +111,7 @@ pub(crate) enum Fault {
     /// Afterwards the power is lost, too: what was not written shows.
     Disk {
         target: Target,
-        trouble: Trouble,
+        trouble: DiskFault,
         loss: Loss,
     },
 }
@@ -128,27 +128,27 @@ pub(crate) enum Target {
 
 /// Which nodes do not reach which. Clients reach all of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Cut {
+pub(crate) enum Partition {
     /// It is alone.
-    Off(Target),
+    Isolate(Target),
     /// The smaller half, from this node on, and the rest.
     Halves(usize),
     /// Each reaches its neighbours only, in a row that begins with this node (closed, if there are
     /// more than three): everybody sees a majority, and no two the same.
     Ring(usize),
     /// Nobody hears it, and it hears all.
-    Mute(Target),
+    DropOutbound(Target),
     /// It hears nobody, and all hear it.
-    Deaf(Target),
+    DropInbound(Target),
 }
 
 /// What becomes of packets, on all links.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub(crate) struct Weather {
+pub(crate) struct PacketFaults {
     /// The share that is lost.
     pub(crate) loss: f64,
     /// The share that comes twice.
-    pub(crate) twice: f64,
+    pub(crate) duplication: f64,
     /// How late all of them are.
     pub(crate) delay: Duration,
     /// How much later each may be, by itself: so they overtake each other.
@@ -156,32 +156,39 @@ pub(crate) struct Weather {
 }
 
 /// The faults of a run that lasts `time`, in the order in which they begin.
-pub(crate) fn plan(seed: u64, kinds: &[Kind], nodes: usize, time: Duration) -> Vec<Step> {
+pub(crate) fn generate(seed: u64, kinds: &[FaultKind], nodes: usize, time: Duration) -> Vec<Step> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut steps = Vec::new();
     // Every kind has its turn before one comes again.
-    let mut turn: Vec<Kind> = Vec::new();
+    let mut remaining: Vec<FaultKind> = Vec::new();
     let mut from = millis(&mut rng, QUIET_MS);
     while !kinds.is_empty() {
-        let until = from + millis(&mut rng, LASTS_MS);
+        let until = from + millis(&mut rng, DURATION_MS);
         if until > time {
             break;
         }
-        if turn.is_empty() {
-            turn = kinds.to_vec();
-            turn.shuffle(&mut rng);
+        if remaining.is_empty() {
+            remaining = kinds.to_vec();
+            remaining.shuffle(&mut rng);
         }
-        let kind = turn.pop().expect("it was filled where it was empty");
-        let fault = draw(kind, nodes, &mut rng);
+        let kind = remaining.pop().expect("it was filled where it was empty");
+        let fault = random_fault(kind, nodes, &mut rng);
         steps.push(Step {
             from,
             until,
             kind,
             fault,
         });
-        let others: Vec<Kind> = kinds.iter().copied().filter(|one| *one != kind).collect();
-        if let Some(&kind) = others.choose(&mut rng).filter(|_| rng.random_bool(JOINED)) {
-            let fault = draw(kind, nodes, &mut rng);
+        let others: Vec<FaultKind> = kinds
+            .iter()
+            .copied()
+            .filter(|other| *other != kind)
+            .collect();
+        if let Some(&kind) = others
+            .choose(&mut rng)
+            .filter(|_| rng.random_bool(OVERLAP_PROBABILITY))
+        {
+            let fault = random_fault(kind, nodes, &mut rng);
             let from = from + (until - from).mul_f64(rng.random_range(0.0..0.6));
             steps.push(Step {
                 from,
@@ -199,58 +206,58 @@ fn millis(rng: &mut SmallRng, range: std::ops::Range<u64>) -> Duration {
     Duration::from_millis(rng.random_range(range))
 }
 
-fn draw(kind: Kind, nodes: usize, rng: &mut SmallRng) -> Fault {
+fn random_fault(kind: FaultKind, nodes: usize, rng: &mut SmallRng) -> Fault {
     let node = rng.random_range(0..nodes);
-    let one = if rng.random_bool(0.5) {
+    let single = if rng.random_bool(0.5) {
         Target::Leader
     } else {
         Target::One(node)
     };
-    let some = match rng.random_range(0..6) {
+    let any = match rng.random_range(0..6) {
         0 => Target::All,
         1 => Target::Majority(node),
-        _ => one,
+        _ => single,
     };
     match kind {
-        Kind::Kill => Fault::Kill(some),
-        Kind::Pause => Fault::Pause(some),
-        Kind::Partition => Fault::Partition(match rng.random_range(0..5) {
-            0 => Cut::Off(one),
-            1 => Cut::Halves(node),
-            2 => Cut::Ring(node),
-            3 => Cut::Mute(one),
-            _ => Cut::Deaf(one),
+        FaultKind::Kill => Fault::Kill(any),
+        FaultKind::Pause => Fault::Pause(any),
+        FaultKind::Partition => Fault::Partition(match rng.random_range(0..5) {
+            0 => Partition::Isolate(single),
+            1 => Partition::Halves(node),
+            2 => Partition::Ring(node),
+            3 => Partition::DropOutbound(single),
+            _ => Partition::DropInbound(single),
         }),
-        Kind::Network => Fault::Network(weather(rng)),
-        Kind::Members => match rng.random_range(0..5) {
-            0 => Fault::Replace(one),
-            1 => Fault::Remove(one),
+        FaultKind::Network => Fault::Network(random_packet_faults(rng)),
+        FaultKind::Members => match rng.random_range(0..5) {
+            0 => Fault::Replace(single),
+            1 => Fault::Remove(single),
             2 => Fault::Resize,
-            3 => Fault::Promote(one),
+            3 => Fault::Promote(single),
             _ => Fault::MoveLeader { to: node },
         },
-        Kind::Damage => Fault::Damage {
-            target: one,
+        FaultKind::Damage => Fault::Damage {
+            target: single,
             seed: rng.random(),
         },
-        Kind::Compact => Fault::Compact,
-        Kind::Comeback => Fault::Comeback,
-        Kind::Upgrade => Fault::Upgrade { first: node },
-        Kind::Clock => Fault::Clock {
-            target: some,
+        FaultKind::Compact => Fault::Compact,
+        FaultKind::Comeback => Fault::Comeback,
+        FaultKind::Upgrade => Fault::Upgrade { first: node },
+        FaultKind::Clock => Fault::Clock {
+            target: any,
             seconds: rng.random_range(-100_000..100_000),
         },
-        Kind::DiskFull => Fault::DiskFull(one),
-        Kind::Power => Fault::Power {
-            target: some,
+        FaultKind::DiskFull => Fault::DiskFull(single),
+        FaultKind::Power => Fault::Power {
+            target: any,
             loss: loss(rng),
         },
-        Kind::Fsync => Fault::Disk {
-            target: one,
+        FaultKind::Fsync => Fault::Disk {
+            target: single,
             trouble: match rng.random_range(0..4) {
-                0 => Trouble::Write(rng.random_range(0..10_u8).into()),
-                1 => Trouble::Slow(millis(rng, SYNC_MS)),
-                _ => Trouble::Sync(rng.random_range(0..10_u8).into()),
+                0 => DiskFault::Write(rng.random_range(0..10_u8).into()),
+                1 => DiskFault::Slow(millis(rng, SYNC_MS)),
+                _ => DiskFault::Sync(rng.random_range(0..10_u8).into()),
             },
             loss: loss(rng),
         },
@@ -265,17 +272,17 @@ fn loss(rng: &mut SmallRng) -> Loss {
     }
 }
 
-fn weather(rng: &mut SmallRng) -> Weather {
-    let mut some = |most: f64| match rng.random_bool(0.5) {
-        true => rng.random_range(0.0..most),
+fn random_packet_faults(rng: &mut SmallRng) -> PacketFaults {
+    let mut random_up_to = |max: f64| match rng.random_bool(0.5) {
+        true => rng.random_range(0.0..max),
         false => 0.0,
     };
-    Weather {
-        loss: some(0.3),
-        twice: some(0.3),
-        delay: Duration::from_secs_f64(some(0.1)),
+    PacketFaults {
+        loss: random_up_to(0.3),
+        duplication: random_up_to(0.3),
+        delay: Duration::from_secs_f64(random_up_to(0.1)),
         // Something always happens.
-        jitter: Duration::from_secs_f64(some(0.1) + 0.005),
+        jitter: Duration::from_secs_f64(random_up_to(0.1) + 0.005),
     }
 }
 
@@ -287,15 +294,15 @@ mod tests {
 
     #[test]
     fn the_same_seed_gives_the_same_schedule_and_another_one_another() {
-        let all = Kind::value_variants();
-        assert_eq!(plan(7, all, 3, TIME), plan(7, all, 3, TIME));
-        assert_ne!(plan(7, all, 3, TIME), plan(8, all, 3, TIME));
+        let all = FaultKind::value_variants();
+        assert_eq!(generate(7, all, 3, TIME), generate(7, all, 3, TIME));
+        assert_ne!(generate(7, all, 3, TIME), generate(8, all, 3, TIME));
     }
 
     #[test]
     fn faults_end_in_time_and_leave_quiet_between_them() {
         for seed in 0..50 {
-            let steps = plan(seed, Kind::value_variants(), 5, TIME);
+            let steps = generate(seed, FaultKind::value_variants(), 5, TIME);
             assert!(steps.len() > 30, "{}", steps.len());
             let mut quiet_from = Duration::ZERO;
             for step in steps {
@@ -309,9 +316,9 @@ mod tests {
 
     #[test]
     fn one_kind_alone_stays_alone_and_none_is_no_fault() {
-        let steps = plan(1, &[Kind::Pause], 3, TIME);
+        let steps = generate(1, &[FaultKind::Pause], 3, TIME);
         let paused = |step: &Step| matches!(step.fault, Fault::Pause(_));
         assert!(!steps.is_empty() && steps.iter().all(paused));
-        assert_eq!(plan(1, &[], 3, TIME), []);
+        assert_eq!(generate(1, &[], 3, TIME), []);
     }
 }

@@ -9,48 +9,48 @@ use store_api::etcdserverpb::DowngradeRequest;
 use store_api::etcdserverpb::downgrade_request::DowngradeAction;
 use tokio::time::{Instant, sleep};
 
-use super::Remedy;
-use crate::cluster::Mesh;
+use super::Recovery;
+use crate::cluster::Cluster;
 
 /// How long a node may take to learn that the mesh went back.
-const TOLD_WITHIN: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const DOWNGRADE_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Takes the next node there, looked for from `first` on; says what became of it.
-pub(super) async fn roll(first: usize, mesh: &mut Mesh) -> anyhow::Result<(String, Remedy)> {
+pub(super) async fn roll(first: usize, mesh: &mut Cluster) -> anyhow::Result<(String, Recovery)> {
     let count = mesh.nodes.len();
     let mut nodes = (first..first + count).map(|at| at % count);
-    let turn = nodes.find(|&at| mesh.nodes[at].is_newer != mesh.goes_forward);
-    if turn.is_none() {
-        if mesh.goes_forward {
+    let next = nodes.find(|&at| mesh.nodes[at].is_newer != mesh.is_upgrading);
+    if next.is_none() {
+        if mesh.is_upgrading {
             let enabled = enable_downgrade(mesh).await;
             // The answer may have been lost; what the mesh says counts.
-            if !may_go_back(first, mesh).await {
-                let why = enabled.err().map(|fault| format!(": {fault:#}"));
-                let what = format!("no way back yet{}", why.unwrap_or_default());
-                return Ok((what, Remedy::Missed));
+            if !can_downgrade(first, mesh).await {
+                let cause = enabled.err().map(|error| format!(": {error:#}"));
+                let what = format!("no way back yet{}", cause.unwrap_or_default());
+                return Ok((what, Recovery::Skipped));
             }
         }
-        mesh.goes_forward = !mesh.goes_forward;
+        mesh.is_upgrading = !mesh.is_upgrading;
     }
-    let at = turn.unwrap_or(first);
+    let at = next.unwrap_or(first);
     let name = mesh.nodes[at].name.clone();
-    if !mesh.goes_forward && !may_go_back(at, mesh).await {
+    if !mesh.is_upgrading && !can_downgrade(at, mesh).await {
         let what = format!("{name} stays: it does not know that the mesh went back");
-        return Ok((what, Remedy::Missed));
+        return Ok((what, Recovery::Skipped));
     }
     mesh.stop(at).await?;
-    mesh.nodes[at].is_newer = mesh.goes_forward;
+    mesh.nodes[at].is_newer = mesh.is_upgrading;
     mesh.start(at)?;
-    let way = if mesh.goes_forward {
+    let direction = if mesh.is_upgrading {
         "upgrade"
     } else {
         "downgrade"
     };
-    Ok((format!("{way} {name}"), Remedy::None))
+    Ok((format!("{direction} {name}"), Recovery::None))
 }
 
-async fn enable_downgrade(mesh: &Mesh) -> anyhow::Result<()> {
+async fn enable_downgrade(mesh: &Cluster) -> anyhow::Result<()> {
     let everybody: Vec<usize> = (0..mesh.nodes.len()).collect();
     let request = DowngradeRequest {
         action: DowngradeAction::Enable.into(),
@@ -61,17 +61,17 @@ async fn enable_downgrade(mesh: &Mesh) -> anyhow::Result<()> {
 }
 
 /// Whether a node gets to know in time that the mesh is at the older version, and is held there.
-async fn may_go_back(at: usize, mesh: &Mesh) -> bool {
+async fn can_downgrade(at: usize, mesh: &Cluster) -> bool {
     // A member of the older version holds it there, too.
     let is_held = mesh.nodes.iter().any(|node| !node.is_newer);
-    let deadline = Instant::now() + TOLD_WITHIN;
+    let deadline = Instant::now() + DOWNGRADE_TIMEOUT;
     while Instant::now() < deadline {
         let status = mesh.nodes[at].status().await.unwrap_or_default();
         let is_older = status["cluster_version"] == *mesh.builds.version;
         if is_older && (is_held || status["downgrade"] == true) {
             return true;
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     false
 }

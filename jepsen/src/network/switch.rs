@@ -18,7 +18,7 @@ const PACKET_MAX: usize = 65_536;
 /// The first byte of a destination in an IPv4 header.
 const DESTINATION: usize = 16;
 /// So many packets may be late at a time; more are lost, as in any queue.
-const LATE_MAX: usize = 100_000;
+const DELAYED_MAX: usize = 100_000;
 
 /// What happens to packets in one direction between two places.
 #[derive(Debug, Clone, Copy, Default)]
@@ -28,7 +28,7 @@ pub(crate) struct Link {
     /// The share that is lost.
     pub(crate) loss: f64,
     /// The share that comes twice.
-    pub(crate) twice: f64,
+    pub(crate) duplication: f64,
     /// How late all are.
     pub(crate) delay: Duration,
     /// How much later each may be, by itself: so they overtake each other.
@@ -41,12 +41,12 @@ pub(super) struct Switch {
     links: RwLock<Vec<Vec<Link>>>,
     /// The one-way delay between any two nodes, whatever their link adds.
     latency: Duration,
-    late: Mutex<BinaryHeap<Reverse<Late>>>,
-    more: Condvar,
+    delayed: Mutex<BinaryHeap<Reverse<DelayedPacket>>>,
+    wakeup: Condvar,
 }
 
 /// A packet that waits: until when, for which port, and its bytes.
-type Late = (Instant, usize, Vec<u8>);
+type DelayedPacket = (Instant, usize, Vec<u8>);
 
 impl Switch {
     /// Starts the threads; they end with the process. The last port is the clients', which has no latency.
@@ -60,15 +60,15 @@ impl Switch {
             ports,
             links: RwLock::new(vec![vec![Link::default(); count]; count]),
             latency: round_trip / 2,
-            late: Mutex::default(),
-            more: Condvar::new(),
+            delayed: Mutex::default(),
+            wakeup: Condvar::new(),
         });
         for from in 0..count {
             let switch = Arc::clone(&switch);
             let rng = SmallRng::seed_from_u64(seed ^ from as u64);
             std::thread::Builder::new()
                 .name(format!("port {from}"))
-                .spawn(move || switch.take(from, rng))?;
+                .spawn(move || switch.read_port(from, rng))?;
         }
         let delivering = Arc::clone(&switch);
         std::thread::Builder::new()
@@ -91,7 +91,7 @@ impl Switch {
     }
 
     /// Forwards all that comes from a port.
-    fn take(&self, from: usize, mut rng: SmallRng) {
+    fn read_port(&self, from: usize, mut rng: SmallRng) {
         let mut packet = vec![0; PACKET_MAX];
         while let Ok(length) = self.ports[from].1.recv(&mut packet) {
             let packet = &packet[..length];
@@ -115,16 +115,16 @@ impl Switch {
         }
         let between_nodes = from.max(to) + 1 < self.ports.len();
         let delay = link.delay + self.latency * u32::from(between_nodes);
-        for _ in 0..1 + usize::from(rng.random_bool(link.twice)) {
-            let late = delay + link.jitter.mul_f64(rng.random());
-            if late.is_zero() {
+        for _ in 0..1 + usize::from(rng.random_bool(link.duplication)) {
+            let total_delay = delay + link.jitter.mul_f64(rng.random());
+            if total_delay.is_zero() {
                 self.send(to, packet);
                 continue;
             }
-            let mut waiting = self.late.lock().unwrap_or_else(PoisonError::into_inner);
-            if waiting.len() < LATE_MAX {
-                waiting.push(Reverse((Instant::now() + late, to, packet.to_vec())));
-                self.more.notify_one();
+            let mut waiting = self.delayed.lock().unwrap_or_else(PoisonError::into_inner);
+            if waiting.len() < DELAYED_MAX {
+                waiting.push(Reverse((Instant::now() + total_delay, to, packet.to_vec())));
+                self.wakeup.notify_one();
             }
         }
     }
@@ -136,7 +136,7 @@ impl Switch {
 
     /// Sends late packets when their time has come.
     fn deliver(&self) {
-        let mut waiting = self.late.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.delayed.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
             let now = Instant::now();
             let next = waiting.peek().map(|Reverse((due, ..))| *due);
@@ -144,12 +144,12 @@ impl Switch {
                 if let Some(Reverse((_, to, packet))) = waiting.pop() {
                     drop(waiting);
                     self.send(to, &packet);
-                    waiting = self.late.lock().unwrap_or_else(PoisonError::into_inner);
+                    waiting = self.delayed.lock().unwrap_or_else(PoisonError::into_inner);
                 }
                 continue;
             }
             let pause = next.map_or(Duration::from_secs(1), |due| due - now);
-            let woken = self.more.wait_timeout(waiting, pause);
+            let woken = self.wakeup.wait_timeout(waiting, pause);
             waiting = woken.unwrap_or_else(PoisonError::into_inner).0;
         }
     }

@@ -15,23 +15,23 @@ use rand::rngs::SmallRng;
 use rand::seq::index;
 use rand::{RngExt, SeedableRng};
 
-use crate::Sweep;
+use crate::SweepOptions;
 use crate::disk::{Disk, Event, Loss};
-use crate::report::{say, say_progress};
-use record::Recorded;
+use crate::report::{print_line, print_progress};
+use record::Recording;
 
 /// So many of the points are tried with a process, too, which takes a second each.
 const PROCESSES: usize = 5;
 /// So many syncs are left out to see whether that shows.
 const UNSYNCED: usize = 20;
 /// Faults that are told.
-const TOLD: usize = 20;
+const REPORTED_MAX: usize = 20;
 
 /// What can be chosen.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
-    pub(crate) sweep: Sweep,
+    pub(crate) sweep: SweepOptions,
 
     /// How many writes are recorded
     #[arg(long, default_value_t = 2_000, value_name = "N")]
@@ -39,15 +39,15 @@ pub(crate) struct Options {
 }
 
 /// Tries them; whether all promises were kept.
-pub(crate) async fn run(options: &Options, folder: &Path) -> anyhow::Result<bool> {
+pub(crate) async fn run(options: &Options, dir: &Path) -> anyhow::Result<bool> {
     let recording = record::record(
         &options.sweep.program,
         options.sweep.seed,
         options.writes,
-        folder,
+        dir,
     );
     let (mut mesh, recorded) = recording.await?;
-    let Recorded { events, .. } = &recorded;
+    let Recording { events, .. } = &recorded;
     let mut rng = SmallRng::seed_from_u64(options.sweep.seed);
     let count = options
         .sweep
@@ -56,16 +56,16 @@ pub(crate) async fn run(options: &Options, folder: &Path) -> anyhow::Result<bool
         .min(events.len());
     let mut points = index::sample(&mut rng, events.len(), count).into_vec();
     points.sort_unstable();
-    say(&format!(
+    print_line(&format!(
         "{} writes were acknowledged; {count} of {} points are tried",
         recorded.changes.len(),
         events.len()
     ));
 
-    would_see(&recorded, folder).await?;
+    check_sensitivity(&recorded, dir).await?;
 
     let begun = Instant::now();
-    let (mut tried, mut opened, mut faults) = (0, 0, Vec::new());
+    let (mut tried, mut opened, mut errors) = (0, 0, Vec::new());
     let mut disk = Disk::default();
     let mut next = points.iter().peekable();
     for (point, event) in events.iter().enumerate() {
@@ -74,42 +74,42 @@ pub(crate) async fn run(options: &Options, folder: &Path) -> anyhow::Result<bool
             continue;
         }
         for loss in losses(event, rng.random()) {
-            let place = folder.join(format!("point-{point}-{loss:?}"));
+            let path = dir.join(format!("point-{point}-{loss:?}"));
             opened += 1;
-            if let Err(fault) = recover::open(&place, &disk, loss, &recorded).await {
-                faults.push(format!("{}: {fault:#}", place.display()));
+            if let Err(error) = recover::open(&path, &disk, loss, &recorded).await {
+                errors.push(format!("{}: {error:#}", path.display()));
             }
         }
         if tried % count.div_ceil(PROCESSES) == 0 {
             let mut left = disk.clone();
             left.lose_power(Loss::Some(rng.random()));
             let started = recover::start(&mut mesh, left, &recorded, disk.seen).await;
-            if let Err(fault) = started {
-                faults.push(format!("a node started at point {point}: {fault:#}"));
+            if let Err(error) = started {
+                errors.push(format!("a node started at point {point}: {error:#}"));
             }
         }
         tried += 1;
-        say_progress(tried, count, faults.len());
+        print_progress(tried, count, errors.len());
     }
-    for fault in faults.iter().take(TOLD) {
-        say(fault);
+    for error in errors.iter().take(REPORTED_MAX) {
+        print_line(error);
     }
-    say(&format!("tested: {}", mesh.builds));
-    let verdict = if faults.is_empty() { "kept" } else { "BROKEN" };
-    say(&format!(
+    print_line(&format!("tested: {}", mesh.builds));
+    let verdict = if errors.is_empty() { "kept" } else { "BROKEN" };
+    print_line(&format!(
         "{opened} power losses in {:?}, {} broke a promise: {verdict}",
         begun.elapsed(),
-        faults.len()
+        errors.len()
     ));
-    Ok(faults.is_empty())
+    Ok(errors.is_empty())
 }
 
 /// Nothing that follows would prove anything if a store were not found out whose last syncs did nothing.
-async fn would_see(recorded: &Recorded, folder: &Path) -> anyhow::Result<()> {
+async fn check_sensitivity(recording: &Recording, dir: &Path) -> anyhow::Result<()> {
     let is_sync = |event: &&Event| matches!(event, Event::Synced { .. });
-    let syncs = recorded.events.iter().filter(is_sync).count();
+    let syncs = recording.events.iter().filter(is_sync).count();
     let (mut disk, mut synced) = (Disk::default(), 0);
-    for event in &recorded.events {
+    for event in &recording.events {
         synced += usize::from(is_sync(&event));
         if !is_sync(&event) || synced + UNSYNCED < syncs {
             disk.apply(event.clone());
@@ -117,19 +117,19 @@ async fn would_see(recorded: &Recorded, folder: &Path) -> anyhow::Result<()> {
             disk.seen += 1;
         }
     }
-    let place = folder.join("without-syncs");
-    match recover::open(&place, &disk, Loss::All, recorded).await {
+    let path = dir.join("without-syncs");
+    match recover::open(&path, &disk, Loss::All, recording).await {
         Ok(()) => anyhow::bail!("a store that does not sync would not be found out"),
-        Err(fault) => say(&format!("Without the last {UNSYNCED} syncs: {fault:#}")),
+        Err(error) => print_line(&format!("Without the last {UNSYNCED} syncs: {error:#}")),
     }
-    Ok(std::fs::remove_dir_all(place)?)
+    Ok(std::fs::remove_dir_all(path)?)
 }
 
 /// What may have become of this event.
 fn losses(event: &Event, seed: u64) -> Vec<Loss> {
     match event {
         // Only a sync changes what is there for sure.
-        Event::Synced { .. } | Event::SyncedFolder { .. } => vec![Loss::All, Loss::Some(seed)],
+        Event::Synced { .. } | Event::SyncedDir { .. } => vec![Loss::All, Loss::Some(seed)],
         _ => vec![Loss::Some(seed), Loss::None],
     }
 }

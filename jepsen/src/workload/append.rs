@@ -13,44 +13,54 @@ use store_api::etcdserverpb::{
 };
 use store_api::mvccpb::KeyValue;
 
-use super::{Process, Workload, World, together};
-use crate::checker::append::{self, Micro};
-use crate::checker::seen_at_last;
-use crate::client::{ROOT, Store};
-use crate::history::{Call, End};
-use crate::verdict::Finished;
+use super::{Process, TestContext, Workload, join_all};
+use crate::checker::append::{self, MicroOp};
+use crate::checker::check_final_reads;
+use crate::client::{ROOT, RecordingClient};
+use crate::history::{Call, Completion};
+use crate::verdict::WorkloadResult;
 
 /// So many lists are in use at a time, and others from then on.
 const LISTS: u32 = 5;
-const FRESH_EVERY: Duration = Duration::from_secs(10);
+const ROTATION_INTERVAL: Duration = Duration::from_secs(10);
 const PAUSE_MS: u64 = 60;
 
-type Transaction = Call<Vec<Micro>, Vec<Micro>>;
+type Transaction = Call<Vec<MicroOp>, Vec<MicroOp>>;
 
-pub(super) async fn run(world: World) -> anyhow::Result<Finished> {
+pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
     let processes = world.processes(Workload::Append, world.nodes.len() + 2)?;
-    let tasks = processes.into_iter().map(|one| play(one, world.clone()));
-    let calls = together(tasks).await?.concat();
-    Ok(Finished::new("append", calls, (), move |calls, (), _| {
-        append::check(calls)?;
-        let last = calls.iter().filter(|it| it.is_answer_after(world.until));
-        seen_at_last(keys(calls), keys(last))
-    }))
+    let tasks = processes
+        .into_iter()
+        .map(|item| run_client(item, world.clone()));
+    let calls = join_all(tasks).await?.concat();
+    Ok(WorkloadResult::new(
+        "append",
+        calls,
+        (),
+        move |calls, (), _| {
+            append::check(calls)?;
+            let last = calls.iter().filter(|it| it.is_ok_after(world.until));
+            check_final_reads(keys(calls), keys(last))
+        },
+    ))
 }
 
 fn keys<'a>(calls: impl IntoIterator<Item = &'a Transaction>) -> impl Iterator<Item = u32> {
     let all = calls.into_iter().flat_map(|call| &call.input);
-    all.map(|micro| match micro {
-        Micro::Append { key, .. } | Micro::Read { key, .. } => *key,
+    all.map(|op| match op {
+        MicroOp::Append { key, .. } | MicroOp::Read { key, .. } => *key,
     })
 }
 
-async fn play(mut process: Process<Vec<Micro>, Vec<Micro>>, world: World) -> Vec<Transaction> {
-    let age = |at: Duration| (at.as_secs() / FRESH_EVERY.as_secs()) as u32;
-    while world.is_open() {
+async fn run_client(
+    mut process: Process<Vec<MicroOp>, Vec<MicroOp>>,
+    world: TestContext,
+) -> Vec<Transaction> {
+    let age = |at: Duration| (at.as_secs() / ROTATION_INTERVAL.as_secs()) as u32;
+    while world.is_running() {
         let first = age(world.clock.now()) * LISTS;
-        let wish = draw(&mut process, first);
-        call(&mut process, &world, wish).await;
+        let ops = random_transaction(&mut process, first);
+        call(&mut process, &world, ops).await;
         process.pause(PAUSE_MS).await;
     }
     let until = world.healed().await;
@@ -58,41 +68,44 @@ async fn play(mut process: Process<Vec<Micro>, Vec<Micro>>, world: World) -> Vec
     let all = (age(world.until) + 1) * LISTS;
     let own = (process.client..all).step_by(process.count as usize);
     for key in own.take_while(|_| world.clock.now() < until) {
-        let wish = vec![Micro::Read { key, values: None }];
-        while !call(&mut process, &world, wish.clone()).await && process.again(&world, until).await
-        {
-        }
+        let ops = vec![MicroOp::Read { key, values: None }];
+        while !call(&mut process, &world, ops.clone()).await
+            && process.should_retry(&world, until).await
+        {}
     }
     process.into_calls()
 }
 
 /// One to four operations; at most one append to each list, as a store takes one put to each key.
-fn draw(process: &mut Process<Vec<Micro>, Vec<Micro>>, first: u32) -> Vec<Micro> {
+fn random_transaction(
+    process: &mut Process<Vec<MicroOp>, Vec<MicroOp>>,
+    first: u32,
+) -> Vec<MicroOp> {
     let mut appended = Vec::new();
     let count = process.rng.random_range(1..=4);
     let keys: Vec<u32> = (first..first + LISTS).collect();
-    let micro = |_| {
+    let op = |_| {
         let key = *keys.choose(&mut process.rng).expect("there are lists");
         if process.rng.random_bool(0.5) && !appended.contains(&key) {
             appended.push(key);
-            let value = process.fresh();
-            return Micro::Append { key, value };
+            let value = process.unique_value();
+            return MicroOp::Append { key, value };
         }
-        Micro::Read { key, values: None }
+        MicroOp::Read { key, values: None }
     };
-    (0..count).map(micro).collect()
+    (0..count).map(op).collect()
 }
 
 /// Whether it succeeded.
 async fn call(
-    process: &mut Process<Vec<Micro>, Vec<Micro>>,
-    world: &World,
-    wish: Vec<Micro>,
+    process: &mut Process<Vec<MicroOp>, Vec<MicroOp>>,
+    world: &TestContext,
+    ops: Vec<MicroOp>,
 ) -> bool {
     let invoked = world.clock.now();
-    let end = transact(&process.store, &wish).await;
-    let done = matches!(end, End::Done { .. });
-    process.note(invoked, wish, end);
+    let end = transact(&process.store, &ops).await;
+    let done = matches!(end, Completion::Ok { .. });
+    process.record(invoked, ops, end);
     done
 }
 
@@ -107,21 +120,23 @@ fn range(key: u32) -> RangeRequest {
     }
 }
 
-async fn transact(store: &Store, wish: &[Micro]) -> End<Vec<Micro>> {
+async fn transact(store: &RecordingClient, ops: &[MicroOp]) -> Completion<Vec<MicroOp>> {
     let mut guards = Vec::new();
     let mut operations = Vec::new();
-    for micro in wish {
-        let request = match *micro {
-            Micro::Read { key, .. } => request_op::Request::RequestRange(range(key)),
-            Micro::Append { key, value } => {
+    for op in ops {
+        let request = match *op {
+            MicroOp::Read { key, .. } => request_op::Request::RequestRange(range(key)),
+            MicroOp::Append { key, value } => {
                 let row = match store.range(range(key)).await {
-                    End::Done { output, .. } => output.kvs.into_iter().next().unwrap_or_default(),
+                    Completion::Ok { output, .. } => {
+                        output.kvs.into_iter().next().unwrap_or_default()
+                    }
                     // Only reads so far.
-                    End::Refused { at } => return End::Refused { at },
-                    End::Unknown => return End::Unknown,
+                    Completion::Fail { at } => return Completion::Fail { at },
+                    Completion::Unknown => return Completion::Unknown,
                 };
                 guards.push(unchanged(key, &row));
-                request_op::Request::RequestPut(longer(key, &row, value))
+                request_op::Request::RequestPut(append_request(key, &row, value))
             }
         };
         operations.push(RequestOp {
@@ -134,12 +149,12 @@ async fn transact(store: &Store, wish: &[Micro]) -> End<Vec<Micro>> {
         failure: Vec::new(),
     };
     match store.txn(request).await {
-        End::Done { at, output } if output.succeeded => End::Done {
+        Completion::Ok { at, output } if output.succeeded => Completion::Ok {
             at,
-            output: filled(wish, &output),
+            output: with_results(ops, &output),
         },
-        End::Done { at, .. } | End::Refused { at } => End::Refused { at },
-        End::Unknown => End::Unknown,
+        Completion::Ok { at, .. } | Completion::Fail { at } => Completion::Fail { at },
+        Completion::Unknown => Completion::Unknown,
     }
 }
 
@@ -154,7 +169,7 @@ fn unchanged(key: u32, row: &KeyValue) -> Compare {
     }
 }
 
-fn longer(key: u32, row: &KeyValue, value: u64) -> PutRequest {
+fn append_request(key: u32, row: &KeyValue, value: u64) -> PutRequest {
     let value = match row.value.is_empty() {
         true => value.to_string().into_bytes(),
         false => [&row.value[..], b",", value.to_string().as_bytes()].concat(),
@@ -167,19 +182,19 @@ fn longer(key: u32, row: &KeyValue, value: u64) -> PutRequest {
 }
 
 /// The same operations, with what was read.
-fn filled(wish: &[Micro], answer: &TxnResponse) -> Vec<Micro> {
-    let told = answer.responses.iter().map(|one| &one.response);
-    let filled = wish
+fn with_results(ops: &[MicroOp], response: &TxnResponse) -> Vec<MicroOp> {
+    let results = response.responses.iter().map(|item| &item.response);
+    let filled = ops
         .iter()
-        .zip(told)
-        .map(|(micro, told)| match (micro, told) {
-            (Micro::Read { key, .. }, Some(response_op::Response::ResponseRange(range))) => {
-                Micro::Read {
+        .zip(results)
+        .map(|(op, result)| match (op, result) {
+            (MicroOp::Read { key, .. }, Some(response_op::Response::ResponseRange(range))) => {
+                MicroOp::Read {
                     key: *key,
                     values: Some(range.kvs.first().map(list).unwrap_or_default()),
                 }
             }
-            _ => micro.clone(),
+            _ => op.clone(),
         });
     filled.collect()
 }

@@ -16,24 +16,24 @@ use store_api::etcdserverpb::{
 use tokio::sync::watch as told;
 use tokio::time::sleep;
 
-use super::{Place, Process, Workload, World, pause, together};
-use crate::checker::config::{self, InForce, Seen};
-use crate::client::Store;
+use super::{NodeInfo, Process, TestContext, Workload, join_all, pause};
+use crate::checker::config::{self, ActiveConfig, ProxyResponse};
+use crate::client::RecordingClient;
 use crate::edn::Edn;
-use crate::history::End;
+use crate::history::Completion;
 use crate::http;
-use crate::verdict::Finished;
+use crate::verdict::WorkloadResult;
 
 const PORT: u16 = 8080;
 const ADMIN_PORT: u16 = 9901;
 /// After so many answers a node is also asked what it has in force, on average.
-const ANSWERS: u32 = 10;
+const CONFIG_DUMP_RATIO: u32 = 10;
 /// Between two changes, on average.
 const CHANGE_MS: u64 = 150;
 /// Between two requests to each node's proxy, on average.
-const ASK_MS: u64 = 40;
+const REQUEST_MS: u64 = 40;
 /// How long nodes may take to have the last config in force once all is well.
-const FOLLOW_WITHIN: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 30 });
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 30 });
 /// The headers that tell the generation of each resource.
 const LISTENER: &str = "x-listener";
 const HOST: &str = "x-host";
@@ -52,37 +52,37 @@ impl Edn<()> for Generation {
     }
 }
 
-pub(super) async fn run(world: World) -> anyhow::Result<Finished> {
+pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
     // Asked at once, the writer knows all nodes, as `skein apply` does.
     let mut writers = world.processes(Workload::Config, 1)?;
     let writer = writers.pop().expect("one was asked for");
-    let (tell, last) = told::channel(None);
-    let asking = world.nodes.iter().enumerate();
-    let asking: Vec<_> = asking
-        .map(|(at, node)| tokio::spawn(ask(at, node.clone(), world.clone(), last.clone())))
+    let (sender, last) = told::channel(None);
+    let pollers = world.nodes.iter().enumerate();
+    let pollers: Vec<_> = pollers
+        .map(|(at, node)| tokio::spawn(poll_proxy(at, node.clone(), world.clone(), last.clone())))
         .collect();
     let (process, generation) = write(writer, &world).await;
-    tell.send_replace(Some(generation));
-    let asking = asking
+    sender.send_replace(Some(generation));
+    let pollers = pollers
         .into_iter()
         .map(|task| async { task.await.unwrap_or_default() });
-    let told = together(asking).await?;
-    let seen = told
+    let observations = join_all(pollers).await?;
+    let seen = observations
         .iter()
-        .flat_map(|one| one.seen.clone())
+        .flat_map(|item| item.seen.clone())
         .collect::<Vec<_>>();
-    let in_force = told
+    let active = observations
         .into_iter()
-        .flat_map(|one| one.in_force)
+        .flat_map(|item| item.active)
         .collect::<Vec<_>>();
     let nodes = world.nodes.len();
-    let told = (seen, in_force);
-    Ok(Finished::new(
+    let evidence = (seen, active);
+    Ok(WorkloadResult::new(
         "config",
         process.into_calls(),
-        told,
-        move |_, (seen, in_force), _| {
-            config::check_alike(in_force, nodes)?;
+        evidence,
+        move |_, (seen, active), _| {
+            config::check_consistent(active, nodes)?;
             config::check(seen, nodes, generation)
         },
     ))
@@ -91,14 +91,14 @@ pub(super) async fn run(world: World) -> anyhow::Result<Finished> {
 /// Writes generation after generation; returns the last one, which is in the store if that took any in the end.
 async fn write(
     mut process: Process<Generation, ()>,
-    world: &World,
+    world: &TestContext,
 ) -> (Process<Generation, ()>, u64) {
     let mut generation = 0;
     // The revision of the listener, where it is known.
     let mut known = Some(0);
     let mut until = None;
     loop {
-        let last = !world.is_open();
+        let last = !world.is_running();
         if last && until.is_none() {
             until = Some(world.healed().await);
         }
@@ -119,22 +119,22 @@ async fn write(
         let invoked = world.clock.now();
         let request = change(generation, revision);
         let end = match process.store.txn(request).await {
-            End::Done { at, output } if output.succeeded => {
+            Completion::Ok { at, output } if output.succeeded => {
                 known = output.header.map(|header| header.revision);
-                End::Done { at, output: () }
+                Completion::Ok { at, output: () }
             }
             // A change whose fate was unknown came first.
-            End::Done { at, .. } | End::Refused { at } => {
+            Completion::Ok { at, .. } | Completion::Fail { at } => {
                 known = None;
-                End::Refused { at }
+                Completion::Fail { at }
             }
-            End::Unknown => {
+            Completion::Unknown => {
                 known = None;
-                End::Unknown
+                Completion::Unknown
             }
         };
-        let done = matches!(end, End::Done { .. });
-        process.note(invoked, Generation(generation), end);
+        let done = matches!(end, Completion::Ok { .. });
+        process.record(invoked, Generation(generation), end);
         if last && done {
             return (process, generation);
         }
@@ -147,13 +147,13 @@ fn key(kind: &str) -> String {
 }
 
 /// The revision at which the listener was written last; 0 if it never was.
-async fn revision(store: &Store) -> Option<i64> {
+async fn revision(store: &RecordingClient) -> Option<i64> {
     let request = RangeRequest {
         key: key("Listener").into(),
         ..RangeRequest::default()
     };
     match store.range(request).await {
-        End::Done { output, .. } => Some(output.kvs.first().map_or(0, |row| row.mod_revision)),
+        Completion::Ok { output, .. } => Some(output.kvs.first().map_or(0, |row| row.mod_revision)),
         _ => None,
     }
 }
@@ -205,21 +205,21 @@ fn put(mut resource: Value) -> RequestOp {
 
 /// What one node told.
 #[derive(Debug, Default)]
-struct Told {
-    seen: Vec<Seen>,
-    in_force: Vec<InForce>,
+struct Observations {
+    seen: Vec<ProxyResponse>,
+    active: Vec<ActiveConfig>,
 }
 
 /// What it has in force, if it says so.
-async fn in_force(at: usize, node: &Place) -> Option<InForce> {
+async fn active_config(at: usize, node: &NodeInfo) -> Option<ActiveConfig> {
     let address = SocketAddr::from((node.ip, ADMIN_PORT));
-    let answer = http::get(address, "/config_dump").await.ok()?;
-    let dump: Value = serde_json::from_slice(&answer.body).ok()?;
+    let response = http::get(address, "/config_dump").await.ok()?;
+    let dump: Value = serde_json::from_slice(&response.body).ok()?;
     let mut content = DefaultHasher::new();
     for part in ["resources", "refused"] {
         dump.get(part)?.to_string().hash(&mut content);
     }
-    Some(InForce {
+    Some(ActiveConfig {
         node: at,
         revision: dump["config_revision"].as_u64()?,
         content: content.finish(),
@@ -227,24 +227,29 @@ async fn in_force(at: usize, node: &Place) -> Option<InForce> {
 }
 
 /// Asks one node's proxy over and over, until it answers by the last generation and the node says what it has in force.
-async fn ask(at: usize, node: Place, world: World, last: told::Receiver<Option<u64>>) -> Told {
-    let mut rng = world.dice(Workload::Config, 1 + at);
+async fn poll_proxy(
+    at: usize,
+    node: NodeInfo,
+    world: TestContext,
+    last: told::Receiver<Option<u64>>,
+) -> Observations {
+    let mut rng = world.rng(Workload::Config, 1 + at);
     let address = SocketAddr::from((node.ip, PORT));
-    let Told {
+    let Observations {
         mut seen,
-        in_force: mut told,
-    } = Told::default();
+        active: mut configs,
+    } = Observations::default();
     let mut deadline = None;
     loop {
         let start = node.starts.load(Ordering::Relaxed);
-        let answer = http::get(address, "/").await;
+        let response = http::get(address, "/").await;
         // An answer around a restart belongs to neither.
         let same = node.starts.load(Ordering::Relaxed) == start;
-        if let Some(answer) = answer.ok().filter(|_| same) {
-            let told = |name| answer.header(name).and_then(|value| value.parse().ok());
-            let (listener, host) = (told(LISTENER), told(HOST));
+        if let Some(response) = response.ok().filter(|_| same) {
+            let generation = |name| response.header(name).and_then(|value| value.parse().ok());
+            let (listener, host) = (generation(LISTENER), generation(HOST));
             if listener.is_some() || host.is_some() {
-                seen.push(Seen {
+                seen.push(ProxyResponse {
                     node: at,
                     start,
                     at: world.clock.now(),
@@ -257,26 +262,26 @@ async fn ask(at: usize, node: Place, world: World, last: told::Receiver<Option<u
         let known = *last.borrow();
         if let Some(last) = known {
             let now = world.clock.now();
-            let deadline = *deadline.get_or_insert(now + FOLLOW_WITHIN);
-            let there = seen.last().is_some_and(|seen| seen.listener == last);
-            let end = if there {
-                in_force(at, &node).await
+            let deadline = *deadline.get_or_insert(now + PROPAGATION_TIMEOUT);
+            let is_current = seen.last().is_some_and(|seen| seen.listener == last);
+            let end = if is_current {
+                active_config(at, &node).await
             } else {
                 None
             };
-            told.extend(end);
+            configs.extend(end);
             if end.is_some() || now > deadline {
-                return Told {
+                return Observations {
                     seen,
-                    in_force: told,
+                    active: configs,
                 };
             }
-            sleep(Duration::from_millis(ASK_MS)).await;
+            sleep(Duration::from_millis(REQUEST_MS)).await;
         }
-        if rng.random_ratio(1, ANSWERS) {
-            told.extend(in_force(at, &node).await);
+        if rng.random_ratio(1, CONFIG_DUMP_RATIO) {
+            configs.extend(active_config(at, &node).await);
         }
-        pause(&mut rng, ASK_MS).await;
+        pause(&mut rng, REQUEST_MS).await;
     }
 }
 
@@ -287,8 +292,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_mesh_without_a_quorum_at_the_end_is_given_up_and_judged() {
-        let ended = run(World::of_nobody()).await.expect("a history");
-        let verdict = ended.judge(&Ledger::default());
-        assert!(verdict.violation.is_some());
+        let ended = run(TestContext::unreachable()).await.expect("a history");
+        let verdict = ended.check(&Ledger::default());
+        assert!(verdict.anomaly.is_some());
     }
 }

@@ -12,29 +12,29 @@ use store_api::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest};
 use store_client::{Client, ClientError, prefix_end};
 use tokio::time::sleep;
 
-use super::{Process, Workload, World, together};
-use crate::checker::Violation;
-use crate::checker::lease::{self, Leased};
-use crate::client::{ROOT, Store};
+use super::{Process, TestContext, Workload, join_all};
+use crate::checker::Anomaly;
+use crate::checker::lease::{self, LeaseRecord};
+use crate::client::{ROOT, RecordingClient};
 use crate::edn::Edn;
-use crate::history::End;
-use crate::verdict::Finished;
+use crate::history::Completion;
+use crate::verdict::WorkloadResult;
 
 /// Between two looks at a key.
-const LOOK_EVERY_MS: u64 = 150;
+const POLL_INTERVAL_MS: u64 = 150;
 /// How long leases that nobody keeps may stay once all is well: the longest time to live, the time
 /// that passes while a leader is found, and some patience.
-const GONE_WITHIN: Duration = Duration::from_secs(20);
+const EXPIRY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What is asked of the store; it answers with the lease.
 #[derive(Debug, Clone, Copy)]
-enum Asked {
+enum LeaseOp {
     Grant,
     Renew,
     Revoke,
 }
 
-impl Edn<i64> for Asked {
+impl Edn<i64> for LeaseOp {
     fn name(&self) -> &'static str {
         match self {
             Self::Grant => "grant",
@@ -49,40 +49,42 @@ impl Edn<i64> for Asked {
 }
 
 /// What one keeper leaves.
-struct Kept {
-    process: Process<Asked, i64>,
-    leases: Vec<Leased>,
+struct ClientResult {
+    process: Process<LeaseOp, i64>,
+    leases: Vec<LeaseRecord>,
 }
 
-pub(super) async fn run(world: World) -> anyhow::Result<Finished> {
+pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
     let processes = world.processes(Workload::Lease, 2 * world.nodes.len())?;
-    let tasks = processes.into_iter().map(|one| keep(one, world.clone()));
-    let kept = together(tasks).await?;
+    let tasks = processes
+        .into_iter()
+        .map(|item| run_client(item, world.clone()));
+    let results = join_all(tasks).await?;
     world.healed().await;
     let (mut calls, mut leases) = (Vec::new(), Vec::new());
-    for one in kept {
-        leases.extend(one.leases);
-        calls.extend(one.process.into_calls());
+    for item in results {
+        leases.extend(item.leases);
+        calls.extend(item.process.into_calls());
     }
-    let ours = calls.iter().filter_map(|call| match call.end {
-        End::Done { output, .. } => Some(output),
+    let ours = calls.iter().filter_map(|call| match call.completion {
+        Completion::Ok { output, .. } => Some(output),
         _ => None,
     });
-    let left = left(&world, &ours.collect()).await;
-    Ok(Finished::new(
+    let left = wait_for_expiry(&world, &ours.collect()).await;
+    Ok(WorkloadResult::new(
         "lease",
         calls,
         leases,
         move |_, leases, _| {
             lease::check_leases(leases)?;
             match left {
-                Err(fault) => Err(Violation::undecided(&format!(
-                    "nobody could tell which leases are left: {fault:#}"
+                Err(error) => Err(Anomaly::undecided(&format!(
+                    "nobody could tell which leases are left: {error:#}"
                 ))),
                 Ok(left) if left.is_empty() => Ok(()),
-                Ok(left) => Err(Violation {
-                    what: format!(
-                        "leases or their keys are there {GONE_WITHIN:?} after all was well"
+                Ok(left) => Err(Anomaly {
+                    summary: format!(
+                        "leases or their keys are there {EXPIRY_TIMEOUT:?} after all was well"
                     ),
                     evidence: left,
                 }),
@@ -92,22 +94,22 @@ pub(super) async fn run(world: World) -> anyhow::Result<Finished> {
 }
 
 /// What does not go, of our leases and of the keys that were bound to any.
-async fn left(world: &World, ours: &HashSet<i64>) -> anyhow::Result<Vec<String>> {
+async fn wait_for_expiry(world: &TestContext, ours: &HashSet<i64>) -> anyhow::Result<Vec<String>> {
     let store = world.store(&world.nodes)?;
-    let deadline = world.clock.now() + GONE_WITHIN;
+    let deadline = world.clock.now() + EXPIRY_TIMEOUT;
     loop {
-        match there(store.client(), ours).await {
+        match remaining(store.client(), ours).await {
             Ok(left) if left.is_empty() || world.clock.now() > deadline => return Ok(left),
-            Err(fault) if world.clock.now() > deadline => return Err(fault.into()),
-            _ => sleep(Duration::from_millis(LOOK_EVERY_MS)).await,
+            Err(error) if world.clock.now() > deadline => return Err(error.into()),
+            _ => sleep(Duration::from_millis(POLL_INTERVAL_MS)).await,
         }
     }
 }
 
-async fn there(client: &Client, ours: &HashSet<i64>) -> Result<Vec<String>, ClientError> {
+async fn remaining(client: &Client, ours: &HashSet<i64>) -> Result<Vec<String>, ClientError> {
     let leases = client.lease_leases().await?.leases.into_iter();
-    let leases = leases.filter(|one| ours.contains(&one.id));
-    let leases = leases.map(|one| format!("lease {}", one.id));
+    let leases = leases.filter(|item| ours.contains(&item.id));
+    let leases = leases.map(|item| format!("lease {}", item.id));
     let prefix = format!("{ROOT}lease/");
     let request = RangeRequest {
         range_end: prefix_end(prefix.as_bytes()),
@@ -120,41 +122,49 @@ async fn there(client: &Client, ours: &HashSet<i64>) -> Result<Vec<String>, Clie
     Ok(leases.chain(keys).collect())
 }
 
-async fn keep(mut process: Process<Asked, i64>, world: World) -> Kept {
+async fn run_client(mut process: Process<LeaseOp, i64>, world: TestContext) -> ClientResult {
     let mut leases = Vec::new();
     // Who looks asks another node than who keeps.
     let other = (process.client as usize + 1) % world.nodes.len();
-    let looking = world.store(&world.nodes[other..=other]);
-    let looking = looking.unwrap_or_else(|_| process.store.clone());
-    while world.is_open() {
-        if let Some(lease) = one(&mut process, &world, &looking).await {
+    let reader = world.store(&world.nodes[other..=other]);
+    let reader = reader.unwrap_or_else(|_| process.store.clone());
+    while world.is_running() {
+        if let Some(lease) = run_lease(&mut process, &world, &reader).await {
             leases.push(lease);
         }
-        process.pause(LOOK_EVERY_MS).await;
+        process.pause(POLL_INTERVAL_MS).await;
     }
-    Kept { process, leases }
+    ClientResult { process, leases }
 }
 
 /// How long a lease lives without its keeper, how often that renews it, and whether it is revoked then. All
 /// dice at once: what becomes of a call must not change what is asked after it.
-fn draw(rng: &mut SmallRng) -> (i64, u32, bool) {
+fn random_plan(rng: &mut SmallRng) -> (i64, u32, bool) {
     let (ttl, renewals) = (rng.random_range(2..6), rng.random_range(0..6));
     (ttl, renewals, rng.random_bool(0.2))
 }
 
 /// The life of one lease; nothing if it never had a key.
-async fn one(process: &mut Process<Asked, i64>, world: &World, looking: &Store) -> Option<Leased> {
-    let key = format!("{ROOT}lease/{}", process.fresh());
-    let (ttl, mut renewals, revokes) = draw(&mut process.rng);
+async fn run_lease(
+    process: &mut Process<LeaseOp, i64>,
+    world: &TestContext,
+    reader: &RecordingClient,
+) -> Option<LeaseRecord> {
+    let key = format!("{ROOT}lease/{}", process.unique_value());
+    let (ttl, mut renewals, revokes) = random_plan(&mut process.rng);
     let invoked = world.clock.now();
     let request = LeaseGrantRequest { ttl, id: 0 };
     let granted = process.store.client().lease_grant(request).await;
-    let granted = process.store.end(granted);
-    process.note(invoked, Asked::Grant, granted.clone().map(|lease| lease.id));
-    let End::Done { output, .. } = granted else {
+    let granted = process.store.completion(granted);
+    process.record(
+        invoked,
+        LeaseOp::Grant,
+        granted.clone().map(|lease| lease.id),
+    );
+    let Completion::Ok { output, .. } = granted else {
         return None;
     };
-    let mut lease = Leased {
+    let mut lease = LeaseRecord {
         id: output.id,
         renewed: vec![invoked],
         ttl: Duration::from_secs(output.ttl.try_into().ok()?),
@@ -166,39 +176,39 @@ async fn one(process: &mut Process<Asked, i64>, world: &World, looking: &Store) 
         lease: output.id,
         ..PutRequest::default()
     };
-    let End::Done { .. } = process.store.put(request).await else {
+    let Completion::Ok { .. } = process.store.put(request).await else {
         return None;
     };
     let mut next = world.clock.now() + lease.ttl / 3;
     // Once nobody keeps it, it is looked at until it is gone.
-    while lease.seen_missing.is_none() && (world.is_open() || renewals > 0) {
+    while lease.seen_missing.is_none() && (world.is_running() || renewals > 0) {
         if renewals > 0 && world.clock.now() >= next {
             renewals -= 1;
             let invoked = world.clock.now();
             let renewed = process.store.client().lease_keep_alive(output.id).await;
-            let renewed = process.store.end(renewed);
+            let renewed = process.store.completion(renewed);
             next = world.clock.now() + lease.ttl / 3;
-            if matches!(renewed, End::Done { .. }) {
+            if matches!(renewed, Completion::Ok { .. }) {
                 lease.renewed.push(invoked);
             }
-            process.note(invoked, Asked::Renew, renewed.map(|_| output.id));
+            process.record(invoked, LeaseOp::Renew, renewed.map(|_| output.id));
         } else if renewals == 0 && revokes && lease.revoked.is_none() {
             let invoked = world.clock.now();
             lease.revoked = Some(invoked);
             let revoked = process.store.client().lease_revoke(output.id).await;
-            let revoked = process.store.end(revoked);
-            process.note(invoked, Asked::Revoke, revoked.map(|_| output.id));
+            let revoked = process.store.completion(revoked);
+            process.record(invoked, LeaseOp::Revoke, revoked.map(|_| output.id));
         }
         let request = RangeRequest {
             key: key.clone().into(),
             ..RangeRequest::default()
         };
-        if let End::Done { at, output } = looking.range(request).await
+        if let Completion::Ok { at, output } = reader.range(request).await
             && output.kvs.is_empty()
         {
             lease.seen_missing = Some(at);
         }
-        process.pause(LOOK_EVERY_MS).await;
+        process.pause(POLL_INTERVAL_MS).await;
     }
     Some(lease)
 }
@@ -209,13 +219,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_lease_that_is_refused_changes_none_of_the_next() -> anyhow::Result<()> {
-        let world = World::of_nobody();
+        let world = TestContext::unreachable();
         let mut process = world.processes(Workload::Lease, 1)?.remove(0);
-        let mut dice = world.dice(Workload::Lease, 0);
-        let looking = process.store.clone();
-        assert!(one(&mut process, &world, &looking).await.is_none());
-        draw(&mut dice);
-        assert_eq!(draw(&mut process.rng), draw(&mut dice));
+        let mut rng = world.rng(Workload::Lease, 0);
+        let reader = process.store.clone();
+        assert!(run_lease(&mut process, &world, &reader).await.is_none());
+        random_plan(&mut rng);
+        assert_eq!(random_plan(&mut process.rng), random_plan(&mut rng));
         Ok(())
     }
 }

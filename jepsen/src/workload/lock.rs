@@ -13,12 +13,12 @@ use store_api::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use store_client::ClientError;
 use tokio::time::{interval, sleep};
 
-use super::{Process, Workload, World, together};
-use crate::checker::lease::{self, Held};
-use crate::client::{ROOT, Store};
+use super::{Process, TestContext, Workload, join_all};
+use crate::checker::lease::{self, LockHold};
+use crate::client::{ROOT, RecordingClient};
 use crate::edn::Edn;
-use crate::history::End;
-use crate::verdict::Finished;
+use crate::history::Completion;
+use crate::verdict::WorkloadResult;
 
 const LOCKS: u32 = 2;
 /// The time to live of a holder's lease: short, so that a fault outlasts it.
@@ -26,10 +26,10 @@ const TTL_SECONDS: i64 = 3;
 const PAUSE_MS: u64 = 100;
 /// A lock is held for as long, on average; often longer than between two renewals.
 const HOLD_MS: u64 = 400;
-const RENEW_EVERY: Duration = Duration::from_millis(700);
+const RENEW_INTERVAL: Duration = Duration::from_millis(700);
 /// Who got a lock from the second node that was asked holds it for so long: until the first one, which did not
 /// answer, may have found out that nobody waits there any more, and cleaned up.
-const HOLD_AFTER_RETURN: Duration = Duration::from_secs(5);
+const HOLD_AFTER_FAILOVER: Duration = Duration::from_secs(5);
 
 /// What is asked, and of which lock.
 #[derive(Debug, Clone, Copy)]
@@ -57,40 +57,45 @@ impl Edn<()> for Input {
 struct Lease {
     id: i64,
     ttl: Duration,
-    lasts: Duration,
+    valid_until: Duration,
     /// Whom its renewals go to.
-    keeper: Store,
+    client: RecordingClient,
 }
 
 impl Lease {
-    async fn renew(&mut self, world: &World) {
+    async fn renew(&mut self, world: &TestContext) {
         let invoked = world.clock.now();
-        let renewed = self.keeper.client().lease_keep_alive(self.id).await;
+        let renewed = self.client.client().lease_keep_alive(self.id).await;
         if renewed.is_ok() {
-            self.lasts = invoked + self.ttl;
+            self.valid_until = invoked + self.ttl;
         }
     }
 }
 
-pub(super) async fn run(world: World) -> anyhow::Result<Finished> {
+pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
     let processes = world.processes(Workload::Lock, 2 * world.nodes.len())?;
-    let tasks = processes.into_iter().map(|one| play(one, world.clone()));
+    let tasks = processes
+        .into_iter()
+        .map(|item| run_client(item, world.clone()));
     let (mut calls, mut held) = (Vec::new(), Vec::new());
-    for (process, own) in together(tasks).await? {
+    for (process, own) in join_all(tasks).await? {
         calls.extend(process.into_calls());
         held.extend(own);
     }
-    Ok(Finished::new("lock", calls, held, |_, held, _| {
+    Ok(WorkloadResult::new("lock", calls, held, |_, held, _| {
         lease::check_locks(held)
     }))
 }
 
-async fn play(mut process: Process<Input, ()>, world: World) -> (Process<Input, ()>, Vec<Held>) {
+async fn run_client(
+    mut process: Process<Input, ()>,
+    world: TestContext,
+) -> (Process<Input, ()>, Vec<LockHold>) {
     let mut held = Vec::new();
     let next = (process.client as usize + 1) % world.nodes.len();
     let next = world.store(&world.nodes[next..=next]);
     let next = next.unwrap_or_else(|_| process.store.clone());
-    while world.is_open() {
+    while world.is_running() {
         // All dice at once: what becomes of a call must not change what is asked after it.
         let lock = process.rng.random_range(0..LOCKS);
         let holds = Duration::from_millis(process.rng.random_range(0..2 * HOLD_MS));
@@ -105,13 +110,13 @@ async fn play(mut process: Process<Input, ()>, world: World) -> (Process<Input, 
             let mut lease = Lease {
                 id: granted.id,
                 ttl,
-                lasts: invoked + ttl,
+                valid_until: invoked + ttl,
                 // It must outlast the first node's silence.
-                keeper: second.unwrap_or(&process.store).clone(),
+                client: second.unwrap_or(&process.store).clone(),
             };
             held.extend(hold(&mut process, &world, lock, holds, second, &mut lease).await);
             // Where this fails, the lease ends by itself, and the lock with it.
-            let _ = lease.keeper.client().lease_revoke(lease.id).await;
+            let _ = lease.client.client().lease_revoke(lease.id).await;
         }
         process.pause(PAUSE_MS).await;
     }
@@ -121,35 +126,35 @@ async fn play(mut process: Process<Input, ()>, world: World) -> (Process<Input, 
 /// Waits for a lock, holds it for a while, and gives it back. Asks the `second` node, too, if need be.
 async fn hold(
     process: &mut Process<Input, ()>,
-    world: &World,
+    world: &TestContext,
     lock: u32,
     mut holds: Duration,
-    second: Option<&Store>,
+    second: Option<&RecordingClient>,
     lease: &mut Lease,
-) -> Option<Held> {
+) -> Option<LockHold> {
     let mut store = process.store.clone();
     let mut locked = wait(process, world, &store, lock, lease).await;
     if let Some(second) = second
-        && !matches!(locked, End::Done { .. })
+        && !matches!(locked, Completion::Ok { .. })
     {
-        (store, holds) = (second.clone(), HOLD_AFTER_RETURN);
+        (store, holds) = (second.clone(), HOLD_AFTER_FAILOVER);
         locked = wait(process, world, &store, lock, lease).await;
     }
-    let End::Done { at: from, output } = locked else {
+    let Completion::Ok { at: from, output } = locked else {
         return None;
     };
     let token = token(&store, &output).await;
     let ends = from + holds;
     while world.clock.now() < ends {
-        sleep((ends - from).min(RENEW_EVERY)).await;
+        sleep((ends - from).min(RENEW_INTERVAL)).await;
         lease.renew(world).await;
     }
     let invoked = world.clock.now();
-    let until = invoked.min(lease.lasts);
-    let unlocked = store.end(release(&store, output).await);
-    process.note(invoked, Input::Release(lock), unlocked);
+    let until = invoked.min(lease.valid_until);
+    let unlocked = store.completion(release(&store, output).await);
+    process.record(invoked, Input::Release(lock), unlocked);
     // An answer may come when the lease is over: then it was never held.
-    (from < until).then_some(Held {
+    (from < until).then_some(LockHold {
         lock,
         from,
         until,
@@ -160,56 +165,60 @@ async fn hold(
 /// Asks one node for a lock, and keeps the lease meanwhile.
 async fn wait(
     process: &mut Process<Input, ()>,
-    world: &World,
-    store: &Store,
+    world: &TestContext,
+    store: &RecordingClient,
     lock: u32,
     lease: &mut Lease,
-) -> End<LockResponse> {
+) -> Completion<LockResponse> {
     let invoked = world.clock.now();
     let locking = acquire(store, lock, lease.id);
     tokio::pin!(locking);
-    let mut renewals = interval(RENEW_EVERY);
+    let mut renewals = interval(RENEW_INTERVAL);
     let locked = loop {
         tokio::select! {
             locked = &mut locking => break locked,
             _ = renewals.tick() => lease.renew(world).await,
         }
     };
-    let locked = store.end(locked);
-    process.note(invoked, Input::Acquire(lock), locked.clone().map(drop));
+    let locked = store.completion(locked);
+    process.record(invoked, Input::Acquire(lock), locked.clone().map(drop));
     locked
 }
 
 /// What a holder shows to whatever the lock protects, so that its predecessors are refused there.
-async fn token(store: &Store, locked: &LockResponse) -> Option<i64> {
+async fn token(store: &RecordingClient, locked: &LockResponse) -> Option<i64> {
     let request = RangeRequest {
         key: locked.key.clone(),
         ..RangeRequest::default()
     };
     match store.range(request).await {
-        End::Done { output, .. } => Some(output.kvs.first()?.create_revision),
+        Completion::Ok { output, .. } => Some(output.kvs.first()?.create_revision),
         _ => None,
     }
 }
 
-async fn acquire(store: &Store, lock: u32, lease: i64) -> Result<LockResponse, ClientError> {
+async fn acquire(
+    store: &RecordingClient,
+    lock: u32,
+    lease: i64,
+) -> Result<LockResponse, ClientError> {
     let request = LockRequest {
         name: format!("{ROOT}lock/{lock}").into(),
         lease,
     };
-    let ask = |channel| {
+    let call = |channel| {
         let request = request.clone();
         async move { Ok(LockClient::new(channel).lock(request).await?.into_inner()) }
     };
-    store.client().write(ask).await
+    store.client().write(call).await
 }
 
-async fn release(store: &Store, locked: LockResponse) -> Result<(), ClientError> {
-    let ask = |channel| {
+async fn release(store: &RecordingClient, locked: LockResponse) -> Result<(), ClientError> {
+    let call = |channel| {
         let request = UnlockRequest {
             key: locked.key.clone(),
         };
         async move { LockClient::new(channel).unlock(request).await.map(drop) }
     };
-    store.client().write(ask).await
+    store.client().write(call).await
 }

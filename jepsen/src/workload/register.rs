@@ -14,75 +14,87 @@ use store_api::etcdserverpb::{
 };
 use store_api::mvccpb::KeyValue;
 
-use super::{Process, Workload, World, together};
-use crate::checker::linearizable::{self, Answer, Ask, Register};
-use crate::checker::{Violation, seen_at_last};
-use crate::client::{ROOT, Store, lock};
+use super::{Process, TestContext, Workload, join_all};
+use crate::checker::linearizable::{self, Register, RegisterOp, RegisterResult};
+use crate::checker::{Anomaly, check_final_reads};
+use crate::client::{ROOT, RecordingClient, lock};
 use crate::edn::Edn;
-use crate::history::{Call, End};
-use crate::verdict::Finished;
+use crate::history::{Call, Completion};
+use crate::verdict::WorkloadResult;
 
 /// So many registers are in use at a time, …
 const REGISTERS: u32 = 4;
 /// … and others from then on, so that no register's history grows too long to be judged.
-const FRESH_EVERY: Duration = Duration::from_secs(8);
+const ROTATION_INTERVAL: Duration = Duration::from_secs(8);
 const PAUSE_MS: u64 = 40;
 /// After so many registers that the checker gave up on no more are judged: each took it some seconds.
-const GIVEN_UP_MAX: usize = 8;
+const UNDECIDED_MAX: usize = 8;
 
 /// A register's number, and what is asked of it.
-type Input = (u32, Ask);
+type Input = (u32, RegisterOp);
 
 /// As Jepsen's `independent` writes it: the key, and what is asked of it.
-impl Edn<Answer> for Input {
+impl Edn<RegisterResult> for Input {
     fn name(&self) -> &'static str {
         self.1.name()
     }
 
-    fn value(&self, output: Option<&Answer>) -> String {
+    fn value(&self, output: Option<&RegisterResult>) -> String {
         format!("[{} {}]", self.0, self.1.value(output))
     }
 
-    fn declined(output: &Answer) -> bool {
-        Ask::declined(output)
+    fn is_failure(output: &RegisterResult) -> bool {
+        RegisterOp::is_failure(output)
     }
 }
 
-pub(super) async fn run(world: World) -> anyhow::Result<Finished> {
+pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
     // One for the member that is added, if there will be one.
-    let guests = world.spare.iter().len();
-    let processes = world.processes(Workload::Register, guests + 2 * world.nodes.len() + 1)?;
-    let known = Known::default();
-    let tasks = processes
-        .into_iter()
-        .enumerate()
-        .map(|(at, process)| play(process, at < guests, world.clone(), Arc::clone(&known)));
-    let calls = together(tasks).await?;
+    let spare_clients = world.spare.iter().len();
+    let processes = world.processes(
+        Workload::Register,
+        spare_clients + 2 * world.nodes.len() + 1,
+    )?;
+    let known = LastValues::default();
+    let tasks = processes.into_iter().enumerate().map(|(at, process)| {
+        run_client(
+            process,
+            at < spare_clients,
+            world.clone(),
+            Arc::clone(&known),
+        )
+    });
+    let calls = join_all(tasks).await?;
     let calls = calls.into_iter().collect::<anyhow::Result<Vec<_>>>()?;
     let calls = calls.concat();
-    Ok(Finished::new("register", calls, (), move |calls, (), _| {
-        judge(calls)?;
-        let last = calls.iter().filter(|it| it.is_answer_after(world.until));
-        seen_at_last(numbers(calls), numbers(last))
-    }))
+    Ok(WorkloadResult::new(
+        "register",
+        calls,
+        (),
+        move |calls, (), _| {
+            check(calls)?;
+            let last = calls.iter().filter(|it| it.is_ok_after(world.until));
+            check_final_reads(numbers(calls), numbers(last))
+        },
+    ))
 }
 
 fn numbers<'a>(
-    calls: impl IntoIterator<Item = &'a Call<Input, Answer>>,
+    calls: impl IntoIterator<Item = &'a Call<Input, RegisterResult>>,
 ) -> impl Iterator<Item = u32> {
     calls.into_iter().map(|call| call.input.0)
 }
 
 /// Each register by itself. One that is surely broken tells more than those that nobody could judge.
-fn judge(calls: &[Call<Input, Answer>]) -> Result<(), Violation> {
+fn check(calls: &[Call<Input, RegisterResult>]) -> Result<(), Anomaly> {
     let registers = linearizable::by_key(calls, |&input| input);
     let mut undecided = Vec::new();
     for calls in registers.values() {
         match linearizable::check::<Register>(calls) {
-            Err(fault) if fault.is_undecided() => undecided.push(fault),
+            Err(anomaly) if anomaly.is_undecided() => undecided.push(anomaly),
             checked => checked?,
         }
-        if undecided.len() == GIVEN_UP_MAX {
+        if undecided.len() == UNDECIDED_MAX {
             break;
         }
     }
@@ -90,83 +102,87 @@ fn judge(calls: &[Call<Input, Answer>]) -> Result<(), Violation> {
 }
 
 /// What anybody saw last in each register: a swap by it may succeed.
-type Known = Arc<Mutex<HashMap<u32, u64>>>;
+type LastValues = Arc<Mutex<HashMap<u32, u64>>>;
 
 /// One client. A guest asks the spare node alone, and only while that is a member.
-async fn play(
-    mut process: Process<Input, Answer>,
-    is_guest: bool,
-    world: World,
-    known: Known,
-) -> anyhow::Result<Vec<Call<Input, Answer>>> {
-    let age = |at: Duration| (at.as_secs() / FRESH_EVERY.as_secs()) as u32;
-    let founder = process.store.clone();
-    if is_guest {
+async fn run_client(
+    mut process: Process<Input, RegisterResult>,
+    uses_spare: bool,
+    world: TestContext,
+    known: LastValues,
+) -> anyhow::Result<Vec<Call<Input, RegisterResult>>> {
+    let age = |at: Duration| (at.as_secs() / ROTATION_INTERVAL.as_secs()) as u32;
+    let initial_client = process.store.clone();
+    if uses_spare {
         process.store = world.store(world.spare.as_slice())?;
     }
-    while world.is_open() {
-        if is_guest && !world.has_grown.load(Ordering::Relaxed) {
+    while world.is_running() {
+        if uses_spare && !world.has_grown.load(Ordering::Relaxed) {
             process.pause(PAUSE_MS).await;
             continue;
         }
         let some = process.rng.random_range(0..REGISTERS);
         let register = age(world.clock.now()) * REGISTERS + some;
         let before = process.rng.random::<u32>() % (register + 1);
-        if is_guest && process.rng.random_bool(0.5) {
+        if uses_spare && process.rng.random_bool(0.5) {
             // Whoever is new must have what was there before it, too.
-            call(&mut process, &world, (before, Ask::Read)).await;
+            call(&mut process, &world, (before, RegisterOp::Read)).await;
             process.pause(PAUSE_MS).await;
             continue;
         }
-        let ask = match process.rng.random_range(0..10) {
-            0..4 => Ask::Read,
-            4..7 => Ask::Write(process.fresh()),
-            7 => Ask::Delete,
-            _ => Ask::CompareAndSet {
+        let op = match process.rng.random_range(0..10) {
+            0..4 => RegisterOp::Read,
+            4..7 => RegisterOp::Write(process.unique_value()),
+            7 => RegisterOp::Delete,
+            _ => RegisterOp::CompareAndSet {
                 expected: lock(&known).get(&register).copied(),
-                new: process.fresh(),
+                new: process.unique_value(),
             },
         };
-        let answer = call(&mut process, &world, (register, ask)).await;
-        match (answer, ask) {
-            (Some(Answer::Found(Some((value, _)))), Ask::Read)
+        let response = call(&mut process, &world, (register, op)).await;
+        match (response, op) {
+            (Some(RegisterResult::Found(Some((value, _)))), RegisterOp::Read)
             | (
-                Some(Answer::Written(_)),
-                Ask::Write(value) | Ask::CompareAndSet { new: value, .. },
+                Some(RegisterResult::Written(_)),
+                RegisterOp::Write(value) | RegisterOp::CompareAndSet { new: value, .. },
             ) => _ = lock(&known).insert(register, value),
-            (Some(Answer::Found(_)), _) => _ = lock(&known).remove(&register),
+            (Some(RegisterResult::Found(_)), _) => _ = lock(&known).remove(&register),
             _ => {}
         }
         process.pause(PAUSE_MS).await;
     }
     let until = world.healed().await;
     if !world.has_grown.load(Ordering::Relaxed) {
-        process.store = founder;
+        process.store = initial_client;
     }
     // All that ever was, shared among the clients.
     let all = (age(world.until) + 1) * REGISTERS;
     let own = (process.client..all).step_by(process.count as usize);
     for register in own.take_while(|_| world.clock.now() < until) {
-        let read = (register, Ask::Read);
-        while call(&mut process, &world, read).await.is_none() && process.again(&world, until).await
-        {
-        }
+        let read = (register, RegisterOp::Read);
+        while call(&mut process, &world, read).await.is_none()
+            && process.should_retry(&world, until).await
+        {}
     }
     Ok(process.into_calls())
 }
 
-async fn call(process: &mut Process<Input, Answer>, world: &World, input: Input) -> Option<Answer> {
+async fn call(
+    process: &mut Process<Input, RegisterResult>,
+    world: &TestContext,
+    input: Input,
+) -> Option<RegisterResult> {
     let invoked = world.clock.now();
-    let end = ask(&process.store, input).await;
-    let answer = match &end {
-        End::Done { output, .. } => Some(*output),
+    let end = invoke(&process.store, input).await;
+    let response = match &end {
+        Completion::Ok { output, .. } => Some(*output),
         _ => None,
     };
-    process.note(invoked, input, end);
-    answer
+    process.record(invoked, input, end);
+    response
 }
 
-async fn ask(store: &Store, (register, ask): Input) -> End<Answer> {
+async fn invoke(store: &RecordingClient, (register, ask): Input) -> Completion<RegisterResult> {
     let key = format!("{ROOT}register/{register}");
     let put = |value: u64| PutRequest {
         key: key.clone().into(),
@@ -175,23 +191,25 @@ async fn ask(store: &Store, (register, ask): Input) -> End<Answer> {
         ..PutRequest::default()
     };
     match ask {
-        Ask::Read => {
+        RegisterOp::Read => {
             let request = RangeRequest {
                 key: key.into(),
                 ..RangeRequest::default()
             };
             let end = store.range(request).await;
-            end.map(|answer| Answer::Found(answer.kvs.first().map(row)))
+            end.map(|response| RegisterResult::Found(response.kvs.first().map(value_and_version)))
         }
-        Ask::Write(new) => {
+        RegisterOp::Write(new) => {
             let end = store.put(put(new)).await;
-            end.map(|answer| written(answer.prev_kv.as_ref()))
+            end.map(|response| written(response.prev_kv.as_ref()))
         }
-        Ask::Delete => {
+        RegisterOp::Delete => {
             let end = store.delete(key.into()).await;
-            end.map(|answer| Answer::Found(answer.prev_kvs.first().map(row)))
+            end.map(|response| {
+                RegisterResult::Found(response.prev_kvs.first().map(value_and_version))
+            })
         }
-        Ask::CompareAndSet { expected, new } => {
+        RegisterOp::CompareAndSet { expected, new } => {
             let request = TxnRequest {
                 compare: vec![equals(&key, expected)],
                 success: vec![RequestOp {
@@ -200,11 +218,11 @@ async fn ask(store: &Store, (register, ask): Input) -> End<Answer> {
                 failure: Vec::new(),
             };
             let end = store.txn(request).await;
-            end.map(|answer| {
-                let first = answer.responses.into_iter().next();
-                match first.and_then(|one| one.response) {
+            end.map(|response| {
+                let first = response.responses.into_iter().next();
+                match first.and_then(|item| item.response) {
                     Some(response_op::Response::ResponsePut(put)) => written(put.prev_kv.as_ref()),
-                    _ => Answer::Differed,
+                    _ => RegisterResult::Mismatch,
                 }
             })
         }
@@ -233,11 +251,11 @@ fn equals(key: &str, expected: Option<u64>) -> Compare {
 }
 
 /// A write's answer tells the version by the row that it replaced.
-fn written(before: Option<&KeyValue>) -> Answer {
-    Answer::Written(Some(before.map_or(0, |row| row.version) + 1))
+fn written(before: Option<&KeyValue>) -> RegisterResult {
+    RegisterResult::Written(Some(before.map_or(0, |row| row.version) + 1))
 }
 
-fn row(found: &KeyValue) -> (u64, i64) {
+fn value_and_version(found: &KeyValue) -> (u64, i64) {
     let value = std::str::from_utf8(&found.value).unwrap_or_default();
     // Nobody writes 0, so what cannot be read shows.
     (value.parse().unwrap_or_default(), found.version)
@@ -253,17 +271,21 @@ mod tests {
             process: 0,
             invoked: Duration::ZERO,
             input: (register, input),
-            end: End::Done {
+            completion: Completion::Ok {
                 at: Duration::from_secs(1),
                 output,
             },
         };
-        let write = |new| call(0, Ask::Write(new), Answer::Written(None));
+        let write = |new| call(0, RegisterOp::Write(new), RegisterResult::Written(None));
         let mut calls: Vec<_> = (1..40).map(write).collect();
-        let fault = |calls: &[_]| judge(calls).expect_err("no pass");
-        assert!(fault(&calls).is_undecided());
+        let anomaly = |calls: &[_]| check(calls).expect_err("no pass");
+        assert!(anomaly(&calls).is_undecided());
         // Nobody wrote that.
-        calls.push(call(1, Ask::Read, Answer::Found(Some((7, 1)))));
-        assert!(!fault(&calls).is_undecided());
+        calls.push(call(
+            1,
+            RegisterOp::Read,
+            RegisterResult::Found(Some((7, 1))),
+        ));
+        assert!(!anomaly(&calls).is_undecided());
     }
 }

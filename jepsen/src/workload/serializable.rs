@@ -12,13 +12,13 @@ use store_api::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, r
 use store_api::mvccpb::KeyValue;
 use store_client::{ClientError, prefix_end};
 
-use super::{Place, Process, Workload, World, pause, together};
-use crate::checker::local_reads::{self, Local, Rows};
-use crate::checker::watch::Acknowledged;
+use super::{NodeInfo, Process, TestContext, Workload, join_all, pause};
+use crate::checker::local_reads::{self, KeyValues, LocalRead};
+use crate::checker::watch::AcknowledgedWrite;
 use crate::client::ROOT;
 use crate::edn::Edn;
 use crate::history::Call;
-use crate::verdict::Finished;
+use crate::verdict::WorkloadResult;
 
 const KEYS: u32 = 4;
 /// A full disk has room again, and no majority answers: see docs/guarantees.md.
@@ -28,7 +28,7 @@ const PAUSE_MS: u64 = 80;
 /// So many of the revisions that were read are looked up afterwards.
 const LOOKED_UP_MAX: usize = 500;
 /// Lookups in flight. One at a time would take minutes with a long round trip.
-const LOOKUPS_AT_ONCE: usize = 16;
+const CONCURRENT_LOOKUPS: usize = 16;
 
 /// The value that one transaction gives to all keys.
 #[derive(Debug, Clone, Copy)]
@@ -44,37 +44,40 @@ impl Edn<()> for Written {
     }
 }
 
-pub(super) async fn run(world: World) -> anyhow::Result<Finished> {
+pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
     let nodes = world.nodes.iter().cloned().enumerate();
     let reading = nodes.map(|(at, node)| read(at, node, world.clone()));
-    let reading = tokio::spawn(together(reading.collect::<Vec<_>>()));
+    let reading = tokio::spawn(join_all(reading.collect::<Vec<_>>()));
     let processes = world.processes(Workload::Serializable, world.nodes.len())?;
-    let writing = processes.into_iter().map(|one| write(one, world.clone()));
-    let calls = together(writing).await?.concat();
-    let copies = reading.await??.concat();
-    let truth = look_up(&world, &copies).await?;
-    Ok(Finished::new(
+    let writing = processes.into_iter().map(|item| write(item, world.clone()));
+    let calls = join_all(writing).await?.concat();
+    let reads = reading.await??.concat();
+    let reference = look_up(&world, &reads).await?;
+    Ok(WorkloadResult::new(
         "serializable",
         calls,
-        (copies, truth),
-        move |_, (copies, truth), ledger| {
-            let excused = world.nodes.iter().map(|node| excused(&node.log));
+        (reads, reference),
+        move |_, (reads, reference), ledger| {
+            let excused = world
+                .nodes
+                .iter()
+                .map(|node| allowed_regressions(&node.log));
             let excused: Vec<usize> = excused.collect();
-            local_reads::check(copies, &excused, truth, &acknowledged(&ledger.writes))
+            local_reads::check(reads, &excused, reference, &acknowledged(&ledger.writes))
         },
     ))
 }
 
 /// How often a node said that its copy may be older than before.
-fn excused(log: &Path) -> usize {
+fn allowed_regressions(log: &Path) -> usize {
     let log = std::fs::read(log).unwrap_or_default();
     String::from_utf8_lossy(&log).matches(MAY_BE_OLDER).count()
 }
 
 /// What the acknowledged writes left behind, by revision.
-fn acknowledged(writes: &[Acknowledged]) -> BTreeMap<i64, Rows> {
-    let mut all = BTreeMap::<i64, Rows>::new();
-    for Acknowledged { revision, changes } in writes {
+fn acknowledged(writes: &[AcknowledgedWrite]) -> BTreeMap<i64, KeyValues> {
+    let mut all = BTreeMap::<i64, KeyValues>::new();
+    for AcknowledgedWrite { revision, changes } in writes {
         for (key, value) in changes {
             if let Some(value) = value
                 && key.starts_with(prefix().as_bytes())
@@ -91,9 +94,9 @@ fn prefix() -> String {
     format!("{ROOT}serializable/")
 }
 
-async fn write(mut process: Process<Written, ()>, world: World) -> Vec<Call<Written, ()>> {
-    while world.is_open() {
-        let value = process.fresh();
+async fn write(mut process: Process<Written, ()>, world: TestContext) -> Vec<Call<Written, ()>> {
+    while world.is_running() {
+        let value = process.unique_value();
         let put = |key| PutRequest {
             key: format!("{}{key}", prefix()).into(),
             value: value.to_string().into(),
@@ -108,7 +111,7 @@ async fn write(mut process: Process<Written, ()>, world: World) -> Vec<Call<Writ
         };
         let invoked = world.clock.now();
         let end = process.store.txn(request).await.map(drop);
-        process.note(invoked, Written(value), end);
+        process.record(invoked, Written(value), end);
         process.pause(PAUSE_MS).await;
     }
     process.into_calls()
@@ -123,62 +126,68 @@ fn all() -> RangeRequest {
     }
 }
 
-fn rows(found: Vec<KeyValue>) -> Rows {
+fn key_values(found: Vec<KeyValue>) -> KeyValues {
     let row = |row: KeyValue| (row.key.to_vec(), (row.value.to_vec(), row.mod_revision));
     found.into_iter().map(row).collect()
 }
 
 /// Reads one node's copy over and over.
-async fn read(at: usize, node: Place, world: World) -> Vec<Local> {
-    let mut rng = world.dice(Workload::Serializable, 100 + at);
-    let mut copies = Vec::new();
+async fn read(at: usize, node: NodeInfo, world: TestContext) -> Vec<LocalRead> {
+    let mut rng = world.rng(Workload::Serializable, 100 + at);
+    let mut reads = Vec::new();
     let Ok(store) = world.store(std::slice::from_ref(&node)) else {
-        return copies;
+        return reads;
     };
-    while world.is_open() {
+    while world.is_running() {
         let start = node.starts.load(Ordering::Relaxed);
         let request = RangeRequest {
             serializable: true,
             ..all()
         };
         // Not by `Store::range`: its revision may be one of the past.
-        let answer = store.client().range(request).await;
+        let response = store.client().range(request).await;
         // An answer around a restart belongs to neither.
         let same = node.starts.load(Ordering::Relaxed) == start;
-        if let Some(answer) = answer.ok().filter(|_| same) {
-            copies.push(Local {
+        if let Some(response) = response.ok().filter(|_| same) {
+            reads.push(LocalRead {
                 node: at,
                 start,
-                revision: answer.header.unwrap_or_default().revision,
-                rows: rows(answer.kvs),
+                revision: response.header.unwrap_or_default().revision,
+                kvs: key_values(response.kvs),
             });
         }
         pause(&mut rng, PAUSE_MS).await;
     }
-    copies
+    reads
 }
 
 /// What the store says of some of the revisions that were read, as far as they are not compacted.
-async fn look_up(world: &World, copies: &[Local]) -> anyhow::Result<BTreeMap<i64, Rows>> {
-    let step = copies.len().div_ceil(LOOKED_UP_MAX).max(1);
-    let some = copies.iter().step_by(step);
+async fn look_up(
+    world: &TestContext,
+    reads: &[LocalRead],
+) -> anyhow::Result<BTreeMap<i64, KeyValues>> {
+    let step = reads.len().div_ceil(LOOKED_UP_MAX).max(1);
+    let some = reads.iter().step_by(step);
     let revisions: Vec<i64> = some.map(|copy| copy.revision).collect();
-    let shares = revisions.chunks(revisions.len().div_ceil(LOOKUPS_AT_ONCE).max(1));
+    let shares = revisions.chunks(revisions.len().div_ceil(CONCURRENT_LOOKUPS).max(1));
     let tasks: Vec<_> = shares
         .map(|share| read_revisions(world.clone(), share.to_vec()))
         .collect();
-    let mut truth = BTreeMap::new();
-    for found in together(tasks).await? {
-        truth.extend(found?);
+    let mut reference = BTreeMap::new();
+    for found in join_all(tasks).await? {
+        reference.extend(found?);
     }
-    Ok(truth)
+    Ok(reference)
 }
 
 /// Reads these revisions one after another, once all faults are over.
-async fn read_revisions(world: World, revisions: Vec<i64>) -> anyhow::Result<BTreeMap<i64, Rows>> {
+async fn read_revisions(
+    world: TestContext,
+    revisions: Vec<i64>,
+) -> anyhow::Result<BTreeMap<i64, KeyValues>> {
     let store = world.store(&world.nodes)?;
     let until = world.healed().await;
-    let mut truth = BTreeMap::new();
+    let mut reference = BTreeMap::new();
     for revision in revisions {
         if world.clock.now() >= until {
             break;
@@ -186,18 +195,18 @@ async fn read_revisions(world: World, revisions: Vec<i64>) -> anyhow::Result<BTr
         let request = RangeRequest { revision, ..all() };
         loop {
             match store.client().range(request.clone()).await {
-                Ok(answer) => _ = truth.insert(revision, rows(answer.kvs)),
+                Ok(response) => _ = reference.insert(revision, key_values(response.kvs)),
                 Err(ClientError::Answered { message, .. }) => {
                     // Else it is compacted.
                     if message == errors::future_revision().message() {
-                        truth.insert(revision, Rows::new());
+                        reference.insert(revision, KeyValues::new());
                     }
                 }
-                Err(_) if world.again(until).await => continue,
+                Err(_) if world.should_retry(until).await => continue,
                 Err(_) => {}
             }
             break;
         }
     }
-    Ok(truth)
+    Ok(reference)
 }

@@ -6,16 +6,16 @@ use rand::RngExt;
 use store_api::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
 use store_client::prefix_end;
 
-use super::{Process, Workload, World, together};
-use crate::checker::{seen_at_last, set};
-use crate::client::{ROOT, Store};
+use super::{Process, TestContext, Workload, join_all};
+use crate::checker::{check_final_reads, set};
+use crate::client::{ROOT, RecordingClient};
 use crate::edn::{self, Edn};
-use crate::history::{Call, End};
-use crate::verdict::Finished;
+use crate::history::{Call, Completion};
+use crate::verdict::WorkloadResult;
 
 const PAUSE_MS: u64 = 100;
 /// One call of so many is a read: they grow with the set.
-const READ_ONE_OF: u32 = 60;
+const READ_RATIO: u32 = 60;
 
 /// What is asked of the set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,61 +45,73 @@ impl Edn<Output> for Input {
     }
 }
 
-pub(super) async fn run(world: World) -> anyhow::Result<Finished> {
+pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
     let processes = world.processes(Workload::Set, world.nodes.len() + 1)?;
-    let tasks = processes.into_iter().map(|one| play(one, world.clone()));
-    let calls = together(tasks).await?.concat();
-    Ok(Finished::new("set", calls, (), move |calls, (), _| {
-        let (mut adds, mut reads) = (Vec::new(), Vec::new());
-        for call in calls {
-            let Call {
-                process, invoked, ..
-            } = *call;
-            match call.input {
-                Input::Add(element) => adds.push(Call {
-                    process,
-                    invoked,
-                    input: element,
-                    end: call.end.clone().map(drop),
-                }),
-                Input::Read => reads.push(Call {
-                    process,
-                    invoked,
-                    input: (),
-                    end: call.end.clone(),
-                }),
+    let tasks = processes
+        .into_iter()
+        .map(|item| run_client(item, world.clone()));
+    let calls = join_all(tasks).await?.concat();
+    Ok(WorkloadResult::new(
+        "set",
+        calls,
+        (),
+        move |calls, (), _| {
+            let (mut adds, mut reads) = (Vec::new(), Vec::new());
+            for call in calls {
+                let Call {
+                    process, invoked, ..
+                } = *call;
+                match call.input {
+                    Input::Add(element) => adds.push(Call {
+                        process,
+                        invoked,
+                        input: element,
+                        completion: call.completion.clone().map(drop),
+                    }),
+                    Input::Read => reads.push(Call {
+                        process,
+                        invoked,
+                        input: (),
+                        completion: call.completion.clone(),
+                    }),
+                }
             }
-        }
-        set::check(&adds, &reads)?;
-        let last = reads.iter().filter(|it| it.is_answer_after(world.until));
-        seen_at_last(["all elements"], last.map(|_| "all elements"))
-    }))
+            set::check(&adds, &reads)?;
+            let last = reads.iter().filter(|it| it.is_ok_after(world.until));
+            check_final_reads(["all elements"], last.map(|_| "all elements"))
+        },
+    ))
 }
 
-async fn play(mut process: Process<Input, Output>, world: World) -> Vec<Call<Input, Output>> {
-    while world.is_open() {
-        let input = match process.rng.random_range(0..READ_ONE_OF) {
+async fn run_client(
+    mut process: Process<Input, Output>,
+    world: TestContext,
+) -> Vec<Call<Input, Output>> {
+    while world.is_running() {
+        let input = match process.rng.random_range(0..READ_RATIO) {
             0 => Input::Read,
-            _ => Input::Add(process.fresh()),
+            _ => Input::Add(process.unique_value()),
         };
         call(&mut process, &world, input).await;
         process.pause(PAUSE_MS).await;
     }
     let until = world.healed().await;
-    while !call(&mut process, &world, Input::Read).await && process.again(&world, until).await {}
+    while !call(&mut process, &world, Input::Read).await
+        && process.should_retry(&world, until).await
+    {}
     process.into_calls()
 }
 
 /// Whether it succeeded.
-async fn call(process: &mut Process<Input, Output>, world: &World, input: Input) -> bool {
+async fn call(process: &mut Process<Input, Output>, world: &TestContext, input: Input) -> bool {
     let invoked = world.clock.now();
-    let end = ask(&process.store, input).await;
-    let done = matches!(end, End::Done { .. });
-    process.note(invoked, input, end);
+    let end = invoke(&process.store, input).await;
+    let done = matches!(end, Completion::Ok { .. });
+    process.record(invoked, input, end);
     done
 }
 
-async fn ask(store: &Store, input: Input) -> End<Output> {
+async fn invoke(store: &RecordingClient, input: Input) -> Completion<Output> {
     let prefix = format!("{ROOT}set/");
     match input {
         Input::Add(element) => {
@@ -117,13 +129,13 @@ async fn ask(store: &Store, input: Input) -> End<Output> {
                 ..RangeRequest::default()
             };
             let end = store.range(request).await;
-            end.map(|answer| elements(&answer, prefix.len()))
+            end.map(|response| elements(&response, prefix.len()))
         }
     }
 }
 
-fn elements(answer: &RangeResponse, prefix: usize) -> Vec<u64> {
-    let texts = answer.kvs.iter().map(|row| &row.key[prefix..]);
+fn elements(response: &RangeResponse, prefix: usize) -> Vec<u64> {
+    let texts = response.kvs.iter().map(|row| &row.key[prefix..]);
     let number = |text| std::str::from_utf8(text).ok()?.parse().ok();
     // Nobody adds 0, so what cannot be read shows.
     texts.map(|text| number(text).unwrap_or_default()).collect()

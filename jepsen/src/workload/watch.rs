@@ -12,21 +12,21 @@ use serde_json::json;
 use store_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op};
 use tokio::sync::watch as told;
 
-use super::{Process, Workload, World, together};
-use crate::checker::Violation;
+use super::{Process, TestContext, Workload, join_all};
+use crate::checker::Anomaly;
 use crate::checker::watch;
-use crate::client::{ROOT, Store};
+use crate::client::{ROOT, RecordingClient};
 use crate::edn::Edn;
-use crate::edn::evidence::Form;
-use crate::history::{Call, End};
-use crate::verdict::Finished;
-use observer::{Kind, observe};
+use crate::edn::evidence::EdnValue;
+use crate::history::{Call, Completion};
+use crate::verdict::WorkloadResult;
+use observer::{WatcherKind, run_watcher};
 
 /// The writers' own keys: few, so that rows have a past.
 const KEYS: usize = 16;
 const PAUSE_MS: u64 = 60;
 /// How long watchers may take to come to the end once all is well.
-const FOLLOW_WITHIN: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What a writer asks for: keys, each with its new value, or with none to delete it.
 #[derive(Debug, Clone)]
@@ -42,45 +42,45 @@ impl Edn<()> for Write {
     }
 
     fn value(&self, _: Option<&()>) -> String {
-        Form(&json!(self.0)).to_string()
+        EdnValue(&json!(self.0)).to_string()
     }
 }
 
-pub(super) async fn run(world: World) -> anyhow::Result<Finished> {
-    let (tell, last) = told::channel(None);
-    let kinds = (0..world.nodes.len()).flat_map(|node| Kind::ALL.map(|kind| (node, kind)));
+pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
+    let (sender, last) = told::channel(None);
+    let kinds = (0..world.nodes.len()).flat_map(|node| WatcherKind::ALL.map(|kind| (node, kind)));
     let watching: Vec<_> = kinds
-        .map(|(node, kind)| tokio::spawn(observe(world.clone(), node, kind, last.clone())))
+        .map(|(node, kind)| tokio::spawn(run_watcher(world.clone(), node, kind, last.clone())))
         .collect();
     let processes = world.processes(Workload::Watch, world.nodes.len() + 1)?;
-    let tasks = processes.into_iter().map(|one| write(one, world.clone()));
-    let calls = together(tasks).await?.concat();
-    let end = end(&world).await?;
-    let follow_until = world.clock.now() + FOLLOW_WITHIN;
-    tell.send_replace(Some((end.unwrap_or(0), follow_until)));
-    let (mut observers, mut behind) = (Vec::new(), Vec::new());
+    let tasks = processes.into_iter().map(|item| write(item, world.clone()));
+    let calls = join_all(tasks).await?.concat();
+    let end = write_end_marker(&world).await?;
+    let follow_until = world.clock.now() + CATCH_UP_TIMEOUT;
+    sender.send_replace(Some((end.unwrap_or(0), follow_until)));
+    let (mut watchers, mut behind) = (Vec::new(), Vec::new());
     for task in watching {
-        let (observer, reached) = task.await?;
+        let (watcher, reached) = task.await?;
         if end.is_some_and(|end| reached < end) {
-            behind.push(format!("{} came to {reached}", observer.name));
+            behind.push(format!("{} came to {reached}", watcher.name));
         }
-        observers.push(observer);
+        watchers.push(watcher);
     }
-    Ok(Finished::new(
+    Ok(WorkloadResult::new(
         "watch",
         calls,
-        observers,
-        move |_, observers, ledger| {
-            watch::check(observers, &ledger.writes)?;
+        watchers,
+        move |_, watchers, ledger| {
+            watch::check(watchers, &ledger.writes)?;
             let what = match end {
                 None => "the mesh took no write after all was healed".to_owned(),
                 Some(_) if behind.is_empty() => return Ok(()),
                 Some(end) => {
-                    format!("watchers did not come to revision {end} within {FOLLOW_WITHIN:?}")
+                    format!("watchers did not come to revision {end} within {CATCH_UP_TIMEOUT:?}")
                 }
             };
-            Err(Violation {
-                what,
+            Err(Anomaly {
+                summary: what,
                 evidence: behind,
             })
         },
@@ -88,7 +88,7 @@ pub(super) async fn run(world: World) -> anyhow::Result<Finished> {
 }
 
 /// Writes a last key and deletes it, so that whoever filters sees an end, too; nothing if nobody takes that.
-async fn end(world: &World) -> anyhow::Result<Option<i64>> {
+async fn write_end_marker(world: &TestContext) -> anyhow::Result<Option<i64>> {
     let store = world.store(&world.nodes)?;
     let until = world.healed().await;
     let key = format!("{ROOT}watch/end");
@@ -97,30 +97,30 @@ async fn end(world: &World) -> anyhow::Result<Option<i64>> {
         ..PutRequest::default()
     };
     loop {
-        if let End::Done { output, .. } = store.put(put.clone()).await
-            && let End::Done { .. } = store.delete(key.clone().into()).await
+        if let Completion::Ok { output, .. } = store.put(put.clone()).await
+            && let Completion::Ok { .. } = store.delete(key.clone().into()).await
         {
             return Ok(Some(output.header.unwrap_or_default().revision));
         }
-        if !world.again(until).await {
+        if !world.should_retry(until).await {
             return Ok(None);
         }
     }
 }
 
-async fn write(mut process: Process<Write, ()>, world: World) -> Vec<Call<Write, ()>> {
-    while world.is_open() {
-        let write = draw(&mut process);
+async fn write(mut process: Process<Write, ()>, world: TestContext) -> Vec<Call<Write, ()>> {
+    while world.is_running() {
+        let write = random_write(&mut process);
         let invoked = world.clock.now();
-        let end = ask(&process.store, &write).await;
-        process.note(invoked, write, end);
+        let end = invoke(&process.store, &write).await;
+        process.record(invoked, write, end);
         process.pause(PAUSE_MS).await;
     }
     process.into_calls()
 }
 
 /// One put, one delete, or several of both in a transaction, which takes each key once.
-fn draw(process: &mut Process<Write, ()>) -> Write {
+fn random_write(process: &mut Process<Write, ()>) -> Write {
     let (count, puts) = match process.rng.random_range(0..10) {
         0..4 => (1, 1.0),
         4..6 => (1, 0.0),
@@ -130,13 +130,13 @@ fn draw(process: &mut Process<Write, ()>) -> Write {
     let change = |_| {
         let key = keys.swap_remove(process.rng.random_range(0..keys.len()));
         let is_put = process.rng.random_bool(puts);
-        let value = is_put.then(|| process.fresh().to_string());
+        let value = is_put.then(|| process.unique_value().to_string());
         (format!("{ROOT}watch/{key}"), value)
     };
     Write((0..count).map(change).collect())
 }
 
-async fn ask(store: &Store, Write(changes): &Write) -> End<()> {
+async fn invoke(store: &RecordingClient, Write(changes): &Write) -> Completion<()> {
     let put = |key: &String, value: &String| PutRequest {
         key: key.clone().into(),
         value: value.clone().into(),

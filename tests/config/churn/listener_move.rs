@@ -18,7 +18,7 @@ use crate::harness::{Connection, DRAIN_IDLE, Mesh, get, until};
 /// At each port one caller connects anew after so many requests, and one only when it is told to.
 const REQUESTS_PER_CONNECTION: [usize; 2] = [3, usize::MAX];
 /// So many requests of the callers are answered at a port before the listener leaves it.
-const ANSWERS_PER_STAY: usize = 10;
+const RESPONSES_PER_MOVE: usize = 10;
 /// The pause between two requests: steady, but the machine is shared.
 const PAUSE: Duration = Duration::from_millis(3);
 const GET: &[u8] = b"GET / HTTP/1.1\r\nhost: plain.test\r\n\r\n";
@@ -32,7 +32,7 @@ pub(super) struct Mover {
 impl Mover {
     pub(super) fn start(mesh: &Mesh, stop: Arc<AtomicBool>) -> Self {
         let (endpoints, node) = (mesh.endpoints(), &mesh.nodes[0]);
-        let addresses = MOVES.map(|port| node.at(port));
+        let addresses = MOVES.map(|port| node.address(port));
         let thread = std::thread::spawn({
             let stop = Arc::clone(&stop);
             move || moves(&endpoints, addresses, &stop)
@@ -60,18 +60,20 @@ async fn moves(
     let mut made = 0;
     while callers.are_served(made % 2) && (!stop.load(Ordering::Relaxed) || made < 2) {
         let (from, to) = (addresses[made % 2], addresses[(made + 1) % 2]);
-        let mut under_way = slow_request(from);
+        let mut in_flight = slow_request(from);
         let bind = format!(":{}", to.port());
         let moved = json!({"kind": "Listener", "name": "moves", "bind": bind, "protocol": "http"});
         callers.shared.phase.fetch_add(1, Ordering::SeqCst);
         client.put(put(&moved)).await.expect("it is written");
-        let answer = under_way.answer().expect("it is answered on the old port");
-        assert_eq!(answer.status, 200, "{answer:?}");
+        let response = in_flight
+            .read_response()
+            .expect("it is answered on the old port");
+        assert_eq!(response.status, 200, "{response:?}");
         until("the new port serves", || {
-            get(to, "plain.test", "/").is_ok_and(|answer| answer.status == 200)
+            get(to, "plain.test", "/").is_ok_and(|response| response.status == 200)
         });
         until("the old port is closed", || {
-            Connection::open(from).is_err_and(|fault| fault.kind() == ErrorKind::ConnectionRefused)
+            Connection::open(from).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
         });
         callers.shared.phase.fetch_add(1, Ordering::SeqCst);
         made += 1;
@@ -85,7 +87,7 @@ struct Shared {
     /// Counts up before and after each move. Of four: 0 at the first port, 2 at the second one.
     phase: AtomicUsize,
     /// Answers by port.
-    answers: [AtomicUsize; 2],
+    responses: [AtomicUsize; 2],
     stop: AtomicBool,
 }
 
@@ -99,11 +101,11 @@ impl Callers {
     fn start(addresses: [SocketAddr; 2]) -> Self {
         let shared = Arc::<Shared>::default();
         let mut threads = Vec::new();
-        for (at, address) in addresses.into_iter().enumerate() {
+        for (index, address) in addresses.into_iter().enumerate() {
             for requests in REQUESTS_PER_CONNECTION {
                 let caller = Caller {
                     shared: Arc::clone(&shared),
-                    at,
+                    port_index: index,
                     address,
                     requests,
                 };
@@ -114,12 +116,12 @@ impl Callers {
     }
 
     /// Waits for more answers at this port; false if a caller has failed.
-    fn are_served(&self, at: usize) -> bool {
-        let answers = || self.shared.answers[at].load(Ordering::Relaxed);
+    fn are_served(&self, index: usize) -> bool {
+        let responses = || self.shared.responses[index].load(Ordering::Relaxed);
         let has_failed = || self.threads.iter().any(JoinHandle::is_finished);
-        let goal = answers() + ANSWERS_PER_STAY;
+        let goal = responses() + RESPONSES_PER_MOVE;
         until("callers are served where the listener is", || {
-            answers() >= goal || has_failed()
+            responses() >= goal || has_failed()
         });
         !has_failed()
     }
@@ -130,7 +132,7 @@ impl Callers {
         for thread in std::mem::take(&mut self.threads) {
             thread.join().expect("no caller is harmed by a move");
         }
-        [0, 1].map(|at| self.shared.answers[at].load(Ordering::Relaxed))
+        [0, 1].map(|index| self.shared.responses[index].load(Ordering::Relaxed))
     }
 }
 
@@ -144,7 +146,7 @@ impl Drop for Callers {
 struct Caller {
     shared: Arc<Shared>,
     /// Which of the two ports.
-    at: usize,
+    port_index: usize,
     address: SocketAddr,
     /// So many at most on one connection.
     requests: usize,
@@ -154,13 +156,13 @@ impl Caller {
     fn call(&self) {
         while !self.shared.stop.load(Ordering::Relaxed) {
             let phase = self.shared.phase.load(Ordering::SeqCst);
-            let began = Instant::now();
+            let started = Instant::now();
             match Connection::open(self.address) {
-                Ok(connection) => self.ask(connection, phase, began),
-                Err(fault) => assert!(
-                    (fault.kind() == ErrorKind::ConnectionRefused || is_reset(&fault))
+                Ok(connection) => self.send_requests(connection, phase, started),
+                Err(error) => assert!(
+                    (error.kind() == ErrorKind::ConnectionRefused || is_reset(&error))
                         && self.may_have_left(phase),
-                    "no connection to {}: {fault}",
+                    "no connection to {}: {error}",
                     self.address
                 ),
             }
@@ -170,39 +172,39 @@ impl Caller {
 
     /// Whether the listener was not surely at this port for all the time since that phase.
     fn may_have_left(&self, phase: usize) -> bool {
-        phase % 4 != self.at * 2 || self.shared.phase.load(Ordering::SeqCst) != phase
+        phase % 4 != self.port_index * 2 || self.shared.phase.load(Ordering::SeqCst) != phase
     }
 
     /// Uses a connection to its end. The proxy cannot count it as idle from earlier than `since`.
-    fn ask(&self, mut connection: Connection, phase: usize, mut since: Instant) {
-        for answered in 0..self.requests {
-            let began = Instant::now();
+    fn send_requests(&self, mut connection: Connection, phase: usize, mut since: Instant) {
+        for completed in 0..self.requests {
+            let started = Instant::now();
             let sent = connection.send(GET);
             // Only on a machine that holds this thread up.
             let was_idle = since.elapsed() >= DRAIN_IDLE;
-            let answer = match sent.and_then(|()| connection.answer()) {
-                Ok(answer) => answer,
-                Err(fault) => {
+            let response = match sent.and_then(|()| connection.read_response()) {
+                Ok(response) => response,
+                Err(error) => {
                     // The kernel resets whom it connected between the last accept and the close.
-                    let is_unaccepted = answered == 0 && is_reset(&fault);
-                    let is_closed = is_reset(&fault) || fault.kind() == ErrorKind::UnexpectedEof;
+                    let is_unaccepted = completed == 0 && is_reset(&error);
+                    let is_closed = is_reset(&error) || error.kind() == ErrorKind::UnexpectedEof;
                     assert!(
-                        connection.is_unanswered()
+                        connection.is_awaiting_response()
                             && self.may_have_left(phase)
                             && (is_unaccepted || (was_idle && is_closed)),
-                        "a request to {} is lost after {answered} answers: {fault}",
+                        "a request to {} is lost after {completed} answers: {error}",
                         self.address
                     );
                     return;
                 }
             };
-            assert_eq!(answer.status, 200, "{answer:?}");
-            self.shared.answers[self.at].fetch_add(1, Ordering::Relaxed);
-            if !answer.is_kept() {
-                assert!(self.may_have_left(phase), "nothing drains: {answer:?}");
-                let end = connection.answer().expect_err("nothing more comes");
+            assert_eq!(response.status, 200, "{response:?}");
+            self.shared.responses[self.port_index].fetch_add(1, Ordering::Relaxed);
+            if !response.is_keep_alive() {
+                assert!(self.may_have_left(phase), "nothing drains: {response:?}");
+                let end = connection.read_response().expect_err("nothing more comes");
                 assert!(
-                    end.kind() == ErrorKind::UnexpectedEof && connection.is_unanswered(),
+                    end.kind() == ErrorKind::UnexpectedEof && connection.is_awaiting_response(),
                     "a connection to {} is not closed in order: {end}",
                     self.address
                 );
@@ -211,15 +213,15 @@ impl Caller {
             if self.shared.stop.load(Ordering::Relaxed) {
                 return;
             }
-            since = began;
+            since = started;
             std::thread::sleep(PAUSE);
         }
     }
 }
 
-fn is_reset(fault: &io::Error) -> bool {
+fn is_reset(error: &io::Error) -> bool {
     matches!(
-        fault.kind(),
+        error.kind(),
         ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
     )
 }

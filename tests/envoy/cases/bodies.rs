@@ -3,7 +3,7 @@
 #![allow(clippy::too_many_lines, reason = "lists of cases are long")]
 
 use super::{Case, chunks, fields, post};
-use crate::envoy::upstream::Behind;
+use crate::envoy::upstream::After;
 
 pub(super) fn framing() -> Vec<Case> {
     let smuggled = "0\r\n\r\nGET /smuggled HTTP/1.1\r\nhost: h\r\n\r\n";
@@ -176,22 +176,22 @@ pub(super) fn chunked() -> Vec<Case> {
 pub(super) fn conversations() -> Vec<Case> {
     let two = "GET /1 HTTP/1.1\r\nhost: h\r\n\r\nGET /2 HTTP/1.1\r\nhost: h\r\n\r\n";
     vec![
-        Case::new("two at once", two).answers(2),
+        Case::new("two at once", two).responses(2),
         Case::new("one after the other", "GET /1 HTTP/1.1\r\nhost: h\r\n\r\n")
             .then("GET /2 HTTP/1.1\r\nhost: h\r\n\r\n")
-            .answers(2),
-        Case::new("one behind a body", "POST /1 HTTP/1.1\r\nhost: h\r\ncontent-length: 3\r\n\r\nabcGET /2 HTTP/1.1\r\nhost: h\r\n\r\n").answers(2),
+            .responses(2),
+        Case::new("one behind a body", "POST /1 HTTP/1.1\r\nhost: h\r\ncontent-length: 3\r\n\r\nabcGET /2 HTTP/1.1\r\nhost: h\r\n\r\n").responses(2),
         Case::new("one behind the last", "GET /1 HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\nGET /2 HTTP/1.1\r\nhost: h\r\n\r\n"),
-        Case::new("nonsense behind one", "GET /1 HTTP/1.1\r\nhost: h\r\n\r\n\0\0\0\r\n\r\n").answers(2),
+        Case::new("nonsense behind one", "GET /1 HTTP/1.1\r\nhost: h\r\n\r\n\0\0\0\r\n\r\n").responses(2),
         post("expect", "expect: 100-continue\r\ncontent-length: 3\r\n", "").then("abc"),
         post("expect something else", "expect: 200-ok\r\ncontent-length: 3\r\n", "abc"),
         post("expect, and no body", "expect: 100-continue\r\ncontent-length: 3\r\n", "")
             .early()
-            .answered_and(Behind::Closes, "HTTP/1.1 413 No\r\nx-upstream: 1\r\ncontent-length: 2\r\n\r\nno"),
+            .responding_then(After::Closes, "HTTP/1.1 413 No\r\nx-upstream: 1\r\ncontent-length: 2\r\n\r\nno"),
         post("an answer before the body has come", "content-length: 6\r\n", "abc").early(),
         post("an answer before the chunks have come", "transfer-encoding: chunked\r\n", "3\r\nabc\r\n").early(),
         fields("a client that ends its direction", "").half_closes(),
         fields("an upgrade that nobody allowed", "connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n")
-            .answered("HTTP/1.1 101 Switching Protocols\r\nx-upstream: 1\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n"),
+            .responding("HTTP/1.1 101 Switching Protocols\r\nx-upstream: 1\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n"),
     ]
 }

@@ -33,7 +33,7 @@ pub(super) fn all() -> Vec<Case> {
             "5\r\n12345\r\n4\r\n6789\r\n0\r\n\r\n",
         ),
         Case::new("a connection without a request", ""),
-        fields("a connection without a second request", "").answers(2),
+        fields("a connection without a second request", "").responses(2),
     ];
     cases.iter_mut().for_each(|case| case.is_guarded = true);
     cases

@@ -1,10 +1,10 @@
 //! Connections that go over to another protocol, and clients that fall silent in the middle.
 
-use super::{Behind, Case, OK, post};
+use super::{After, Case, OK, post};
 
 const SOCKET: &str = "connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\n\
                       sec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
-pub(in crate::envoy) const GOES_OVER: &str = "HTTP/1.1 101 Switching Protocols\r\nx-upstream: 1\r\n\
+pub(in crate::envoy) const SWITCHING_PROTOCOLS: &str = "HTTP/1.1 101 Switching Protocols\r\nx-upstream: 1\r\n\
                                               connection: upgrade\r\nupgrade: websocket\r\n\
                                               sec-websocket-accept: ACCEPT\r\n\r\n";
 
@@ -18,15 +18,15 @@ fn socket(name: &str, fields: &str) -> Case {
 
 /// An upstream that goes over and says this at once, then whatever it hears.
 fn echoed(case: Case, first: &str) -> Case {
-    case.answered_and(Behind::Echoes, format!("{GOES_OVER}{first}"))
+    case.responding_then(After::Echoes, format!("{SWITCHING_PROTOCOLS}{first}"))
 }
 
 pub(super) fn upgrades() -> Vec<Case> {
-    let ask = format!("GET /socket HTTP/1.1\r\nhost: h\r\n{SOCKET}\r\n");
+    let request = format!("GET /socket HTTP/1.1\r\nhost: h\r\n{SOCKET}\r\n");
     vec![
         echoed(socket("a WebSocket", SOCKET), "").then("hello"),
         echoed(
-            Case::new("a WebSocket that does not wait", ask + "hello"),
+            Case::new("a WebSocket that does not wait", request + "hello"),
             "",
         ),
         echoed(
@@ -40,9 +40,9 @@ pub(super) fn upgrades() -> Vec<Case> {
         .then("hello")
         .half_closes(),
         socket("a WebSocket that the server ends", SOCKET)
-            .answered_and(Behind::Closes, format!("{GOES_OVER}bye")),
+            .responding_then(After::Closes, format!("{SWITCHING_PROTOCOLS}bye")),
         socket("a WebSocket that the server resets", SOCKET)
-            .answered_and(Behind::Resets, GOES_OVER),
+            .responding_then(After::Resets, SWITCHING_PROTOCOLS),
         echoed(
             socket(
                 "a WebSocket in capitals",
@@ -60,10 +60,10 @@ pub(super) fn upgrades() -> Vec<Case> {
         )
         .then("hello"),
         socket("an upgrade that the server passes over", SOCKET)
-            .answers(2)
+            .responses(2)
             .then("GET /2 HTTP/1.1\r\nhost: h\r\n\r\n"),
         socket("an upgrade that the server refuses", SOCKET)
-            .answered(OK.replace("200 OK", "403 No")),
+            .responding(OK.replace("200 OK", "403 No")),
         socket(
             "an upgrade of another kind",
             &SOCKET.replace("websocket\r", "other\r"),
@@ -91,7 +91,7 @@ pub(super) fn upgrades() -> Vec<Case> {
     ]
 }
 
-pub(super) fn silences() -> Vec<Case> {
+pub(super) fn stalls() -> Vec<Case> {
     vec![
         Case::new("a head that stops", "GET / HTTP/1.1\r\nhos"),
         Case::new(

@@ -3,8 +3,8 @@
 #![allow(clippy::too_many_lines, reason = "lists of cases are long")]
 
 use super::*;
-use crate::envoy::cases::GOES_OVER;
-use crate::envoy::upstream::Behind;
+use crate::envoy::cases::SWITCHING_PROTOCOLS;
+use crate::envoy::upstream::After;
 
 /// What an upstream says unless a case says otherwise.
 const OK: &str = "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 2\r\n\r\nok";
@@ -25,8 +25,8 @@ impl Case {
             parts: vec![frames.concat()],
             script: Script {
                 early: false,
-                answer: OK.into(),
-                behind: Behind::Waits,
+                response: OK.into(),
+                after: After::Waits,
             },
             ends: 1,
             opening: None,
@@ -55,13 +55,13 @@ impl Case {
     }
 
     fn echoed(mut self) -> Self {
-        self.script.answer = GOES_OVER.into();
-        self.script.behind = Behind::Echoes;
+        self.script.response = SWITCHING_PROTOCOLS.into();
+        self.script.after = After::Echoes;
         self
     }
 
-    fn answered(mut self, answer: &str) -> Self {
-        self.script.answer = answer.into();
+    fn responding(mut self, response: &str) -> Self {
+        self.script.response = response.into();
         self
     }
 }
@@ -104,7 +104,7 @@ pub(super) fn post(name: &str, fields: &[(&str, &str)], body: &[u8]) -> Case {
 pub(crate) fn all() -> Vec<Case> {
     [
         ordinary(),
-        lasting(),
+        long_lived(),
         to_http2(),
         errors::all(),
         floods::all(),
@@ -113,7 +113,7 @@ pub(crate) fn all() -> Vec<Case> {
 }
 
 /// Streams that go over to another protocol, and clients that fall silent in the middle.
-fn lasting() -> Vec<Case> {
+fn long_lived() -> Vec<Case> {
     let socket = |fields: &[(&str, &str)]| {
         let head = [
             (":method", "CONNECT"),
@@ -142,7 +142,7 @@ fn lasting() -> Vec<Case> {
         .then(&[last(1, b"hello")])
         .echoed(),
         Case::new("a WebSocket that is refused", &[socket(&version)])
-            .answered(&OK.replace("200 OK", "403 No")),
+            .responding(&OK.replace("200 OK", "403 No")),
         Case::new("a body that stops", &[begin(1, &POST), data(1, b"abc")]),
         Case::new("a body that does not begin", &[begin(1, &POST)]),
         Case::new(
@@ -203,7 +203,7 @@ fn ordinary() -> Vec<Case> {
             .then(&[data(1, &[b'a'; 16_384]), last(1, &[b'a'; 10_000])]),
         Case::new("trailers", &[begin(1, &POST), data(1, b"hello"), ask(1, &[("x-t", "1")])]),
         Case::new("HEAD", &[ask(1, &method("HEAD"))])
-            .answered("HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 10\r\n\r\n"),
+            .responding("HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 10\r\n\r\n"),
         Case::new("another method", &[ask(1, &method("PROPFIND"))]),
         Case::new("a method in small letters", &[ask(1, &method("get"))]),
         Case::new(
@@ -260,17 +260,17 @@ fn ordinary() -> Vec<Case> {
         fields("an empty value", &[("x-a", "")]),
         fields("forwarded by a client", &[("x-forwarded-for", "9.9.9.9"), ("x-forwarded-proto", "https")]),
         post("expect", &[("expect", "100-continue")], b"hello"),
-        fields("a chunked answer with trailers", &[]).answered(
+        fields("a chunked answer with trailers", &[]).responding(
             "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nx-t: 1\r\n\r\n",
         ),
-        fields("204", &[]).answered("HTTP/1.1 204 No Content\r\nx-upstream: 1\r\n\r\n"),
-        fields("103 first", &[]).answered(
+        fields("204", &[]).responding("HTTP/1.1 204 No Content\r\nx-upstream: 1\r\n\r\n"),
+        fields("103 first", &[]).responding(
             "HTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\nHTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 0\r\n\r\n",
         ),
-        fields("fields of the hop in an answer", &[]).answered(
+        fields("fields of the hop in an answer", &[]).responding(
             "HTTP/1.1 200 OK\r\nx-upstream: 1\r\nconnection: x-a\r\nx-a: b\r\nkeep-alive: timeout=5\r\nupgrade: h2c\r\ncontent-length: 0\r\n\r\n",
         ),
-        fields("an answer of 100,000 bytes", &[]).answered(&format!(
+        fields("an answer of 100,000 bytes", &[]).responding(&format!(
             "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 100000\r\n\r\n{}",
             "a".repeat(100_000)
         )),

@@ -184,14 +184,14 @@ fn windows() -> Vec<Case> {
 
 /// Section 4.3, and RFC 7541.
 fn lists() -> Vec<Case> {
-    let behind = |bytes: &[u8]| {
+    let appended = |bytes: &[u8]| {
         let list = [&hpack::write(&GET), bytes].concat();
         [frame(HEADERS, END_STREAM | END_HEADERS, 1, &list)]
     };
     vec![
-        Case::new("field 0 of the tables", &behind(&[0x80])),
-        Case::new("a field that no table has", &behind(&[0xff, 0x20])),
-        Case::new("a list that breaks off", &behind(&[0, 5, b'a'])),
+        Case::new("field 0 of the tables", &appended(&[0x80])),
+        Case::new("a field that no table has", &appended(&[0xff, 0x20])),
+        Case::new("a list that breaks off", &appended(&[0, 5, b'a'])),
         Case::new(
             "a table larger than allowed",
             &[frame(
@@ -201,14 +201,14 @@ fn lists() -> Vec<Case> {
                 &[&[0x3f, 0xff, 0xff, 0x7f][..], &hpack::write(&GET)].concat(),
             )],
         ),
-        Case::new("a table that changes behind a field", &behind(&[0x20])),
+        Case::new("a table that changes behind a field", &appended(&[0x20])),
         Case::new(
             "a value packed with too much padding",
-            &behind(&[0, 1, b'a', 0x82, 0xff, 0xff]),
+            &appended(&[0, 1, b'a', 0x82, 0xff, 0xff]),
         ),
         Case::new(
             "a number without end",
-            &behind(&[0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1]),
+            &appended(&[0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1]),
         ),
     ]
 }

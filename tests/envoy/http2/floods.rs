@@ -34,9 +34,9 @@ pub(super) fn all() -> Vec<Case> {
         many("20,000 PRIORITY", 20_000, |_| {
             frame(PRIORITY, 0, 1, &[0, 0, 0, 3, 9])
         }),
-        many("2,000 requests that are reset", 2000, |at| {
-            let reset = frame(RST_STREAM, 0, 2 * at + 1, &[0, 0, 0, 8]);
-            [ask(2 * at + 1, &GET), reset].concat()
+        many("2,000 requests that are reset", 2000, |index| {
+            let reset = frame(RST_STREAM, 0, 2 * index + 1, &[0, 0, 0, 8]);
+            [ask(2 * index + 1, &GET), reset].concat()
         }),
     ]
 }

@@ -141,7 +141,7 @@ impl Reader {
         while let Some(&first) = bytes.first() {
             if first & 0x80 != 0 {
                 let index = number(&mut bytes, 7)?;
-                fields.push(self.at(index)?);
+                fields.push(self.entry(index)?);
                 continue;
             }
             if first & 0xe0 == 0x20 {
@@ -154,7 +154,7 @@ impl Reader {
             let is_kept = first & 0x40 != 0;
             let name = match number(&mut bytes, if is_kept { 6 } else { 4 })? {
                 0 => text(&mut bytes)?,
-                index => self.at(index)?.0,
+                index => self.entry(index)?.0,
             };
             let field = (name, text(&mut bytes)?);
             if is_kept {
@@ -165,7 +165,7 @@ impl Reader {
         Some(fields)
     }
 
-    fn at(&self, index: usize) -> Option<Field> {
+    fn entry(&self, index: usize) -> Option<Field> {
         let index = index.checked_sub(1)?;
         match STATIC.get(index) {
             Some((name, value)) => Some(((*name).to_owned(), (*value).to_owned())),
@@ -196,20 +196,20 @@ fn number(bytes: &mut &[u8], bits: u32) -> Option<usize> {
 }
 
 fn text(bytes: &mut &[u8]) -> Option<String> {
-    let is_packed = bytes.first()? & 128 != 0;
+    let is_huffman = bytes.first()? & 128 != 0;
     let length = number(bytes, 7)?;
     let (text, rest) = bytes.split_at_checked(length)?;
     *bytes = rest;
-    let unpacked = is_packed.then(|| unpack(text));
+    let unpacked = is_huffman.then(|| decode_huffman(text));
     let text = unpacked.as_deref().unwrap_or(text);
     Some(text.iter().map(|&byte| char::from(byte)).collect())
 }
 
-fn unpack(packed: &[u8]) -> Vec<u8> {
+fn decode_huffman(packed: &[u8]) -> Vec<u8> {
     let (mut code, mut length, mut out) = (0, 0, Vec::new());
     for bit in packed
         .iter()
-        .flat_map(|byte| (0..8).rev().map(move |at| byte >> at & 1))
+        .flat_map(|byte| (0..8).rev().map(move |index| byte >> index & 1))
     {
         code = code << 1 | u32::from(bit);
         length += 1;
@@ -228,7 +228,7 @@ fn lists_are_read_as_the_rfc_has_them() {
     let hex = |text: &str| -> Vec<u8> {
         let bytes = (0..text.len()).step_by(2);
         bytes
-            .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
+            .map(|index| u8::from_str_radix(&text[index..index + 2], 16).unwrap())
             .collect()
     };
     let mut read = |bytes: &[u8]| -> Vec<String> {

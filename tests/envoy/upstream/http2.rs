@@ -53,13 +53,13 @@ async fn serve(request: Request<RecvStream>, respond: SendResponse<Bytes>, share
             noted.open -= 1;
             noted.seen.push(Message {
                 start: format!("{} {}", head.method, head.uri),
-                fields: told(&head.headers),
+                fields: header_pairs(&head.headers),
                 body: read.clone(),
             });
         }
     }
     // Whoever asked may be gone.
-    let _ = answer(head.uri.path(), respond, read);
+    let _ = respond_to(head.uri.path(), respond, read);
 }
 
 async fn read(stream: &mut RecvStream) -> Body {
@@ -76,12 +76,16 @@ async fn read(stream: &mut RecvStream) -> Body {
         body.bytes.extend_from_slice(&data);
     }
     if let Ok(Some(trailers)) = stream.trailers().await {
-        body.trailers = told(&trailers);
+        body.trailers = header_pairs(&trailers);
     }
     body
 }
 
-fn answer(path: &str, mut respond: SendResponse<Bytes>, heard: Body) -> Result<(), h2::Error> {
+fn respond_to(
+    path: &str,
+    mut respond: SendResponse<Bytes>,
+    received: Body,
+) -> Result<(), h2::Error> {
     let head = |fields: &[(&'static str, &'static str)]| {
         let mut head = Response::builder().header("x-upstream", "1");
         for (name, value) in fields {
@@ -106,7 +110,7 @@ fn answer(path: &str, mut respond: SendResponse<Bytes>, heard: Body) -> Result<(
         }
         _ => {
             let mut stream = respond.send_response(head(&[]), false)?;
-            stream.send_data(heard.bytes.into(), true)?;
+            stream.send_data(received.bytes.into(), true)?;
         }
     }
     Ok(())
@@ -116,7 +120,7 @@ fn named(name: &'static str) -> hyper::header::HeaderName {
     hyper::header::HeaderName::from_static(name)
 }
 
-fn told(fields: &HeaderMap) -> Vec<(String, String)> {
+fn header_pairs(fields: &HeaderMap) -> Vec<(String, String)> {
     let text =
         |value: &hyper::header::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
     let fields = fields.iter();

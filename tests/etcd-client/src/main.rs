@@ -12,10 +12,10 @@ use etcd_client::{
 };
 use tokio::process::Command;
 
-type Checked = Result<(), Box<dyn std::error::Error>>;
+type Validated = Result<(), Box<dyn std::error::Error>>;
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Checked {
+async fn main() -> Validated {
     let skein = std::env::args()
         .nth(1)
         .ok_or("usage: etcd-client-check PATH-TO-SKEIN")?;
@@ -73,7 +73,7 @@ async fn connect(endpoint: &str) -> Result<Client, Box<dyn std::error::Error>> {
     Err("the node did not become ready within 30 s".into())
 }
 
-async fn keys(mut client: Client) -> Checked {
+async fn keys(mut client: Client) -> Validated {
     for n in 0..10 {
         client
             .put(format!("keys/{n}"), format!("{n}"), None)
@@ -111,7 +111,7 @@ async fn keys(mut client: Client) -> Checked {
     Ok(())
 }
 
-async fn transactions(mut client: Client) -> Checked {
+async fn transactions(mut client: Client) -> Validated {
     client.put("txn", "a", None).await?;
     let swap = |from: &str, to: &str| {
         Txn::new()
@@ -126,7 +126,7 @@ async fn transactions(mut client: Client) -> Checked {
     Ok(())
 }
 
-async fn watches(mut client: Client) -> Checked {
+async fn watches(mut client: Client) -> Validated {
     let first = client.put("watch/1", "x", None).await?;
     let from = first.header().ok_or("a header")?.revision();
     client.delete("watch/1", None).await?;
@@ -153,7 +153,7 @@ async fn watches(mut client: Client) -> Checked {
     Ok(())
 }
 
-async fn leases(mut client: Client) -> Checked {
+async fn leases(mut client: Client) -> Validated {
     let granted = client.lease_grant(60, None).await?;
     let id = granted.id();
     assert_eq!(granted.ttl(), 60);
@@ -188,7 +188,7 @@ async fn leases(mut client: Client) -> Checked {
     Ok(())
 }
 
-async fn cluster(mut client: Client) -> Checked {
+async fn cluster(mut client: Client) -> Validated {
     let members = client.member_list().await?;
     assert_eq!(members.members().len(), 1);
     assert_eq!(members.members()[0].name(), "n1");
@@ -197,7 +197,7 @@ async fn cluster(mut client: Client) -> Checked {
     Ok(())
 }
 
-async fn member_refusals(mut client: Client) -> Checked {
+async fn member_refusals(mut client: Client) -> Validated {
     let own = client.member_list().await?.members()[0].id();
     let none = client
         .member_add(["http://127.0.0.1:1".to_owned()], None)
@@ -225,7 +225,7 @@ async fn member_refusals(mut client: Client) -> Checked {
 }
 
 /// Leadership goes to the second node, once it votes.
-async fn move_leader(mut client: Client) -> Checked {
+async fn move_leader(mut client: Client) -> Validated {
     for _ in 0..300 {
         let members = client.member_list().await?;
         let second = members
@@ -256,7 +256,7 @@ async fn move_leader(mut client: Client) -> Checked {
     Err("the second node did not become a voter within 30 s".into())
 }
 
-async fn refusals(mut client: Client) -> Checked {
+async fn refusals(mut client: Client) -> Validated {
     let empty = client.put("", "x", None).await;
     assert_message(empty.err(), "etcdserver: key is not provided");
     let config = client

@@ -19,7 +19,7 @@ use tonic::{Response, Status, Streaming};
 use super::operations::{
     Against, Compare, Delete, Keys, Operation, Put, Range, Revision, Txn, TxnOperation, Watch,
 };
-use crate::harness::{PATIENCE, Subnet};
+use crate::harness::{Subnet, WAIT_TIMEOUT};
 
 /// Where answers put the revision that a sequence begins at, so that 0 still means "not set".
 const ZERO: i64 = 1_000_000;
@@ -113,9 +113,9 @@ impl Peer {
             newest: 0,
             first_lease: 0,
         };
-        let deadline = Instant::now() + PATIENCE;
-        while let Err(fault) = peer.kv.put(put_of("a", "first")).await {
-            assert!(Instant::now() < deadline, "{address}: {fault}");
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while let Err(error) = peer.kv.put(put_of("a", "first")).await {
+            assert!(Instant::now() < deadline, "{address}: {error}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         peer
@@ -125,30 +125,30 @@ impl Peer {
     pub(super) async fn play(&mut self, sequence: &[Operation], number: i64) -> Vec<String> {
         self.clear().await;
         self.first_lease = number * 10;
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         let mut watches = Vec::new();
         for operation in sequence {
-            let answer = match operation {
+            let response = match operation {
                 Operation::Watch(watch) => {
                     watches.push(self.open(watch).await);
                     "watch".to_owned()
                 }
-                operation => match self.answer(operation).await {
-                    Ok(answer) => answer,
+                operation => match self.execute(operation).await {
+                    Ok(response) => response,
                     Err(status) => format!("{:?}: {}", status.code(), status.message()),
                 },
             };
-            answers.push(answer);
+            responses.push(response);
         }
         for watching in watches {
             let events = self.events(watching).await;
-            answers.push(events);
+            responses.push(events);
         }
         for id in 0..10 {
             let id = self.first_lease + id;
             let _ = self.lease.lease_revoke(pb::LeaseRevokeRequest { id }).await;
         }
-        answers
+        responses
     }
 
     async fn clear(&mut self) {
@@ -157,76 +157,78 @@ impl Peer {
             range_end: "e".into(),
             ..Default::default()
         };
-        let answer = self.kv.delete_range(everything).await.unwrap().into_inner();
-        self.base = answer.header.unwrap().revision;
+        let response = self.kv.delete_range(everything).await.unwrap().into_inner();
+        self.base = response.header.unwrap().revision;
         self.newest = self.base;
     }
 
-    async fn answer(&mut self, operation: &Operation) -> Result<String, Status> {
+    async fn execute(&mut self, operation: &Operation) -> Result<String, Status> {
         Ok(match operation {
             Operation::Range(range) => {
                 let request = self.range(range);
-                let answer = body(self.kv.range(request).await?);
-                format!("{:?}", self.of_range(answer))
+                let response = body(self.kv.range(request).await?);
+                format!("{:?}", self.normalize_range(response))
             }
             Operation::Put(put) => {
                 let request = self.put(put);
-                let answer = body(self.kv.put(request).await?);
-                format!("{:?}", self.of_put(answer))
+                let response = body(self.kv.put(request).await?);
+                format!("{:?}", self.normalize_put(response))
             }
             Operation::Delete(delete) => {
-                let answer = body(self.kv.delete_range(delete_of(delete)).await?);
-                format!("{:?}", self.of_delete(answer))
+                let response = body(self.kv.delete_range(delete_of(delete)).await?);
+                format!("{:?}", self.normalize_delete(response))
             }
             Operation::Txn(txn) => {
                 let request = self.txn(txn);
-                let answer = body(self.kv.txn(request).await?);
-                format!("{:?}", self.of_txn(answer))
+                let response = body(self.kv.txn(request).await?);
+                format!("{:?}", self.normalize_txn(response))
             }
             Operation::Compact { revision } => {
                 let request = pb::CompactionRequest {
                     revision: self.revision(*revision),
                     physical: true,
                 };
-                let answer = body(self.kv.compact(request).await?);
-                format!("{:?}", self.of_header(answer.header))
+                let response = body(self.kv.compact(request).await?);
+                format!("{:?}", self.normalize_header(response.header))
             }
             Operation::Watch(_) => unreachable!("watches are opened"),
-            lease => return self.lease_answer(lease).await,
+            lease => return self.execute_lease(lease).await,
         })
     }
 
-    async fn lease_answer(&mut self, operation: &Operation) -> Result<String, Status> {
+    async fn execute_lease(&mut self, operation: &Operation) -> Result<String, Status> {
         Ok(match operation {
             Operation::Grant { id, ttl } => {
                 let request = pb::LeaseGrantRequest {
                     id: self.lease_id(*id),
                     ttl: *ttl,
                 };
-                let answer = body(self.lease.lease_grant(request).await?);
+                let response = body(self.lease.lease_grant(request).await?);
                 format!(
                     "{} {} {}",
-                    answer.id - self.first_lease,
-                    answer.ttl,
-                    answer.error
+                    response.id - self.first_lease,
+                    response.ttl,
+                    response.error
                 )
             }
             Operation::Revoke { id } => {
                 let request = pb::LeaseRevokeRequest {
                     id: self.lease_id(*id),
                 };
-                let answer = body(self.lease.lease_revoke(request).await?);
-                format!("{:?}", self.of_header(answer.header))
+                let response = body(self.lease.lease_revoke(request).await?);
+                format!("{:?}", self.normalize_header(response.header))
             }
             Operation::KeepAlive { id } => {
                 let request = pb::LeaseKeepAliveRequest {
                     id: self.lease_id(*id),
                 };
                 let once = tokio_stream::iter([request]);
-                let mut answers = body(self.lease.lease_keep_alive(once).await?);
-                let answer = answers.message().await?;
-                match answer {
-                    Some(answer) => format!("{} {}", answer.id - self.first_lease, answer.ttl),
+                let mut responses = body(self.lease.lease_keep_alive(once).await?);
+                let response = responses.message().await?;
+                match response {
+                    Some(response) => {
+                        format!("{} {}", response.id - self.first_lease, response.ttl)
+                    }
                     None => "ended".to_owned(),
                 }
             }
@@ -235,17 +237,17 @@ impl Peer {
                     id: self.lease_id(*id),
                     keys: *keys,
                 };
-                let mut answer = body(self.lease.lease_time_to_live(request).await?);
-                answer.keys.sort();
+                let mut response = body(self.lease.lease_time_to_live(request).await?);
+                response.keys.sort();
                 let pb::LeaseTimeToLiveResponse {
                     granted_ttl, keys, ..
-                } = &answer;
-                format!("{} {granted_ttl} {keys:?}", answer.ttl.signum())
+                } = &response;
+                format!("{} {granted_ttl} {keys:?}", response.ttl.signum())
             }
             Operation::Leases => {
-                let answer = self.lease.lease_leases(pb::LeaseLeasesRequest {}).await?;
-                let leases = body(answer).leases.into_iter();
-                let mut ids: Vec<i64> = leases.map(|one| one.id - self.first_lease).collect();
+                let response = self.lease.lease_leases(pb::LeaseLeasesRequest {}).await?;
+                let leases = body(response).leases.into_iter();
+                let mut ids: Vec<i64> = leases.map(|item| item.id - self.first_lease).collect();
                 ids.sort_unstable();
                 format!("{ids:?}")
             }
@@ -286,7 +288,7 @@ impl Peer {
             },
             other => Watching::Refused(format!(
                 "{:?}",
-                other.map(|it| it.map(|it| self.of_watch(it)))
+                other.map(|it| it.map(|it| self.normalize_watch(it)))
             )),
         }
     }
@@ -321,7 +323,7 @@ impl Peer {
         } else {
             last[0]
         };
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
         let mut seen = String::new();
         loop {
             let Ok(response) = timeout_at(deadline, responses.message()).await else {
@@ -332,13 +334,13 @@ impl Peer {
                 end => return format!("{seen} and then {end:?}"),
             };
             if response.canceled {
-                return format!("{seen} and then {:?}", self.of_watch(response));
+                return format!("{seen} and then {:?}", self.normalize_watch(response));
             }
             for event in response.events {
                 let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
                 let (kind, kv, prev) = (event.r#type, event.kv, event.prev_kv);
-                let kv = kv.map(|kv| self.of_kv(kv));
-                let prev = prev.map(|kv| self.of_kv(kv));
+                let kv = kv.map(|kv| self.normalize_kv(kv));
+                let prev = prev.map(|kv| self.normalize_kv(kv));
                 seen += &format!("{kind} {kv:?} {prev:?}\n");
                 if revision >= last {
                     return seen;
@@ -398,8 +400,8 @@ impl Peer {
         use compare::{CompareTarget as Target, TargetUnion as Union};
         let (target, union) = match compare.against {
             Against::Version(version) => (Target::Version, Union::Version(version)),
-            Against::Create(at) => (Target::Create, Union::CreateRevision(self.revision(at))),
-            Against::Mod(at) => (Target::Mod, Union::ModRevision(self.revision(at))),
+            Against::Create(index) => (Target::Create, Union::CreateRevision(self.revision(index))),
+            Against::Mod(index) => (Target::Mod, Union::ModRevision(self.revision(index))),
             Against::Value(value) => (Target::Value, Union::Value(value.into())),
             Against::Lease(id) => (Target::Lease, Union::Lease(self.lease_id(id))),
         };
@@ -414,8 +416,8 @@ impl Peer {
 
     fn txn(&self, txn: &Txn) -> pb::TxnRequest {
         let operations = |all: &[TxnOperation]| {
-            let all = all.iter().map(|one| pb::RequestOp {
-                request: Some(match one {
+            let all = all.iter().map(|item| pb::RequestOp {
+                request: Some(match item {
                     TxnOperation::Range(it) => request_op::Request::RequestRange(self.range(it)),
                     TxnOperation::Put(it) => request_op::Request::RequestPut(self.put(it)),
                     TxnOperation::Delete(it) => {
@@ -442,7 +444,10 @@ impl Peer {
     }
 
     /// The revision of a header is all that the two have in common.
-    fn of_header(&mut self, header: Option<pb::ResponseHeader>) -> Option<pb::ResponseHeader> {
+    fn normalize_header(
+        &mut self,
+        header: Option<pb::ResponseHeader>,
+    ) -> Option<pb::ResponseHeader> {
         let header = header?;
         self.newest = self.newest.max(header.revision);
         Some(pb::ResponseHeader {
@@ -451,7 +456,7 @@ impl Peer {
         })
     }
 
-    fn of_kv(&self, kv: mvccpb::KeyValue) -> mvccpb::KeyValue {
+    fn normalize_kv(&self, kv: mvccpb::KeyValue) -> mvccpb::KeyValue {
         mvccpb::KeyValue {
             create_revision: self.relative(kv.create_revision),
             mod_revision: self.relative(kv.mod_revision),
@@ -463,56 +468,60 @@ impl Peer {
         }
     }
 
-    fn of_range(&mut self, answer: pb::RangeResponse) -> pb::RangeResponse {
-        let kvs = answer.kvs.into_iter().map(|kv| self.of_kv(kv)).collect();
+    fn normalize_range(&mut self, response: pb::RangeResponse) -> pb::RangeResponse {
+        let kvs = response
+            .kvs
+            .into_iter()
+            .map(|kv| self.normalize_kv(kv))
+            .collect();
         pb::RangeResponse {
-            header: self.of_header(answer.header),
+            header: self.normalize_header(response.header),
             kvs,
-            ..answer
+            ..response
         }
     }
 
-    fn of_put(&mut self, answer: pb::PutResponse) -> pb::PutResponse {
+    fn normalize_put(&mut self, response: pb::PutResponse) -> pb::PutResponse {
         pb::PutResponse {
-            header: self.of_header(answer.header),
-            prev_kv: answer.prev_kv.map(|kv| self.of_kv(kv)),
+            header: self.normalize_header(response.header),
+            prev_kv: response.prev_kv.map(|kv| self.normalize_kv(kv)),
         }
     }
 
-    fn of_delete(&mut self, answer: pb::DeleteRangeResponse) -> pb::DeleteRangeResponse {
-        let prev_kvs = answer.prev_kvs.into_iter();
-        let prev_kvs = prev_kvs.map(|kv| self.of_kv(kv)).collect();
+    fn normalize_delete(&mut self, response: pb::DeleteRangeResponse) -> pb::DeleteRangeResponse {
+        let prev_kvs = response.prev_kvs.into_iter();
+        let prev_kvs = prev_kvs.map(|kv| self.normalize_kv(kv)).collect();
         pb::DeleteRangeResponse {
-            header: self.of_header(answer.header),
+            header: self.normalize_header(response.header),
             prev_kvs,
-            ..answer
+            ..response
         }
     }
 
-    fn of_txn(&mut self, answer: pb::TxnResponse) -> pb::TxnResponse {
+    fn normalize_txn(&mut self, response: pb::TxnResponse) -> pb::TxnResponse {
         use response_op::Response as Op;
-        let responses = answer.responses.into_iter().map(|one| pb::ResponseOp {
-            response: one.response.map(|one| match one {
-                Op::ResponseRange(it) => Op::ResponseRange(self.of_range(it)),
-                Op::ResponsePut(it) => Op::ResponsePut(self.of_put(it)),
-                Op::ResponseDeleteRange(it) => Op::ResponseDeleteRange(self.of_delete(it)),
-                Op::ResponseTxn(it) => Op::ResponseTxn(self.of_txn(it)),
+        let responses = response.responses.into_iter().map(|item| pb::ResponseOp {
+            response: item.response.map(|item| match item {
+                Op::ResponseRange(it) => Op::ResponseRange(self.normalize_range(it)),
+                Op::ResponsePut(it) => Op::ResponsePut(self.normalize_put(it)),
+                Op::ResponseDeleteRange(it) => Op::ResponseDeleteRange(self.normalize_delete(it)),
+                Op::ResponseTxn(it) => Op::ResponseTxn(self.normalize_txn(it)),
             }),
         });
         let responses = responses.collect();
         pb::TxnResponse {
-            header: self.of_header(answer.header),
+            header: self.normalize_header(response.header),
             responses,
-            ..answer
+            ..response
         }
     }
 
     /// What a watcher hears of its end.
-    fn of_watch(&self, answer: pb::WatchResponse) -> pb::WatchResponse {
+    fn normalize_watch(&self, response: pb::WatchResponse) -> pb::WatchResponse {
         pb::WatchResponse {
             header: None,
-            compact_revision: self.relative(answer.compact_revision),
-            ..answer
+            compact_revision: self.relative(response.compact_revision),
+            ..response
         }
     }
 }

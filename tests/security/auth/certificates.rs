@@ -4,7 +4,7 @@ use std::process::Command;
 
 use super::CLUSTER;
 use crate::etcd::etcdctl::is_missing;
-use crate::harness::{Authority, Mesh, Ran};
+use crate::harness::{Authority, CommandOutput, Mesh};
 
 /// Three nodes that require client certificates; commands present that of `root`.
 fn start() -> (Mesh, Authority) {
@@ -25,7 +25,7 @@ fn start() -> (Mesh, Authority) {
     (mesh, ca)
 }
 
-fn with_certificate(mesh: &Mesh, tls: &[String], arguments: &[&str]) -> Ran {
+fn with_certificate(mesh: &Mesh, tls: &[String], arguments: &[&str]) -> CommandOutput {
     let tls: Vec<&str> = tls.iter().map(String::as_str).collect();
     let endpoints = ["--endpoints", &mesh.endpoints()];
     crate::harness::skein(&[arguments, &tls, &endpoints].concat())
@@ -73,7 +73,7 @@ fn a_root_without_password_administers_the_mesh_by_certificate() {
         etcdctl.env("ETCDCTL_API", "3").args(&mesh.nodes[0].tls);
         etcdctl.arg(format!("--endpoints=https://{}", mesh.nodes[0].client()));
         let users = etcdctl.args(["user", "list"]).output().expect("it runs");
-        assert_eq!(Ran::from(users).ok().stdout, "ann\nroot\n");
+        assert_eq!(CommandOutput::from(users).ok().stdout, "ann\nroot\n");
     }
     mesh.skein(&["auth", "disable"]).ok();
     with_certificate(&mesh, &ann, &["put", "a", "2"]).ok();

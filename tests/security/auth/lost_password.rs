@@ -1,6 +1,6 @@
 //! The two ways back from a lost root password: a data directory, and a snapshot file.
 
-use super::{CLUSTER, add_ann, by, enable};
+use super::{CLUSTER, add_ann, enable, run_as};
 use crate::harness::{Mesh, skein, until};
 
 /// A mesh with a key, config, auth and the user `ann`; and a file with a new root password.
@@ -16,8 +16,8 @@ fn start(count: usize) -> (Mesh, String) {
 }
 
 /// Checks that the node at `at` has everything, and that only root's password has changed.
-fn assert_reset(mesh: &Mesh, at: usize) {
-    let node = &mesh.nodes[at];
+fn assert_reset(mesh: &Mesh, index: usize) {
+    let node = &mesh.nodes[index];
     until("root signs in with the new password", || {
         let get = ["config", "get", "Cluster/api", "--user", "root:renewed"];
         node.skein(&get).code == 0
@@ -68,7 +68,7 @@ fn recover_resets_the_password_once_every_node_is_stopped() {
 fn restore_resets_the_password() {
     let (old, password) = start(1);
     let file = old.dir.path().join("a.skein").display().to_string();
-    by(&old, "root:r00t", &["snapshot", "save", &file]).ok();
+    run_as(&old, "root:r00t", &["snapshot", "save", &file]).ok();
     let mut mesh = Mesh::prepare(1);
     let dir = mesh.nodes[0].data.display().to_string();
     let restore = ["snapshot", "restore", &file, "--data-dir", &dir];

@@ -21,7 +21,7 @@ const HEADER: &[u8] = b"\
 ";
 
 /// One crate's wire.
-struct Wire {
+struct ScriptedPeer {
     name: &'static str,
     files: &'static [&'static str],
     /// Maps in the order of their keys, for answers that people and tests compare.
@@ -30,8 +30,8 @@ struct Wire {
     descriptors: bool,
 }
 
-const WIRES: &[Wire] = &[
-    Wire {
+const WIRES: &[ScriptedPeer] = &[
+    ScriptedPeer {
         name: "store-api",
         files: &[
             "etcdserverpb.proto",
@@ -42,7 +42,7 @@ const WIRES: &[Wire] = &[
         ordered_maps: false,
         descriptors: true,
     },
-    Wire {
+    ScriptedPeer {
         name: "control-api",
         files: &["control.proto"],
         ordered_maps: true,
@@ -80,7 +80,7 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
 }
 
 /// The generated files by name.
-fn make(wire: &Wire, protos: &Path) -> Result<BTreeMap<String, Vec<u8>>, Box<dyn Error>> {
+fn make(wire: &ScriptedPeer, protos: &Path) -> Result<BTreeMap<String, Vec<u8>>, Box<dyn Error>> {
     let mut descriptors = protox::compile(wire.files, [protos])?;
     let out = tempfile::tempdir()?;
     let mut config = prost_build::Config::new();

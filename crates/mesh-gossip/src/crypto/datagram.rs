@@ -73,7 +73,7 @@ pub(crate) enum Datagram {
 
 /// Why a sealed datagram could not be opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OpenFault {
+pub(crate) enum OpenError {
     /// Sealed with a key that is not in the ring.
     UnknownKey,
     /// The key is known, but it did not make this seal over these bytes.
@@ -99,7 +99,7 @@ pub(crate) fn seal(key: &Key, nonce: Nonce, plain: &[&[u8]], out: &mut Vec<u8>) 
 }
 
 /// Reads the clear part. `None`: not a datagram of this protocol.
-pub(crate) fn recognize(datagram: &[u8]) -> Option<Datagram> {
+pub(crate) fn parse_header(datagram: &[u8]) -> Option<Datagram> {
     let (&[version, kind], rest) = datagram.split_first_chunk()?;
     match (version, kind) {
         (VERSION, SEALED) if (OVERHEAD..=DATAGRAM_MAX).contains(&datagram.len()) => {
@@ -117,18 +117,18 @@ pub(crate) fn recognize(datagram: &[u8]) -> Option<Datagram> {
     }
 }
 
-/// Opens a datagram that [`recognize`] called sealed, in place; returns what was sealed.
+/// Opens a datagram that [`parse_header`] called sealed, in place; returns what was sealed.
 pub(crate) fn open<'a>(
     ring: &KeyRing,
     key: KeyId,
     nonce: Nonce,
     datagram: &'a mut [u8],
-) -> Result<&'a [u8], OpenFault> {
-    let key = ring.find(key).ok_or(OpenFault::UnknownKey)?;
+) -> Result<&'a [u8], OpenError> {
+    let key = ring.find(key).ok_or(OpenError::UnknownKey)?;
     let (header, rest) = datagram
         .split_at_mut_checked(HEADER)
-        .ok_or(OpenFault::Forged)?;
-    let at = rest.len().checked_sub(TAG).ok_or(OpenFault::Forged)?;
+        .ok_or(OpenError::Forged)?;
+    let at = rest.len().checked_sub(TAG).ok_or(OpenError::Forged)?;
     let (text, tag) = rest.split_at_mut(at);
     key.cipher
         .decrypt_in_place_detached(
@@ -137,7 +137,7 @@ pub(crate) fn open<'a>(
             text,
             Tag::from_slice(tag),
         )
-        .map_err(|_| OpenFault::Forged)?;
+        .map_err(|_| OpenError::Forged)?;
     Ok(text)
 }
 
@@ -162,12 +162,12 @@ mod tests {
 
     fn sealed(plain: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
-        seal(KeyRing::development().sealing(), NONCE, &[plain], &mut out);
+        seal(KeyRing::development().primary(), NONCE, &[plain], &mut out);
         out
     }
 
     fn opened(datagram: &mut [u8]) -> Option<Vec<u8>> {
-        let Datagram::Sealed { key, nonce } = recognize(datagram)? else {
+        let Datagram::Sealed { key, nonce } = parse_header(datagram)? else {
             return None;
         };
         open(&KeyRing::development(), key, nonce, datagram)
@@ -203,17 +203,17 @@ mod tests {
     #[test]
     fn another_key_is_unknown_and_its_reject_echoes_the_nonce() {
         let mut datagram = sealed(b"x");
-        let Some(Datagram::Sealed { key, nonce }) = recognize(&datagram) else {
+        let Some(Datagram::Sealed { key, nonce }) = parse_header(&datagram) else {
             panic!()
         };
         let ring = KeyRing::parse(&"ab".repeat(32)).unwrap();
         assert_eq!(
             open(&ring, key, nonce, &mut datagram),
-            Err(OpenFault::UnknownKey)
+            Err(OpenError::UnknownKey)
         );
-        let answer = reject(nonce);
-        assert!(answer.len() < OVERHEAD, "an answer must not amplify");
-        assert_eq!(recognize(&answer), Some(Datagram::Reject(NONCE)));
+        let response = reject(nonce);
+        assert!(response.len() < OVERHEAD, "an answer must not amplify");
+        assert_eq!(parse_header(&response), Some(Datagram::Reject(NONCE)));
     }
 
     proptest! {

@@ -15,11 +15,11 @@ use crate::crypto::keys::{KeyId, KeyRing};
 
 impl KeyRing {
     /// Seals `text` for whoever has the gossip key, as a letter of this kind.
-    pub fn seal_letter(&self, kind: &str, text: &[u8]) -> Vec<u8> {
-        let key = self.sealing();
+    pub fn seal_envelope(&self, kind: &str, plaintext: &[u8]) -> Vec<u8> {
+        let key = self.primary();
         let nonce: [u8; 24] = rand::random();
         let payload = Payload {
-            msg: text,
+            msg: plaintext,
             aad: kind.as_bytes(),
         };
         let sealed = key.cipher.encrypt(&XNonce::from(nonce), payload);
@@ -28,8 +28,8 @@ impl KeyRing {
     }
 
     /// The text of a letter of this kind; `None` if its sender has none of these keys.
-    pub fn open_letter(&self, kind: &str, letter: &[u8]) -> Option<Vec<u8>> {
-        let (&id, rest) = letter.split_first_chunk()?;
+    pub fn open_envelope(&self, kind: &str, envelope: &[u8]) -> Option<Vec<u8>> {
+        let (&id, rest) = envelope.split_first_chunk()?;
         let (&nonce, sealed) = rest.split_first_chunk::<24>()?;
         let payload = Payload {
             msg: sealed,
@@ -50,19 +50,19 @@ mod tests {
 
     #[test]
     fn a_letter_opens_for_those_with_the_key_and_as_its_kind_only() {
-        let letter = ring("a").seal_letter("greeting", b"hello");
+        let envelope = ring("a").seal_envelope("greeting", b"hello");
         assert_eq!(
-            ring("a").open_letter("greeting", &letter).as_deref(),
+            ring("a").open_envelope("greeting", &envelope).as_deref(),
             Some(&b"hello"[..])
         );
-        assert_eq!(ring("a").open_letter("order", &letter), None);
-        assert_eq!(ring("b").open_letter("greeting", &letter), None);
-        assert!(!letter.windows(5).any(|part| part == b"hello"));
-        for at in 0..letter.len() {
-            let mut forged = letter.clone();
+        assert_eq!(ring("a").open_envelope("order", &envelope), None);
+        assert_eq!(ring("b").open_envelope("greeting", &envelope), None);
+        assert!(!envelope.windows(5).any(|part| part == b"hello"));
+        for at in 0..envelope.len() {
+            let mut forged = envelope.clone();
             forged[at] ^= 1;
-            assert_eq!(ring("a").open_letter("greeting", &forged), None, "{at}");
-            assert_eq!(ring("a").open_letter("greeting", &letter[..at]), None);
+            assert_eq!(ring("a").open_envelope("greeting", &forged), None, "{at}");
+            assert_eq!(ring("a").open_envelope("greeting", &envelope[..at]), None);
         }
     }
 }

@@ -72,18 +72,18 @@ pub enum KeyError {
         source: io::Error,
     },
     /// A line or the number of lines is wrong.
-    #[error("gossip key file {path}: {fault}")]
-    Fault {
+    #[error("gossip key file {path}: {error}")]
+    Invalid {
         /// The file.
         path: PathBuf,
         /// What is wrong.
-        fault: KeyFault,
+        error: KeyParseError,
     },
 }
 
 /// The text of a key file is wrong. Never quotes the text: it may be secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum KeyFault {
+pub enum KeyParseError {
     /// No key at all.
     #[error(
         "it holds no key; \
@@ -110,22 +110,22 @@ impl KeyRing {
     /// Reads a key file: one key on each line, as base64 or hexadecimal; empty lines and what
     /// follows a `#` are skipped. Warns in the log when others than the owner may read the file.
     pub fn load(path: &Path) -> Result<Self, KeyError> {
-        let fault = |fault| KeyError::Fault {
+        let invalid = |fault| KeyError::Invalid {
             path: path.to_owned(),
-            fault,
+            error: fault,
         };
         let text = read_file(path).map_err(|error| match error.kind() {
-            io::ErrorKind::FileTooLarge => fault(KeyFault::TooLong),
+            io::ErrorKind::FileTooLarge => invalid(KeyParseError::TooLong),
             _ => KeyError::Read {
                 path: path.to_owned(),
                 source: error,
             },
         })?;
-        Self::parse(&text).map_err(fault)
+        Self::parse(&text).map_err(invalid)
     }
 
     /// Reads the text of a key file.
-    pub fn parse(text: &str) -> Result<Self, KeyFault> {
+    pub fn parse(text: &str) -> Result<Self, KeyParseError> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let mut keys: Vec<Key> = Vec::new();
         for (number, line) in (1..).zip(text.lines()) {
@@ -135,17 +135,17 @@ impl KeyRing {
             }
             let bytes = from_hex(line).or_else(|| from_base64(line));
             let bytes = bytes.and_then(|bytes| bytes.try_into().ok());
-            let key = Key::new(bytes.ok_or(KeyFault::Line(number))?);
+            let key = Key::new(bytes.ok_or(KeyParseError::Line(number))?);
             if keys.iter().any(|other| other.id == key.id) {
-                return Err(KeyFault::Repeated(number));
+                return Err(KeyParseError::Repeated(number));
             }
             if keys.len() == KEYS_MAX {
-                return Err(KeyFault::TooMany);
+                return Err(KeyParseError::TooMany);
             }
             keys.push(key);
         }
         if keys.is_empty() {
-            return Err(KeyFault::Empty);
+            return Err(KeyParseError::Empty);
         }
         Ok(Self { keys: keys.into() })
     }
@@ -164,7 +164,7 @@ impl KeyRing {
     }
 
     /// The key that seals.
-    pub(crate) fn sealing(&self) -> &Key {
+    pub(crate) fn primary(&self) -> &Key {
         &self.keys[0]
     }
 

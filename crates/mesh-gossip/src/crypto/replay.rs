@@ -22,11 +22,11 @@ const SENDERS_MAX: usize = 4096;
 
 /// The boots that were heard of.
 #[derive(Debug, Default)]
-pub(crate) struct Senders {
+pub(crate) struct ReplayFilter {
     windows: HashMap<BootId, (Window, Instant)>,
 }
 
-impl Senders {
+impl ReplayFilter {
     /// Whether the datagram with `nonce` is new; if so, it is remembered.
     pub(crate) fn admit(&mut self, nonce: Nonce, now: Instant) -> bool {
         if self.windows.len() >= SENDERS_MAX && !self.windows.contains_key(&nonce.boot) {
@@ -63,20 +63,20 @@ impl Window {
                 self.seen = [0; WORDS];
             } else {
                 for skipped in self.highest + 1..=counter {
-                    let (word, bit) = place(skipped);
+                    let (word, bit) = bit_position(skipped);
                     self.seen[word] &= !bit;
                 }
             }
             self.highest = counter;
         }
-        let (word, bit) = place(counter);
+        let (word, bit) = bit_position(counter);
         let new = self.seen[word] & bit == 0;
         self.seen[word] |= bit;
         new
     }
 }
 
-fn place(counter: u64) -> (usize, u64) {
+fn bit_position(counter: u64) -> (usize, u64) {
     let at = counter % WINDOW;
     ((at / 64) as usize, 1 << (at % 64))
 }
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn senders_are_told_apart_and_bounded() {
-        let mut senders = Senders::default();
+        let mut senders = ReplayFilter::default();
         let start = Instant::now();
         let nonce = |n: u16| {
             let mut boot = [0; 16];

@@ -30,13 +30,13 @@ pub enum SeedError {
     /// One of the two is IPv4 and the other IPv6.
     #[error(
         "cannot reach {seed}: it has no address of the same IP version as this node's gossip \
-         address {own}; use one IP version for --gossip-addr and --join"
+         address {advertised}; use one IP version for --gossip-addr and --join"
     )]
     IpVersion {
         /// The seed as it was given.
         seed: String,
         /// This node's advertised address.
-        own: SocketAddr,
+        advertised: SocketAddr,
     },
 }
 
@@ -55,7 +55,7 @@ impl Addresses {
         if address.is_ipv4() != self.advertised.is_ipv4() {
             return Err(SeedError::IpVersion {
                 seed: seed.to_owned(),
-                own: self.advertised,
+                advertised: self.advertised,
             });
         }
         if self.bound.ip().is_loopback() && !is_local(address.ip()) {

@@ -8,23 +8,23 @@ use std::net::SocketAddr;
 
 /// So many addresses are remembered; of a larger mesh, some. Half of the places are for those who are silent: when a
 /// mesh parts, all who are left would take them else.
-const ACQUAINTANCES_MAX: usize = 64;
+const KNOWN_PEERS_MAX: usize = 64;
 
 /// Those who were alive, the next to be called first.
 #[derive(Debug, Default)]
-pub(crate) struct Acquaintances(VecDeque<SocketAddr>);
+pub(crate) struct KnownPeers(VecDeque<SocketAddr>);
 
-impl Acquaintances {
+impl KnownPeers {
     /// Takes in who is alive, and who said that it leaves.
-    pub(crate) fn note(&mut self, alive: &[SocketAddr], left: &[SocketAddr]) {
+    pub(crate) fn update(&mut self, alive: &[SocketAddr], left: &[SocketAddr]) {
         self.0.retain(|known| !left.contains(known));
         for address in alive {
             if self.0.contains(address) {
                 continue;
             }
-            if self.0.len() >= ACQUAINTANCES_MAX {
+            if self.0.len() >= KNOWN_PEERS_MAX {
                 let silent = |known: &&SocketAddr| !alive.contains(known);
-                if self.0.iter().filter(silent).count() <= ACQUAINTANCES_MAX / 2 {
+                if self.0.iter().filter(silent).count() <= KNOWN_PEERS_MAX / 2 {
                     return;
                 }
                 let first = self.0.iter().position(|known| !alive.contains(known));
@@ -53,28 +53,28 @@ mod tests {
 
     #[test]
     fn who_falls_silent_is_called_until_it_leaves() {
-        let mut known = Acquaintances::default();
-        known.note(&at(1..=4), &[]);
+        let mut known = KnownPeers::default();
+        known.update(&at(1..=4), &[]);
         assert_eq!(known.next_silent(&at(1..=4)), None);
-        let called = |known: &mut Acquaintances| -> Vec<u16> {
+        let called = |known: &mut KnownPeers| -> Vec<u16> {
             let next = (0..4).filter_map(|_| known.next_silent(&at([2])));
             next.map(|address| address.port()).collect()
         };
         assert_eq!(called(&mut known), [1, 3, 4, 1]);
-        known.note(&at([2]), &at([3]));
+        known.update(&at([2]), &at([3]));
         assert_eq!(called(&mut known), [4, 1, 4, 1]);
     }
 
     #[test]
     fn those_who_are_alive_leave_half_of_the_places_to_those_who_are_not() {
-        let mut known = Acquaintances::default();
-        known.note(&at(1..=200), &[]);
-        assert_eq!(known.0.len(), ACQUAINTANCES_MAX);
+        let mut known = KnownPeers::default();
+        known.update(&at(1..=200), &[]);
+        assert_eq!(known.0.len(), KNOWN_PEERS_MAX);
         let rest = at(101..=200);
-        known.note(&rest, &[]);
-        assert_eq!(known.0.len(), ACQUAINTANCES_MAX);
+        known.update(&rest, &[]);
+        assert_eq!(known.0.len(), KNOWN_PEERS_MAX);
         let silent = known.0.iter().filter(|known| !rest.contains(known));
-        assert_eq!(silent.count(), ACQUAINTANCES_MAX / 2);
+        assert_eq!(silent.count(), KNOWN_PEERS_MAX / 2);
         assert!(known.next_silent(&rest).is_some());
     }
 }

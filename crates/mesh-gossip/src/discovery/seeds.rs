@@ -13,10 +13,10 @@ use tokio::sync::watch;
 use crate::discovery::addresses::{Addresses, SeedError};
 
 /// While a name does not resolve, it is tried so often.
-const RETRY_EVERY: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// When all names did, they are looked up so often.
-const REFRESH_EVERY: Duration = Duration::from_secs(30);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The seeds as far as they are resolved.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -32,13 +32,13 @@ impl Seeds {
     /// does not have.
     pub(crate) fn new(
         resolved: BTreeMap<SocketAddr, String>,
-        own: Addresses,
+        local: Addresses,
         before: &Self,
     ) -> Self {
         let mut reachable = BTreeMap::new();
         let mut errors = BTreeMap::new();
         for (address, seed) in resolved {
-            match own.check_seed(&seed, address) {
+            match local.check_seed(&seed, address) {
                 Ok(()) => {
                     reachable.insert(address, seed);
                 }
@@ -94,7 +94,7 @@ pub(crate) fn split(seeds: &[String]) -> (BTreeMap<SocketAddr, String>, Vec<Stri
 pub(crate) async fn keep_resolved(
     fixed: BTreeMap<SocketAddr, String>,
     names: Vec<String>,
-    own: Addresses,
+    local: Addresses,
     resolved: watch::Sender<Arc<Seeds>>,
 ) {
     let mut last: BTreeMap<String, Vec<SocketAddr>> = BTreeMap::new();
@@ -115,7 +115,7 @@ pub(crate) async fn keep_resolved(
         for (name, addresses) in &last {
             all.extend(addresses.iter().map(|address| (*address, name.clone())));
         }
-        let all = Seeds::new(all, own, &resolved.borrow());
+        let all = Seeds::new(all, local, &resolved.borrow());
         resolved.send_if_modified(|old| {
             let changed = **old != all;
             if changed {
@@ -123,7 +123,12 @@ pub(crate) async fn keep_resolved(
             }
             changed
         });
-        tokio::time::sleep(if failed { RETRY_EVERY } else { REFRESH_EVERY }).await;
+        tokio::time::sleep(if failed {
+            RETRY_INTERVAL
+        } else {
+            REFRESH_INTERVAL
+        })
+        .await;
     }
 }
 
@@ -154,7 +159,10 @@ mod tests {
                 seed: far,
                 bound: own,
             },
-            SeedError::IpVersion { seed: six, own },
+            SeedError::IpVersion {
+                seed: six,
+                advertised: own,
+            },
         ];
         assert_eq!(seeds.unreachable, expected);
     }

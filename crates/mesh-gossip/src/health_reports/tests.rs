@@ -16,7 +16,7 @@ fn report(verdict: Verdict) -> Report {
 }
 
 /// One node's reports on their way to a peer.
-struct Path {
+struct Pipeline {
     reports: Reports,
     outbox: Outbox,
     state: NodeState,
@@ -24,7 +24,7 @@ struct Path {
     start: Instant,
 }
 
-impl Path {
+impl Pipeline {
     fn new() -> Self {
         let mut state = NodeState::for_test();
         state.set(LEASE_KEY, "0");
@@ -63,7 +63,7 @@ impl Path {
 
 #[test]
 fn only_changes_are_written_and_decoded_and_the_lease_keeps_the_rest_fresh() {
-    let mut path = Path::new();
+    let mut path = Pipeline::new();
     assert_eq!(path.publish(0, false), (CLUSTERS, CLUSTERS));
     for second in 1..=200 {
         assert_eq!(path.publish(second, false), (0, 0));
@@ -93,7 +93,7 @@ fn a_node_without_reports_writes_nothing() {
 
 #[test]
 fn reports_never_expire_on_a_peer_of_version_0_1() {
-    let mut path = Path::new();
+    let mut path = Pipeline::new();
     // That version decodes every key with the prefix, and dates it by its last new version.
     let mut arrivals: BTreeMap<String, (u64, u64)> = BTreeMap::new();
     let mut written = 0;
@@ -118,7 +118,7 @@ fn reports_never_expire_on_a_peer_of_version_0_1() {
 
 #[test]
 fn reports_of_a_peer_of_version_0_1_expire_one_by_one() {
-    let mut path = Path::new();
+    let mut path = Pipeline::new();
     path.state = NodeState::for_test();
     path.state.set("health/default/api", "1 1 15 +10.0.0.1:80");
     path.state.set("health/default/web", "1 1 15 +10.0.0.1:80");
@@ -134,7 +134,7 @@ fn reports_of_a_peer_of_version_0_1_expire_one_by_one() {
 
 #[test]
 fn a_state_that_is_sent_from_scratch_drops_what_it_no_longer_has() {
-    let mut path = Path::new();
+    let mut path = Pipeline::new();
     path.publish(0, false);
     let mut reset = NodeState::for_test();
     reset.set("health/default/c1", "1 0 60 +10.0.0.1:80");

@@ -13,33 +13,33 @@ use crate::crypto::datagram::{BootId, DATAGRAM_MAX, OVERHEAD};
 pub(crate) const MESSAGE_MAX: usize = 64 * 1024;
 
 /// What stands before a piece's bytes.
-pub(crate) const PIECE_HEADER: usize = 6;
+pub(crate) const FRAGMENT_HEADER: usize = 6;
 
 /// The bytes in each piece but the last.
-const PIECE_BYTES: usize = DATAGRAM_MAX - OVERHEAD - PIECE_HEADER;
+const FRAGMENT_BYTES: usize = DATAGRAM_MAX - OVERHEAD - FRAGMENT_HEADER;
 
 /// The most pieces of a message; must fit the bits of `Partial::missing`.
-const PIECES_MAX: usize = MESSAGE_MAX.div_ceil(PIECE_BYTES);
-const _: () = assert!(PIECES_MAX < 64);
+const FRAGMENTS_MAX: usize = MESSAGE_MAX.div_ceil(FRAGMENT_BYTES);
+const _: () = assert!(FRAGMENTS_MAX < 64);
 
 /// Unfinished messages at one time, so at most 4 MiB. At the limit the oldest is given up.
 const PARTIALS_MAX: usize = 64;
 
 /// A message whose pieces do not all arrive in this time is given up; gossip will say it again.
-const PATIENCE: Duration = Duration::from_secs(2);
+const REASSEMBLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Cuts `message`, which has the sender's number `number` and at most [`MESSAGE_MAX`] bytes.
-pub(crate) fn cut(
+pub(crate) fn split(
     number: u32,
     message: &[u8],
-) -> impl ExactSizeIterator<Item = ([u8; PIECE_HEADER], &[u8])> {
+) -> impl ExactSizeIterator<Item = ([u8; FRAGMENT_HEADER], &[u8])> {
     debug_assert!(
         message.len() <= MESSAGE_MAX,
         "the caller refuses longer ones"
     );
-    let count = message.len().div_ceil(PIECE_BYTES);
+    let count = message.len().div_ceil(FRAGMENT_BYTES);
     message
-        .chunks(PIECE_BYTES)
+        .chunks(FRAGMENT_BYTES)
         .enumerate()
         .map(move |(index, bytes)| {
             let [a, b, c, d] = number.to_be_bytes();
@@ -49,18 +49,18 @@ pub(crate) fn cut(
 
 /// What a piece leads to.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Joined<'a> {
+pub(crate) enum Reassembly<'a> {
     /// The message is whole.
-    Whole(Cow<'a, [u8]>),
+    Complete(Cow<'a, [u8]>),
     /// Others are missing yet.
-    Waiting,
+    Incomplete,
     /// It does not fit its message: nobody of ours sent it.
-    Misfit,
+    Invalid,
 }
 
 /// Unfinished messages.
 #[derive(Debug, Default)]
-pub(crate) struct Assembly {
+pub(crate) struct Reassembler {
     partials: HashMap<(BootId, u32), Partial>,
 }
 
@@ -73,50 +73,55 @@ struct Partial {
     since: Instant,
 }
 
-impl Assembly {
+impl Reassembler {
     /// Adds a piece from `boot`.
-    pub(crate) fn add<'a>(&mut self, boot: BootId, piece: &'a [u8], now: Instant) -> Joined<'a> {
-        let Some((&[a, b, c, d, index, count], bytes)) = piece.split_first_chunk() else {
-            return Joined::Misfit;
+    pub(crate) fn add<'a>(
+        &mut self,
+        boot: BootId,
+        fragment: &'a [u8],
+        now: Instant,
+    ) -> Reassembly<'a> {
+        let Some((&[a, b, c, d, index, count], bytes)) = fragment.split_first_chunk() else {
+            return Reassembly::Invalid;
         };
         let (index, count) = (usize::from(index), usize::from(count));
         let last = index + 1 == count;
         let fits = if last {
-            (1..=PIECE_BYTES).contains(&bytes.len())
+            (1..=FRAGMENT_BYTES).contains(&bytes.len())
         } else {
-            bytes.len() == PIECE_BYTES
+            bytes.len() == FRAGMENT_BYTES
         };
-        if index >= count || count > PIECES_MAX || !fits {
-            return Joined::Misfit;
+        if index >= count || count > FRAGMENTS_MAX || !fits {
+            return Reassembly::Invalid;
         }
         if count == 1 {
-            return Joined::Whole(Cow::Borrowed(bytes));
+            return Reassembly::Complete(Cow::Borrowed(bytes));
         }
         let key = (boot, u32::from_be_bytes([a, b, c, d]));
         if !self.partials.contains_key(&key) {
-            self.make_room();
+            self.evict_if_full();
         }
         let partial = self.partials.entry(key).or_insert_with(|| Partial {
-            bytes: vec![0; count * PIECE_BYTES],
+            bytes: vec![0; count * FRAGMENT_BYTES],
             count,
             missing: (1 << count) - 1,
             since: now,
         });
         if partial.count != count || partial.missing & (1 << index) == 0 {
-            return Joined::Misfit;
+            return Reassembly::Invalid;
         }
-        let at = index * PIECE_BYTES;
+        let at = index * FRAGMENT_BYTES;
         partial.bytes[at..at + bytes.len()].copy_from_slice(bytes);
         partial.missing &= !(1 << index);
         if last {
             partial.bytes.truncate(at + bytes.len());
         }
         if partial.missing != 0 {
-            return Joined::Waiting;
+            return Reassembly::Incomplete;
         }
         match self.partials.remove(&key) {
-            Some(whole) => Joined::Whole(Cow::Owned(whole.bytes)),
-            None => Joined::Waiting,
+            Some(whole) => Reassembly::Complete(Cow::Owned(whole.bytes)),
+            None => Reassembly::Incomplete,
         }
     }
 
@@ -124,11 +129,11 @@ impl Assembly {
     pub(crate) fn expire(&mut self, now: Instant) -> usize {
         let before = self.partials.len();
         self.partials
-            .retain(|_, partial| now.duration_since(partial.since) <= PATIENCE);
+            .retain(|_, partial| now.duration_since(partial.since) <= REASSEMBLY_TIMEOUT);
         before - self.partials.len()
     }
 
-    fn make_room(&mut self) {
+    fn evict_if_full(&mut self) {
         if self.partials.len() < PARTIALS_MAX {
             return;
         }
@@ -150,8 +155,8 @@ mod tests {
 
     const BOOT: BootId = BootId([1; 16]);
 
-    fn pieces(number: u32, message: &[u8]) -> Vec<Vec<u8>> {
-        cut(number, message)
+    fn fragments(number: u32, message: &[u8]) -> Vec<Vec<u8>> {
+        split(number, message)
             .map(|(header, bytes)| [&header[..], bytes].concat())
             .collect()
     }
@@ -163,78 +168,81 @@ mod tests {
     #[test]
     fn the_longest_message_fits() {
         let long = message(MESSAGE_MAX);
-        let pieces = pieces(1, &long);
-        assert_eq!(pieces.len(), PIECES_MAX);
+        let fragments = fragments(1, &long);
+        assert_eq!(fragments.len(), FRAGMENTS_MAX);
         assert!(
-            pieces
+            fragments
                 .iter()
-                .all(|piece| piece.len() + OVERHEAD <= DATAGRAM_MAX)
+                .all(|fragment| fragment.len() + OVERHEAD <= DATAGRAM_MAX)
         );
     }
 
     #[test]
     fn misfits_are_refused() {
-        let mut assembly = Assembly::default();
+        let mut reassembler = Reassembler::default();
         let now = Instant::now();
-        let full = vec![0; PIECE_BYTES];
-        let piece =
+        let full = vec![0; FRAGMENT_BYTES];
+        let fragment =
             |index: u8, count: u8, bytes: &[u8]| [&[0, 0, 0, 9, index, count], bytes].concat();
         for bad in [
             vec![],
-            vec![0; PIECE_HEADER - 1],
-            piece(0, 0, b"x"),
-            piece(0, 1, b""),
-            piece(1, 1, b"x"),
-            piece(0, 2, b"short"),
-            piece(0, 255, &full),
-            piece(0, 1, &vec![0; PIECE_BYTES + 1]),
+            vec![0; FRAGMENT_HEADER - 1],
+            fragment(0, 0, b"x"),
+            fragment(0, 1, b""),
+            fragment(1, 1, b"x"),
+            fragment(0, 2, b"short"),
+            fragment(0, 255, &full),
+            fragment(0, 1, &vec![0; FRAGMENT_BYTES + 1]),
         ] {
             assert_eq!(
-                assembly.add(BOOT, &bad, now),
-                Joined::Misfit,
+                reassembler.add(BOOT, &bad, now),
+                Reassembly::Invalid,
                 "{:?}",
                 &bad[..bad.len().min(9)]
             );
         }
         assert_eq!(
-            assembly.add(BOOT, &piece(0, 3, &full), now),
-            Joined::Waiting
+            reassembler.add(BOOT, &fragment(0, 3, &full), now),
+            Reassembly::Incomplete
         );
         assert_eq!(
-            assembly.add(BOOT, &piece(1, 2, b"x"), now),
-            Joined::Misfit,
+            reassembler.add(BOOT, &fragment(1, 2, b"x"), now),
+            Reassembly::Invalid,
             "another count"
         );
-        assert_eq!(assembly.add(BOOT, &piece(2, 3, b"x"), now), Joined::Waiting);
         assert_eq!(
-            assembly.add(BOOT, &piece(2, 3, b"xy"), now),
-            Joined::Misfit,
+            reassembler.add(BOOT, &fragment(2, 3, b"x"), now),
+            Reassembly::Incomplete
+        );
+        assert_eq!(
+            reassembler.add(BOOT, &fragment(2, 3, b"xy"), now),
+            Reassembly::Invalid,
             "twice"
         );
     }
 
     #[test]
     fn unfinished_messages_are_bounded_in_number_and_time() {
-        let mut assembly = Assembly::default();
+        let mut reassembler = Reassembler::default();
         let start = Instant::now();
-        let long = message(PIECE_BYTES * 2);
+        let long = message(FRAGMENT_BYTES * 2);
         for number in 0..=PARTIALS_MAX as u32 {
             let now = start + Duration::from_millis(number.into());
             assert_eq!(
-                assembly.add(BOOT, &pieces(number, &long)[0], now),
-                Joined::Waiting
+                reassembler.add(BOOT, &fragments(number, &long)[0], now),
+                Reassembly::Incomplete
             );
         }
-        assert_eq!(assembly.partials.len(), PARTIALS_MAX);
-        let second = &pieces(0, &long)[1];
+        assert_eq!(reassembler.partials.len(), PARTIALS_MAX);
+        let second = &fragments(0, &long)[1];
         assert_eq!(
-            assembly.add(BOOT, second, start),
-            Joined::Waiting,
+            reassembler.add(BOOT, second, start),
+            Reassembly::Incomplete,
             "the oldest was given up"
         );
-        assert_eq!(assembly.expire(start + PATIENCE), 0);
+        assert_eq!(reassembler.expire(start + REASSEMBLY_TIMEOUT), 0);
         assert_eq!(
-            assembly.expire(start + PATIENCE + Duration::from_secs(1)),
+            reassembler.expire(start + REASSEMBLY_TIMEOUT + Duration::from_secs(1)),
             PARTIALS_MAX
         );
     }
@@ -243,21 +251,21 @@ mod tests {
         #[test]
         fn pieces_in_any_order_give_the_message(
             (length, order) in (1usize..=MESSAGE_MAX).prop_flat_map(|length| {
-                let order: Vec<usize> = (0..length.div_ceil(PIECE_BYTES)).collect();
+                let order: Vec<usize> = (0..length.div_ceil(FRAGMENT_BYTES)).collect();
                 (Just(length), Just(order).prop_shuffle())
             }),
         ) {
             let long = message(length);
-            let pieces = pieces(7, &long);
-            let mut assembly = Assembly::default();
+            let fragments = fragments(7, &long);
+            let mut reassembler = Reassembler::default();
             let (last, first) = order.split_last().unwrap();
             for index in first {
-                let joined = assembly.add(BOOT, &pieces[*index], Instant::now());
-                prop_assert_eq!(joined, Joined::Waiting);
+                let joined = reassembler.add(BOOT, &fragments[*index], Instant::now());
+                prop_assert_eq!(joined, Reassembly::Incomplete);
             }
-            let joined = assembly.add(BOOT, &pieces[*last], Instant::now());
-            prop_assert_eq!(joined, Joined::Whole(long.into()));
-            prop_assert!(assembly.partials.is_empty());
+            let joined = reassembler.add(BOOT, &fragments[*last], Instant::now());
+            prop_assert_eq!(joined, Reassembly::Complete(long.into()));
+            prop_assert!(reassembler.partials.is_empty());
         }
     }
 }

@@ -6,39 +6,40 @@ use std::time::{Duration, Instant};
 
 /// A token bucket: `burst` at once, one more each `every`.
 #[derive(Debug)]
-pub(crate) struct Throttle {
-    every: Duration,
+pub(crate) struct TokenBucket {
+    interval: Duration,
     burst: u32,
     tokens: u32,
-    filled: Instant,
-    refused: u64,
+    refilled_at: Instant,
+    denied: u64,
 }
 
-impl Throttle {
-    pub(crate) fn new(burst: u32, every: Duration, now: Instant) -> Self {
+impl TokenBucket {
+    pub(crate) fn new(burst: u32, interval: Duration, now: Instant) -> Self {
         Self {
-            every,
+            interval,
             burst,
             tokens: burst,
-            filled: now,
-            refused: 0,
+            refilled_at: now,
+            denied: 0,
         }
     }
 
     /// Takes a token. `Some(n)`: go on, and `n` were refused since the last time.
-    pub(crate) fn pass(&mut self, now: Instant) -> Option<u64> {
-        let gained = now.duration_since(self.filled).as_nanos() / self.every.as_nanos().max(1);
+    pub(crate) fn try_take(&mut self, now: Instant) -> Option<u64> {
+        let gained =
+            now.duration_since(self.refilled_at).as_nanos() / self.interval.as_nanos().max(1);
         let gained = u32::try_from(gained).unwrap_or(u32::MAX);
         if gained > 0 {
             self.tokens = self.tokens.saturating_add(gained).min(self.burst);
-            self.filled = now;
+            self.refilled_at = now;
         }
         if self.tokens == 0 {
-            self.refused += 1;
+            self.denied += 1;
             return None;
         }
         self.tokens -= 1;
-        Some(std::mem::take(&mut self.refused))
+        Some(std::mem::take(&mut self.denied))
     }
 }
 
@@ -50,23 +51,23 @@ mod tests {
     fn a_burst_passes_then_the_rate_holds() {
         let start = Instant::now();
         let second = Duration::from_secs(1);
-        let mut throttle = Throttle::new(2, second, start);
-        assert_eq!(throttle.pass(start), Some(0));
-        assert_eq!(throttle.pass(start), Some(0));
-        assert_eq!(throttle.pass(start), None);
-        assert_eq!(throttle.pass(start + second / 2), None);
+        let mut bucket = TokenBucket::new(2, second, start);
+        assert_eq!(bucket.try_take(start), Some(0));
+        assert_eq!(bucket.try_take(start), Some(0));
+        assert_eq!(bucket.try_take(start), None);
+        assert_eq!(bucket.try_take(start + second / 2), None);
         assert_eq!(
-            throttle.pass(start + second),
+            bucket.try_take(start + second),
             Some(2),
             "two were refused in between"
         );
-        assert_eq!(throttle.pass(start + second), None);
-        assert_eq!(throttle.pass(start + 100 * second), Some(1));
+        assert_eq!(bucket.try_take(start + second), None);
+        assert_eq!(bucket.try_take(start + 100 * second), Some(1));
         assert_eq!(
-            throttle.pass(start + 100 * second),
+            bucket.try_take(start + 100 * second),
             Some(0),
             "no more than the burst is saved"
         );
-        assert_eq!(throttle.pass(start + 100 * second), None);
+        assert_eq!(bucket.try_take(start + 100 * second), None);
     }
 }

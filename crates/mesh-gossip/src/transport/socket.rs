@@ -16,30 +16,30 @@ use chitchat::{ChitchatMessage, Deserializable, Serializable};
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
 
-use crate::crypto::datagram::{self, BootId, DATAGRAM_MAX, Datagram, Nonce, OpenFault};
+use crate::crypto::datagram::{self, BootId, DATAGRAM_MAX, Datagram, Nonce, OpenError};
 use crate::crypto::keys::{KeyId, KeyRing};
-use crate::crypto::replay::Senders;
-use crate::metrics::{Counters, DropReason};
-use crate::transport::fragment::{Assembly, Joined, MESSAGE_MAX, cut};
-use crate::transport::rate_limit::Throttle;
+use crate::crypto::replay::ReplayFilter;
+use crate::metrics::{DropReason, GossipMetrics};
+use crate::transport::fragment::{MESSAGE_MAX, Reassembler, Reassembly, split};
+use crate::transport::rate_limit::TokenBucket;
 
 /// Rejects that wait to be looked at; more are dropped: one is enough to know.
 const REJECTS_MAX: usize = 8;
 
 /// A reject must answer one of so many last datagrams of ours.
-const REJECT_MEMORY: u64 = 4096;
+const REJECT_WINDOW: u64 = 4096;
 
 /// Until a peer is heard, the destinations of this many recent datagrams are remembered. A reject of
 /// an older one is attributed to its source address.
 const DESTINATIONS_MAX: usize = 256;
 
-/// Answers to strangers: a burst of so many, then one each [`REJECT_EVERY`].
+/// Answers to strangers: a burst of so many, then one each [`REJECT_INTERVAL`].
 const REJECT_BURST: u32 = 20;
-const REJECT_EVERY: Duration = Duration::from_millis(100);
+const REJECT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Log lines about dropped datagrams: a few at once, then one each [`LOG_EVERY`].
+/// Log lines about dropped datagrams: a few at once, then one each [`LOG_INTERVAL`].
 const LOG_BURST: u32 = 3;
-const LOG_EVERY: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// When our list of known nodes is so long, in bytes as gossiped (about 1,050 nodes), answering
 /// others' lists would overflow chitchat's message: it subtracts the list from 65,507 without
@@ -48,10 +48,10 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 const DIGEST_MAX: usize = 60 * 1024;
 
 /// After an error of the socket itself, the wait before the next try.
-const SOCKET_PAUSE: Duration = Duration::from_millis(50);
+const SOCKET_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Pieces sent without letting other tasks run.
-const PIECES_IN_A_ROW: usize = 16;
+const FRAGMENTS_PER_YIELD: usize = 16;
 
 /// What outlives a restart of the engine: the socket, the keys, the nonces that are used up.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ pub(crate) struct Link {
     /// the one that was called, so the source of a reject does not identify the seed.
     destinations: Mutex<VecDeque<(u64, SocketAddr)>>,
     rejects: mpsc::Sender<SocketAddr>,
-    counters: Counters,
+    counters: GossipMetrics,
 }
 
 impl Link {
@@ -74,7 +74,7 @@ impl Link {
     pub(crate) fn new(
         socket: UdpSocket,
         keys: KeyRing,
-        counters: Counters,
+        counters: GossipMetrics,
     ) -> (Arc<Self>, mpsc::Receiver<SocketAddr>) {
         let (rejects, rejected) = mpsc::channel(REJECTS_MAX);
         let link = Self {
@@ -98,13 +98,13 @@ impl Link {
 
     async fn send(&self, to: SocketAddr, message: &[u8], datagram: &mut Vec<u8>) {
         let number = self.messages.fetch_add(1, Ordering::Relaxed);
-        for (index, (header, bytes)) in cut(number, message).enumerate() {
+        for (index, (header, bytes)) in split(number, message).enumerate() {
             let counter = self.datagrams.fetch_add(1, Ordering::Relaxed) + 1;
             let nonce = Nonce {
                 boot: self.boot,
                 counter,
             };
-            datagram::seal(self.keys.sealing(), nonce, &[&header, bytes], datagram);
+            datagram::seal(self.keys.primary(), nonce, &[&header, bytes], datagram);
             if !self.has_heard() {
                 self.remember_destination(counter, to);
             }
@@ -119,7 +119,7 @@ impl Link {
                     return;
                 }
             }
-            if index % PIECES_IN_A_ROW == PIECES_IN_A_ROW - 1 {
+            if index % FRAGMENTS_PER_YIELD == FRAGMENTS_PER_YIELD - 1 {
                 tokio::task::yield_now().await;
             }
         }
@@ -145,10 +145,10 @@ impl Link {
     }
 
     /// Whether `nonce` is of one of our last datagrams.
-    fn sent_lately(&self, nonce: Nonce) -> bool {
+    fn sent_recently(&self, nonce: Nonce) -> bool {
         let sent = self.datagrams.load(Ordering::Relaxed);
         nonce.boot == self.boot
-            && (sent.saturating_sub(REJECT_MEMORY) + 1..=sent).contains(&nonce.counter)
+            && (sent.saturating_sub(REJECT_WINDOW) + 1..=sent).contains(&nonce.counter)
     }
 }
 
@@ -165,12 +165,12 @@ impl Transport for SealedTransport {
 /// One life of the engine on the link.
 pub(crate) struct SealedSocket {
     link: Arc<Link>,
-    senders: Senders,
-    assembly: Assembly,
-    rejecting: Throttle,
-    logging: Throttle,
+    replay_filter: ReplayFilter,
+    reassembler: Reassembler,
+    reject_limit: TokenBucket,
+    log_limit: TokenBucket,
     /// Whether our own list of nodes passed [`DIGEST_MAX`].
-    crowded: bool,
+    digest_too_large: bool,
     inbound: Box<[u8]>,
     outbound: Vec<u8>,
     message: Vec<u8>,
@@ -184,10 +184,10 @@ impl Socket for SealedSocket {
         message.serialize(&mut self.message);
         let length = self.message.len();
         if matches!(message, ChitchatMessage::Syn { .. }) {
-            self.crowded = length > DIGEST_MAX;
+            self.digest_too_large = length > DIGEST_MAX;
         }
         if length > MESSAGE_MAX {
-            self.drop_one(DropReason::Oversized, to);
+            self.record_drop(DropReason::Oversized, to);
             return Ok(());
         }
         self.link.send(to, &self.message, &mut self.outbound).await;
@@ -205,7 +205,7 @@ impl Socket for SealedSocket {
                 }
                 Err(error) => {
                     tracing::warn!(%error, "gossip socket failed; trying on");
-                    tokio::time::sleep(SOCKET_PAUSE).await;
+                    tokio::time::sleep(SOCKET_RETRY_DELAY).await;
                 }
             }
         }
@@ -217,11 +217,11 @@ impl SealedSocket {
         let now = Instant::now();
         Self {
             link,
-            senders: Senders::default(),
-            assembly: Assembly::default(),
-            rejecting: Throttle::new(REJECT_BURST, REJECT_EVERY, now),
-            logging: Throttle::new(LOG_BURST, LOG_EVERY, now),
-            crowded: false,
+            replay_filter: ReplayFilter::default(),
+            reassembler: Reassembler::default(),
+            reject_limit: TokenBucket::new(REJECT_BURST, REJECT_INTERVAL, now),
+            log_limit: TokenBucket::new(LOG_BURST, LOG_INTERVAL, now),
+            digest_too_large: false,
             // One byte more than a datagram of ours, so that a longer one is seen to be longer.
             inbound: vec![0; DATAGRAM_MAX + 1].into(),
             outbound: Vec::with_capacity(DATAGRAM_MAX),
@@ -231,7 +231,7 @@ impl SealedSocket {
 
     /// Takes a datagram as if it had come through the socket.
     #[cfg(any(test, fuzzing))]
-    pub(crate) fn arrive(&mut self, datagram: &[u8], from: SocketAddr, now: Instant) {
+    pub(crate) fn inject(&mut self, datagram: &[u8], from: SocketAddr, now: Instant) {
         let length = datagram.len().min(self.inbound.len());
         self.inbound[..length].copy_from_slice(&datagram[..length]);
         self.accept(length, from, now);
@@ -241,29 +241,30 @@ impl SealedSocket {
     fn accept(&mut self, length: usize, from: SocketAddr, now: Instant) -> Option<ChitchatMessage> {
         self.link.counters.received.inc();
         self.link.counters.received_bytes.inc_by(length as u64);
-        let expired = self.assembly.expire(now);
+        let expired = self.reassembler.expire(now);
         if expired > 0 {
             self.link
                 .counters
                 .count_dropped(DropReason::Incomplete, expired);
         }
-        match datagram::recognize(&self.inbound[..length]) {
+        match datagram::parse_header(&self.inbound[..length]) {
             Some(Datagram::Sealed { key, nonce }) => match self.unseal(length, key, nonce, now) {
                 Ok(message) => return message,
                 Err(reason) => {
-                    if reason == DropReason::UnknownKey && self.rejecting.pass(now).is_some() {
+                    if reason == DropReason::UnknownKey && self.reject_limit.try_take(now).is_some()
+                    {
                         self.reject(nonce, from);
                     }
-                    self.drop_one(reason, from);
+                    self.record_drop(reason, from);
                 }
             },
-            Some(Datagram::Reject(nonce)) if self.link.sent_lately(nonce) => {
-                let called = self.link.destination(nonce).unwrap_or(from);
+            Some(Datagram::Reject(nonce)) if self.link.sent_recently(nonce) => {
+                let destination = self.link.destination(nonce).unwrap_or(from);
                 // A full queue holds the same news already.
-                let _ = self.link.rejects.try_send(called);
+                let _ = self.link.rejects.try_send(destination);
             }
-            Some(Datagram::Reject(_)) => self.drop_one(DropReason::StrayReject, from),
-            None => self.drop_one(DropReason::Malformed, from),
+            Some(Datagram::Reject(_)) => self.record_drop(DropReason::StrayReject, from),
+            None => self.record_drop(DropReason::Malformed, from),
         }
         None
     }
@@ -278,23 +279,23 @@ impl SealedSocket {
         if nonce.boot == self.link.boot {
             return Err(DropReason::Own);
         }
-        let piece = datagram::open(&self.link.keys, key, nonce, &mut self.inbound[..length])
-            .map_err(|fault| match fault {
-                OpenFault::UnknownKey => DropReason::UnknownKey,
-                OpenFault::Forged => DropReason::Forged,
+        let fragment = datagram::open(&self.link.keys, key, nonce, &mut self.inbound[..length])
+            .map_err(|error| match error {
+                OpenError::UnknownKey => DropReason::UnknownKey,
+                OpenError::Forged => DropReason::Forged,
             })?;
-        if !self.senders.admit(nonce, now) {
+        if !self.replay_filter.admit(nonce, now) {
             return Err(DropReason::Replayed);
         }
         self.link.heard.store(true, Ordering::Relaxed);
-        let whole = match self.assembly.add(nonce.boot, piece, now) {
-            Joined::Whole(whole) => whole,
-            Joined::Waiting => return Ok(None),
-            Joined::Misfit => return Err(DropReason::Misfit),
+        let bytes = match self.reassembler.add(nonce.boot, fragment, now) {
+            Reassembly::Complete(whole) => whole,
+            Reassembly::Incomplete => return Ok(None),
+            Reassembly::Invalid => return Err(DropReason::Misfit),
         };
         let message =
-            ChitchatMessage::deserialize(&mut &whole[..]).map_err(|_| DropReason::Undecodable)?;
-        if self.crowded && matches!(message, ChitchatMessage::Syn { .. }) {
+            ChitchatMessage::deserialize(&mut &bytes[..]).map_err(|_| DropReason::Undecodable)?;
+        if self.digest_too_large && matches!(message, ChitchatMessage::Syn { .. }) {
             return Err(DropReason::Crowded);
         }
         Ok(Some(message))
@@ -312,11 +313,11 @@ impl SealedSocket {
         }
     }
 
-    fn drop_one(&mut self, reason: DropReason, peer: SocketAddr) {
+    fn record_drop(&mut self, reason: DropReason, peer: SocketAddr) {
         self.link.counters.count_dropped(reason, 1);
         // A node that finds itself in its own seed list is no news.
         if reason != DropReason::Own
-            && let Some(unlogged) = self.logging.pass(Instant::now())
+            && let Some(unlogged) = self.log_limit.try_take(Instant::now())
         {
             tracing::warn!(?reason, %peer, unlogged, "gossip datagram dropped");
         }

@@ -28,9 +28,9 @@ pub(super) struct Received<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Evidence<'a> {
     /// This node.
-    pub(super) own: NodeId,
+    pub(super) local_id: NodeId,
     /// What this node found itself, by cluster (`namespace/name`). Always fresh.
-    pub(super) own_reports: &'a BTreeMap<Arc<str>, Report>,
+    pub(super) local_reports: &'a BTreeMap<Arc<str>, Report>,
     /// What others say.
     pub(super) received: &'a [Received<'a>],
 }
@@ -52,11 +52,13 @@ pub(super) fn merge(
     let reports = newest_fresh(evidence);
     let mut clusters = ClusterMap::default();
     for (cluster, endpoints) in assignment.clusters() {
-        let own = evidence.own_reports.get(cluster);
-        let judged: BTreeMap<SocketAddr, Health> = endpoints
+        let local = evidence.local_reports.get(cluster);
+        let merged: BTreeMap<SocketAddr, Health> = endpoints
             .iter()
             .filter_map(|(address, probers)| {
-                let direct = own.and_then(|report| report.verdicts.get(address)).copied();
+                let direct = local
+                    .and_then(|report| report.verdicts.get(address))
+                    .copied();
                 let opinions = probers
                     .iter()
                     .filter_map(|node| reports.get(&(*node, &**cluster)))
@@ -65,8 +67,8 @@ pub(super) fn merge(
                 Some((*address, Health::from(verdict)))
             })
             .collect();
-        if !judged.is_empty() {
-            clusters.insert(Arc::clone(cluster), judged);
+        if !merged.is_empty() {
+            clusters.insert(Arc::clone(cluster), merged);
         }
     }
     let version = previous.version + u64::from(clusters != previous.clusters);
@@ -78,7 +80,7 @@ pub(super) fn merge(
 fn newest_fresh<'a>(evidence: &Evidence<'a>) -> BTreeMap<(NodeId, &'a str), Received<'a>> {
     let mut newest: BTreeMap<_, Received<'a>> = BTreeMap::new();
     for received in evidence.received {
-        if received.age > received.report.fresh_for || received.node == evidence.own {
+        if received.age > received.report.fresh_for || received.node == evidence.local_id {
             continue;
         }
         match newest.entry((received.node, received.cluster)) {

@@ -9,7 +9,7 @@ use super::full::{Evidence, Received, merge};
 use super::*;
 use crate::{REPORT_LEASE, ReceivedReport, Report};
 
-const OWN: NodeId = NodeId(0);
+const LOCAL: NodeId = NodeId(0);
 
 fn key(cluster: u16) -> Arc<str> {
     format!("default/c{cluster}").into()
@@ -60,7 +60,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 struct World {
     merger: Merger,
-    own: Reports,
+    local: Reports,
     peers: BTreeMap<NodeId, PeerReports>,
     dead: BTreeSet<NodeId>,
     now: Instant,
@@ -69,8 +69,8 @@ struct World {
 impl World {
     fn new() -> Self {
         Self {
-            merger: Merger::new(OWN),
-            own: Reports::default(),
+            merger: Merger::new(LOCAL),
+            local: Reports::default(),
             peers: BTreeMap::new(),
             dead: BTreeSet::new(),
             now: Instant::now(),
@@ -100,7 +100,7 @@ impl World {
                     .assign(&key(cluster), &Vec::from_iter(endpoints), &live);
             }
             Step::Report(0, cluster, verdicts, seconds) => {
-                self.own.insert(key(cluster), report(&verdicts, seconds));
+                self.local.insert(key(cluster), report(&verdicts, seconds));
             }
             Step::Report(node, cluster, verdicts, seconds) => {
                 let received = ReceivedReport {
@@ -109,7 +109,7 @@ impl World {
                 };
                 self.peer(node).clusters.insert(key(cluster), received);
             }
-            Step::Withdraw(0, cluster) => self.own.remove(&key(cluster)),
+            Step::Withdraw(0, cluster) => self.local.remove(&key(cluster)),
             Step::Withdraw(node, cluster) => self.peer(node).clusters.remove(&key(cluster)),
             Step::Lease(node, has) => self.peer(node).renewed = has.then_some(now),
             Step::Toggle(node) => {
@@ -119,7 +119,7 @@ impl World {
             }
             Step::Wait(seconds) => self.now += Duration::from_secs(seconds),
         }
-        self.merger.set_own(&self.own);
+        self.merger.set_local_reports(&self.local);
         self.merger.set_peers(self.alive());
     }
 
@@ -131,13 +131,13 @@ impl World {
         let peers = self.alive();
         let mut received = Vec::new();
         for (&node, reports) in &peers {
-            for (cluster, one) in reports.clusters.iter() {
+            for (cluster, item) in reports.clusters.iter() {
                 let age = match reports.renewed {
                     Some(renewed) if self.now - renewed <= REPORT_LEASE => Duration::ZERO,
                     Some(_) => Duration::MAX,
-                    None => self.now - one.received,
+                    None => self.now - item.received,
                 };
-                let report = &one.report;
+                let report = &item.report;
                 received.push(Received {
                     node,
                     cluster,
@@ -146,10 +146,12 @@ impl World {
                 });
             }
         }
-        let own = self.own.iter();
+        let local = self.local.iter();
         let evidence = Evidence {
-            own: OWN,
-            own_reports: &own.map(|(key, one)| (key.clone(), one.clone())).collect(),
+            local_id: LOCAL,
+            local_reports: &local
+                .map(|(key, item)| (key.clone(), item.clone()))
+                .collect(),
             received: &received,
         };
         merge(&evidence, self.merger.assignment(), previous)

@@ -10,7 +10,7 @@ use crate::Report;
 use crate::Verdict::{Healthy, Unhealthy};
 
 const CLUSTER: &str = "default/api";
-const OWN: NodeId = NodeId(100);
+const LOCAL: NodeId = NodeId(100);
 const FRESH: Duration = Duration::from_secs(15);
 
 fn address(port: u16) -> SocketAddr {
@@ -42,7 +42,7 @@ fn assignment(live: impl IntoIterator<Item = u64>) -> Assignment {
 }
 
 /// What this node, which does not probe, thinks of endpoint 1 after `opinions` of nodes 1, 2, ...
-fn judge(live: &[u64], opinions: &[(u64, Verdict, u64)]) -> Health {
+fn merged_health(live: &[u64], opinions: &[(u64, Verdict, u64)]) -> Health {
     let reports: Vec<_> = opinions
         .iter()
         .map(|(_, verdict, _)| report([(1, *verdict)]))
@@ -58,8 +58,8 @@ fn judge(live: &[u64], opinions: &[(u64, Verdict, u64)]) -> Health {
         })
         .collect();
     let evidence = Evidence {
-        own: OWN,
-        own_reports: &BTreeMap::new(),
+        local_id: LOCAL,
+        local_reports: &BTreeMap::new(),
         received: &received,
     };
     merge(
@@ -73,46 +73,49 @@ fn judge(live: &[u64], opinions: &[(u64, Verdict, u64)]) -> Health {
 #[test]
 fn a_majority_of_those_with_an_opinion_decides() {
     let live = [1, 2, 3];
-    assert_eq!(judge(&live, &[]), Health::Unknown);
+    assert_eq!(merged_health(&live, &[]), Health::Unknown);
     assert_eq!(
-        judge(&live, &[(1, Unhealthy, 0)]),
+        merged_health(&live, &[(1, Unhealthy, 0)]),
         Health::Unhealthy,
         "1 of 1"
     );
     assert_eq!(
-        judge(&live, &[(1, Unhealthy, 0), (2, Healthy, 0)]),
+        merged_health(&live, &[(1, Unhealthy, 0), (2, Healthy, 0)]),
         Health::Healthy,
         "1 of 2"
     );
     assert_eq!(
-        judge(&live, &[(1, Unhealthy, 0), (2, Unhealthy, 0)]),
+        merged_health(&live, &[(1, Unhealthy, 0), (2, Unhealthy, 0)]),
         Health::Unhealthy,
         "2 of 2"
     );
     let two_of_three = [(1, Unhealthy, 0), (2, Healthy, 0), (3, Unhealthy, 0)];
-    assert_eq!(judge(&live, &two_of_three), Health::Unhealthy);
+    assert_eq!(merged_health(&live, &two_of_three), Health::Unhealthy);
 }
 
 #[test]
 fn stale_reports_dead_nodes_and_strangers_count_for_nothing() {
     let stale = FRESH.as_secs() + 1;
-    assert_eq!(judge(&[1, 2, 3], &[(1, Unhealthy, stale)]), Health::Unknown);
     assert_eq!(
-        judge(&[1, 2, 3], &[(1, Unhealthy, FRESH.as_secs())]),
+        merged_health(&[1, 2, 3], &[(1, Unhealthy, stale)]),
+        Health::Unknown
+    );
+    assert_eq!(
+        merged_health(&[1, 2, 3], &[(1, Unhealthy, FRESH.as_secs())]),
         Health::Unhealthy
     );
     assert_eq!(
-        judge(&[2, 3], &[(1, Unhealthy, 0)]),
+        merged_health(&[2, 3], &[(1, Unhealthy, 0)]),
         Health::Unknown,
         "dead"
     );
     assert_eq!(
-        judge(&[1, 2, 3], &[(7, Unhealthy, 0)]),
+        merged_health(&[1, 2, 3], &[(7, Unhealthy, 0)]),
         Health::Unknown,
         "not a prober"
     );
     assert_eq!(
-        judge(
+        merged_health(
             &[1, 2, 3],
             &[
                 (1, Unhealthy, stale),
@@ -135,15 +138,15 @@ fn own_evidence_overrides_all_others() {
             age: Duration::ZERO,
         })
         .collect();
-    let own_reports = BTreeMap::from([(CLUSTER.into(), report([(1, Healthy)]))]);
+    let local_reports = BTreeMap::from([(CLUSTER.into(), report([(1, Healthy)]))]);
     let evidence = Evidence {
-        own: OWN,
-        own_reports: &own_reports,
+        local_id: LOCAL,
+        local_reports: &local_reports,
         received: &received,
     };
     let view = merge(
         &evidence,
-        &assignment([1, 2, OWN.0]),
+        &assignment([1, 2, LOCAL.0]),
         &HealthView::default(),
     );
     assert_eq!(view.health(CLUSTER, address(1)), Health::Healthy);
@@ -159,8 +162,8 @@ fn endpoints_outside_the_assignment_are_not_in_the_view() {
         age: Duration::ZERO,
     }];
     let evidence = Evidence {
-        own: OWN,
-        own_reports: &BTreeMap::new(),
+        local_id: LOCAL,
+        local_reports: &BTreeMap::new(),
         received: &received,
     };
     let view = merge(&evidence, &assignment([1]), &HealthView::default());
@@ -172,14 +175,14 @@ const NODES: u64 = 5;
 const PORTS: u16 = 4;
 
 /// A node's word on some endpoints, with an age around the limit of freshness.
-fn words() -> impl Strategy<Value = Vec<(u64, Report, u64)>> {
+fn peer_reports() -> impl Strategy<Value = Vec<(u64, Report, u64)>> {
     let verdict = prop_oneof![Just(Healthy), Just(Unhealthy)];
     let verdicts = prop::collection::btree_map(1..=PORTS, verdict, 0..=usize::from(PORTS));
     prop::collection::vec((1..=NODES, verdicts.prop_map(report), 0u64..20), 0..10)
 }
 
-fn received(words: &[(u64, Report, u64)]) -> Vec<Received<'_>> {
-    words
+fn received(reports: &[(u64, Report, u64)]) -> Vec<Received<'_>> {
+    reports
         .iter()
         .map(|(node, report, age)| Received {
             node: NodeId(*node),
@@ -202,24 +205,24 @@ fn everything() -> Assignment {
 proptest! {
     #[test]
     fn order_does_not_matter(
-        (words, shuffled) in words()
+        (words, shuffled) in peer_reports()
             .prop_flat_map(|words| (Just(words.clone()), Just(words).prop_shuffle())),
     ) {
-        let own_reports = BTreeMap::new();
+        let local_reports = BTreeMap::new();
         let of = |words: &[(u64, Report, u64)]| {
             let received = received(words);
-            let evidence = Evidence { own: OWN, own_reports: &own_reports, received: &received };
+            let evidence = Evidence { local_id: LOCAL, local_reports: &local_reports, received: &received };
             merge(&evidence, &everything(), &HealthView::default())
         };
         prop_assert_eq!(of(&words), of(&shuffled));
     }
 
     #[test]
-    fn merging_again_changes_nothing(words in words(), own in words()) {
+    fn merging_again_changes_nothing(words in peer_reports(), own in peer_reports()) {
         let received = received(&words);
         let own_reports: BTreeMap<Arc<str>, Report> =
             own.into_iter().take(1).map(|(_, report, _)| (CLUSTER.into(), report)).collect();
-        let evidence = Evidence { own: OWN, own_reports: &own_reports, received: &received };
+        let evidence = Evidence { local_id: LOCAL, local_reports: &own_reports, received: &received };
         let once = merge(&evidence, &everything(), &HealthView::default());
         let twice = merge(&evidence, &everything(), &once);
         prop_assert_eq!(&once, &twice);
@@ -243,21 +246,21 @@ proptest! {
             })
             .collect();
         let received = received(&words);
-        let evidence = Evidence { own: OWN, own_reports: &BTreeMap::new(), received: &received };
+        let evidence = Evidence { local_id: LOCAL, local_reports: &BTreeMap::new(), received: &received };
         let view = merge(&evidence, &assignment, &HealthView::default());
         prop_assert_eq!(view.health(CLUSTER, address(1)), Health::from(truth));
     }
 
     #[test]
-    fn an_endpoint_that_nobody_judges_is_absent(words in words()) {
+    fn an_endpoint_that_nobody_judges_is_absent(words in peer_reports()) {
         let received = received(&words);
-        let evidence = Evidence { own: OWN, own_reports: &BTreeMap::new(), received: &received };
+        let evidence = Evidence { local_id: LOCAL, local_reports: &BTreeMap::new(), received: &received };
         let view = merge(&evidence, &everything(), &HealthView::default());
         for port in 1..=PORTS {
-            let told = words.iter().any(|(_, report, age)| {
+            let is_reported = words.iter().any(|(_, report, age)| {
                 *age <= FRESH.as_secs() && report.verdicts.contains_key(&address(port))
             });
-            if !told {
+            if !is_reported {
                 prop_assert_eq!(view.health(CLUSTER, address(port)), Health::Unknown);
             }
         }

@@ -5,7 +5,7 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use admin::{Answers, Readiness};
+use admin::{AdminSource, Readiness};
 use control_api::v1;
 use prometheus_client::encoding::text::encode;
 use serde_json::{Value, json};
@@ -18,13 +18,13 @@ use crate::status::board::failure_tolerance;
 use crate::status::metrics;
 
 /// Answers for one node.
-pub(crate) struct NodeAnswers {
+pub(crate) struct AdminPages {
     parts: Arc<Parts>,
     /// Collectors may keep state between scrapes.
     registry: Mutex<Registry>,
 }
 
-impl NodeAnswers {
+impl AdminPages {
     /// Answers from `parts`, with the metrics of `registry` and the node's own.
     pub(crate) fn new(parts: &Arc<Parts>, mut registry: Registry) -> Self {
         metrics::register(parts, &mut registry);
@@ -40,19 +40,19 @@ impl NodeAnswers {
     }
 }
 
-impl Answers for NodeAnswers {
+impl AdminSource for AdminPages {
     fn metrics(&self) -> String {
         let registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
         let mut text = String::new();
         match encode(&mut text, &registry) {
             Ok(()) => text,
-            Err(fault) => format!("# the metrics cannot be written: {fault}\n# EOF\n"),
+            Err(error) => format!("# the metrics cannot be written: {error}\n# EOF\n"),
         }
     }
 
     fn readiness(&self) -> Readiness {
         let parts = &self.parts;
-        let active = parts.in_force.borrow().clone();
+        let active = parts.active.borrow().clone();
         let member = |store: Store| store.status().is_member();
         let conditions = Conditions {
             is_stopping: parts.leaving.load(Ordering::Relaxed)
@@ -62,31 +62,31 @@ impl Answers for NodeAnswers {
             mesh_has_config: parts.committed().max(parts.board.newest()).0 > 0,
             never_opened: &active.never_opened.0,
         };
-        match conditions.obstacle() {
-            Some(why) => Readiness::NotReady(why),
+        match conditions.unready_reason() {
+            Some(reason) => Readiness::NotReady(reason),
             // Traffic needs no store, so its fault is told and turns nobody away.
             None => Readiness::Ready {
-                fault: parts.store_fault(),
+                warning: parts.store_fault(),
             },
         }
     }
 
     fn config_dump(&self) -> Value {
-        let in_force = self.parts.in_force.borrow().clone();
-        let resources: Vec<Value> = (in_force.compiled.in_force().resources())
+        let active = self.parts.active.borrow().clone();
+        let resources: Vec<Value> = (active.compiled.applied().resources())
             .filter_map(|resource| serde_json::from_slice(&resource.canonical_json()).ok())
             .collect();
-        let listeners: Vec<Value> = (in_force.listeners.iter())
-            .map(|one| {
-                let fault = one.result.as_ref().err().map(ToString::to_string);
-                json!({ "name": one.name.to_string(), "bind": one.bind, "fault": fault })
+        let listeners: Vec<Value> = (active.listeners.iter())
+            .map(|item| {
+                let error = item.result.as_ref().err().map(ToString::to_string);
+                json!({ "name": item.name.to_string(), "bind": item.bind, "fault": error })
             })
             .collect();
         json!({
-            "config_revision": in_force.compiled.config.config_revision,
-            "mesh_id": in_force.mesh_id,
+            "config_revision": active.compiled.config.config_revision,
+            "mesh_id": active.mesh_id,
             "resources": resources,
-            "refused": in_force.compiled.refused,
+            "refused": active.compiled.rejected,
             "listeners": listeners,
         })
     }
@@ -113,12 +113,12 @@ impl Answers for NodeAnswers {
 }
 
 fn node(node: &v1::NodeStatus) -> Value {
-    let word = |text: &str, prefix: &str| text.trim_start_matches(prefix).to_owned();
+    let strip = |text: &str, prefix: &str| text.trim_start_matches(prefix).to_owned();
     json!({
         "name": node.name,
         "id": format!("{:016x}", node.id),
-        "role": word(node.role().as_str_name(), "ROLE_").to_lowercase(),
-        "state": word(node.state().as_str_name(), "CONFIG_STATE_"),
+        "role": strip(node.role().as_str_name(), "ROLE_").to_lowercase(),
+        "state": strip(node.state().as_str_name(), "CONFIG_STATE_"),
         "config_revision": node.config_revision,
         "version": node.version,
         "store_fault": node.store_fault,

@@ -7,7 +7,7 @@ mod gate;
 use std::sync::Arc;
 use std::time::Duration;
 
-use admin::{AdminServer, Answers};
+use admin::{AdminServer, AdminSource};
 use control_api::MESSAGE_BYTES_MAX;
 use control_api::v1::config_server::ConfigServer;
 use control_api::v1::mesh_server::MeshServer;
@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use lifecycle::{Shutdown, ShutdownTrigger, Tasks};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use rpc::{MessageLimits, Services, Speaks};
+use rpc::{MessageLimits, Protocols, Services};
 use store_raft::Store;
 use store_server::{MetricsText, StoreServer};
 use telemetry::Registry;
@@ -23,13 +23,13 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::api::admin_pages::NodeAnswers;
+use crate::api::admin_pages::AdminPages;
 use crate::api::control::config::ConfigService;
 use crate::api::control::mesh::MeshService;
 use crate::net::sockets::Sockets;
 use crate::runtime::parts::Parts;
 
-use gate::Port;
+use gate::Gate;
 
 /// What the control interface takes and gives.
 const CONTROL_MESSAGES: MessageLimits = MessageLimits {
@@ -43,35 +43,35 @@ const CLIENT_CALLS_MAX: u32 = 100_000;
 const PEER_CALLS_MAX: u32 = 200;
 /// How long clients' connections get to end by themselves when the node stops, after the last of
 /// their writes must have been answered: cut before, it would have an unknown outcome.
-const CLOSE: Duration = Duration::from_secs(1);
+const CLIENT_CLOSE_GRACE: Duration = Duration::from_secs(1);
 /// The same for those of other nodes: enough for answers under way.
-const CLOSE_PEERS: Duration = Duration::from_millis(500);
+const PEER_CLOSE_GRACE: Duration = Duration::from_millis(500);
 
 /// The servers, which end one after the other: each receiver hears when its server has.
-pub(crate) struct Serving {
+pub(crate) struct Servers {
     client: oneshot::Receiver<()>,
     peer: oneshot::Receiver<()>,
     stop_peer: ShutdownTrigger,
 }
 
-impl Serving {
+impl Servers {
     /// Waits until clients' connections have ended, which the node's shutdown asks for, or their
     /// time is over: `writes_end`, and a little more.
-    pub(crate) async fn clients_ended(&mut self, writes_end: Duration) {
+    pub(crate) async fn wait_for_clients(&mut self, request_timeout: Duration) {
         // Whichever is late ends with the node's other tasks.
-        let _ = timeout(writes_end + CLOSE, &mut self.client).await;
+        let _ = timeout(request_timeout + CLIENT_CLOSE_GRACE, &mut self.client).await;
     }
 
     /// Ends the connections of other nodes, and waits for that as long as they have time.
-    pub(crate) async fn end_peers(self) {
+    pub(crate) async fn close_peers(self) {
         self.stop_peer.request();
-        let _ = timeout(CLOSE_PEERS, self.peer).await;
+        let _ = timeout(PEER_CLOSE_GRACE, self.peer).await;
     }
 }
 
 /// Adds the counters of those who do not speak what a port speaks, by port. Nothing is logged of
 /// them: whoever knocks a thousand times a second would fill the disk.
-fn strangers(registry: &mut Registry) -> [Counter; 3] {
+fn protocol_mismatch_counters(registry: &mut Registry) -> [Counter; 3] {
     let family = Family::<[(&str, &str); 1], Counter>::default();
     registry.register(
         "skein_port_strangers",
@@ -82,7 +82,7 @@ fn strangers(registry: &mut Registry) -> [Counter; 3] {
 }
 
 /// Adds the counters of connections that were closed for abuse: of the client port, and of the peer port.
-fn abusive(registry: &mut Registry) -> [Counter; 2] {
+fn abuse_counters(registry: &mut Registry) -> [Counter; 2] {
     let family = Family::<[(&str, &str); 1], Counter>::default();
     registry.register(
         "skein_port_abusive_connections",
@@ -95,9 +95,9 @@ fn abusive(registry: &mut Registry) -> [Counter; 2] {
 /// The ports that need the store for most of what they answer.
 pub(crate) struct Ports {
     parts: Arc<Parts>,
-    answers: Arc<NodeAnswers>,
-    client: Port,
-    peer: Port,
+    admin_pages: Arc<AdminPages>,
+    client: Gate,
+    peer: Gate,
 }
 
 impl Ports {
@@ -109,9 +109,9 @@ impl Ports {
             keys: self.parts.data_keys.clone(),
         };
         let config = ConfigServer::new(config).with_limits(CONTROL_MESSAGES);
-        self.answers
+        self.admin_pages
             .add_metrics(|registry| server.register(registry));
-        let answers = Arc::clone(&self.answers);
+        let answers = Arc::clone(&self.admin_pages);
         let metrics: MetricsText = Arc::new(move || answers.metrics());
         let own = Services::default().with(config).with(mesh(&self.parts));
         self.client.open(server.client_services(metrics, own));
@@ -131,13 +131,13 @@ impl Ports {
 #[cfg(test)]
 impl Ports {
     /// Answers clients so instead.
-    pub(crate) fn answer_clients(&self, answer: Arc<dyn rpc::Answer>) {
-        self.client.open(answer);
+    pub(crate) fn serve_clients_with(&self, handler: Arc<dyn rpc::Handler>) {
+        self.client.open(handler);
     }
 
     /// What a client's call gets.
     pub(crate) fn call(&self, call: rpc::Call) -> rpc::Answering {
-        rpc::Answer::answer(&self.client, call)
+        rpc::Handler::handle(&self.client, call)
     }
 }
 
@@ -146,37 +146,37 @@ fn mesh(parts: &Arc<Parts>) -> MeshServer<MeshService> {
 }
 
 /// Serves every port. What needs the store is refused until it is opened. The client port ends on
-/// `shutdown`, the peer port after it, by [`Serving::end_peers`].
+/// `shutdown`, the peer port after it, by [`Servers::close_peers`].
 pub(crate) fn start(
     parts: &Arc<Parts>,
     sockets: Sockets,
     mut registry: Registry,
     shutdown: &Shutdown,
-) -> (Ports, Serving) {
-    let [at_client, at_peer, at_admin] = strangers(&mut registry);
-    let [abusive_clients, abusive_peers] = abusive(&mut registry);
-    let answers = Arc::new(NodeAnswers::new(parts, registry));
+) -> (Ports, Servers) {
+    let [at_client, at_peer, at_admin] = protocol_mismatch_counters(&mut registry);
+    let [abusive_clients, abusive_peers] = abuse_counters(&mut registry);
+    let answers = Arc::new(AdminPages::new(parts, registry));
     let admin = AdminServer {
-        node: answers.clone(),
+        source: answers.clone(),
         tls: parts.certificates.admin.clone(),
         trusts_remote_clients: parts.options.trusts_remote_admin_clients(),
-        strangers: at_admin,
+        protocol_mismatches: at_admin,
     };
     serve_admin(parts, &admin, sockets.admin);
     let ports = Ports {
         parts: Arc::clone(parts),
-        answers,
-        client: Port::for_clients(Arc::clone(parts), Services::default().with(mesh(parts))),
-        peer: Port::for_peers(Arc::clone(parts)),
+        admin_pages: answers,
+        client: Gate::for_clients(Arc::clone(parts), Services::default().with(mesh(parts))),
+        peer: Gate::for_peers(Arc::clone(parts)),
     };
     let client = serve_all(
         sockets.client,
         rpc::Port {
             // hyper tells JSON's HTTP/1.1 from gRPC by the first bytes of a connection.
-            speaks: Speaks::Http1Or2,
+            protocols: Protocols::Http1Or2,
             tls: parts.certificates.client.clone(),
             calls_max: CLIENT_CALLS_MAX,
-            strangers: at_client,
+            mismatches: at_client,
             abusive: abusive_clients,
         },
         Arc::new(ports.client.clone()),
@@ -186,16 +186,16 @@ pub(crate) fn start(
     let peer = serve_all(
         sockets.peer,
         rpc::Port {
-            speaks: Speaks::Http2,
+            protocols: Protocols::Http2,
             tls: parts.certificates.peer.clone(),
             calls_max: PEER_CALLS_MAX,
-            strangers: at_peer,
+            mismatches: at_peer,
             abusive: abusive_peers,
         },
         Arc::new(ports.peer.clone()),
         &peer_shutdown,
     );
-    let serving = Serving {
+    let serving = Servers {
         client: spawn(&parts.tasks, "client port", client),
         peer: spawn(&parts.tasks, "peer port", peer),
         stop_peer,
@@ -214,7 +214,7 @@ fn serve_admin(parts: &Parts, admin: &AdminServer, listeners: Vec<TcpListener>) 
             }
         };
         let start = || parts.tasks.spawn("admin", serving);
-        parts.mesh_executor.host(start);
+        parts.mesh_executor.enter(start);
     }
 }
 
@@ -222,7 +222,7 @@ fn serve_admin(parts: &Parts, admin: &AdminServer, listeners: Vec<TcpListener>) 
 fn serve_all(
     listeners: Vec<TcpListener>,
     port: rpc::Port,
-    services: Arc<dyn rpc::Answer>,
+    services: Arc<dyn rpc::Handler>,
     shutdown: &Shutdown,
 ) -> impl Future<Output = ()> + use<> {
     let serve = |listener| rpc::serve(listener, port.clone(), services.clone(), shutdown.clone());
@@ -235,11 +235,11 @@ fn spawn(
     port: &'static str,
     serving: impl Future<Output = ()> + Send + 'static,
 ) -> oneshot::Receiver<()> {
-    let (ended, hears) = oneshot::channel();
+    let (done, finished) = oneshot::channel();
     tasks.spawn(port, async move {
         serving.await;
         // Nobody waits unless the node stops.
-        let _ = ended.send(());
+        let _ = done.send(());
     });
-    hears
+    finished
 }

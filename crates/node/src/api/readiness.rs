@@ -21,7 +21,7 @@ pub(crate) struct Conditions<'a> {
 
 impl Conditions<'_> {
     /// Why the node is not ready; `None` if it is.
-    pub(crate) fn obstacle(self) -> Option<String> {
+    pub(crate) fn unready_reason(self) -> Option<String> {
         if self.is_stopping {
             return Some("this node is stopping".to_owned());
         }
@@ -69,17 +69,17 @@ mod tests {
             mesh_has_config: true,
             never_opened,
         };
-        assert!(joined.obstacle().unwrap().contains("not applied"));
+        assert!(joined.unready_reason().unwrap().contains("not applied"));
         let empty_mesh = Conditions {
             mesh_has_config: false,
             ..joined
         };
-        assert_eq!(empty_mesh.obstacle(), None);
+        assert_eq!(empty_mesh.unready_reason(), None);
         let without_store = Conditions {
             has_config: true,
             is_member: false,
             ..joined
         };
-        assert_eq!(without_store.obstacle(), None);
+        assert_eq!(without_store.unready_reason(), None);
     }
 }

@@ -8,67 +8,67 @@ mod canonical;
 
 use bytes::Bytes;
 use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, Version};
-use proxy_config::{Change, ConfigSet, Fault, ResourceId, check_registration, newer_than};
+use proxy_config::{Change, ConfigSet, Diagnostic, ResourceId, check_registration, newer_than};
 use store_mvcc::{Command, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp};
-use store_server::{Admission, Refusal};
+use store_server::{Admission, AdmissionError};
 
-use crate::config::cache::Committed;
+use crate::config::cache::ConfigCache;
 use crate::secrets::data_keys::DataKeys;
 use crate::secrets::seal::{self, Purpose};
 
 /// So many faults are told in one refusal; their number is told too.
-const FAULTS_TOLD_MAX: usize = 20;
+const REPORTED_ERRORS_MAX: usize = 20;
 
 /// Admits config changes by linking and compiling what they would result in.
 #[derive(Debug)]
 pub(crate) struct ConfigAdmission {
-    committed: Committed,
+    cache: ConfigCache,
     keys: DataKeys,
 }
 
 impl ConfigAdmission {
-    pub(crate) fn new(committed: Committed, keys: DataKeys) -> Self {
-        Self { committed, keys }
+    pub(crate) fn new(cache: ConfigCache, keys: DataKeys) -> Self {
+        Self { cache, keys }
     }
 
     /// Whether a change would be admitted.
-    pub(crate) fn try_out(&self, image: &Image, command: Command) -> Result<(), Refusal> {
-        let command = seal::sealed(&self.keys, image, command, Purpose::DryRun)?;
-        self.judge(image, &command)
+    pub(crate) fn dry_run(&self, image: &Image, command: Command) -> Result<(), AdmissionError> {
+        let command = seal::seal_secrets(&self.keys, image, command, Purpose::DryRun)?;
+        self.validate(image, &command)
     }
 }
 
 impl Admission for ConfigAdmission {
-    fn admit(&self, image: &Image, command: Command) -> Result<Command, Refusal> {
+    fn admit(&self, image: &Image, command: Command) -> Result<Command, AdmissionError> {
         let admit = |command| {
-            let command = seal::sealed(&self.keys, image, command, Purpose::Store)?;
-            self.judge(image, &command).map(|()| command)
+            let command = seal::seal_secrets(&self.keys, image, command, Purpose::Store)?;
+            self.validate(image, &command).map(|()| command)
         };
         // Values nearly always arrive in the stored form, so only a refusal pays for a second look.
         admit(command.clone()).or_else(|refusal| match canonical::rewrite(&self.keys, command) {
             Ok(Some(rewritten)) => admit(rewritten),
             Ok(None) => Err(refusal),
-            Err(faults) => Err(told(&faults)),
+            Err(errors) => Err(refusal_for(&errors)),
         })
     }
 
-    fn conceal(&self, command: Command) -> Command {
-        seal::concealed(&self.keys, command)
+    fn seal_for_forwarding(&self, command: Command) -> Command {
+        seal::seal_for_forwarding(&self.keys, command)
     }
 }
 
 impl ConfigAdmission {
-    fn judge(&self, image: &Image, command: &Command) -> Result<(), Refusal> {
+    fn validate(&self, image: &Image, command: &Command) -> Result<(), AdmissionError> {
         check_versions(image, command)?;
         check_registrations(command)?;
-        let mut newest = self.committed.at_least(image);
+        let mut newest = self.cache.at_least(image);
         let base = newest.set.clone();
         let results = match command {
             Command::Put(put) => vec![put_into(base, put)?],
             Command::Delete(delete) => vec![delete_from(base, image, delete)],
             Command::Txn(txn) => {
-                let success = after(&base, image, &txn.success)?;
-                let failure = after(&base, image, &txn.failure)?;
+                let success = apply_ops(&base, image, &txn.success)?;
+                let failure = apply_ops(&base, image, &txn.failure)?;
                 success.into_iter().chain(failure).collect()
             }
             _ => Vec::new(),
@@ -77,7 +77,7 @@ impl ConfigAdmission {
         // with what is committed, not with whatever this judge saw last (nothing, at its start).
         for result in results {
             let checked = newest.checked.next(&result);
-            newest.expected = Some(checked.map_err(|faults| told(&faults))?);
+            newest.expected = Some(checked.map_err(|errors| refusal_for(&errors))?);
         }
         Ok(())
     }
@@ -85,63 +85,63 @@ impl ConfigAdmission {
 
 /// Refuses what not every node knows: in what is written, at the mesh's version; and before a
 /// downgrade in all that there is, at the version that it goes to.
-fn check_versions(image: &Image, command: &Command) -> Result<(), Refusal> {
-    let mesh = image.cluster_version();
-    let mut faults = Vec::new();
-    let mut look = |mesh: Version, key: &[u8], value: &[u8]| {
+fn check_versions(image: &Image, command: &Command) -> Result<(), AdmissionError> {
+    let cluster_version = image.cluster_version();
+    let mut errors = Vec::new();
+    let mut check = |version: Version, key: &[u8], value: &[u8]| {
         if is_config(key) {
-            faults.extend(newer_than(mesh, &String::from_utf8_lossy(key), value));
+            errors.extend(newer_than(version, &String::from_utf8_lossy(key), value));
         }
     };
     match command {
-        Command::Put(put) => look(mesh, &put.key, &put.value),
+        Command::Put(put) => check(cluster_version, &put.key, &put.value),
         Command::Txn(txn) => {
             for op in txn.success.iter().chain(&txn.failure) {
                 if let Op::Put(put) = op {
-                    look(mesh, &put.key, &put.value);
+                    check(cluster_version, &put.key, &put.value);
                 }
             }
         }
         Command::SetClusterVersion(op) => {
-            for row in image.live(&KeyRange::prefix(CONFIG_PREFIX)) {
-                look(op.version, &row.key, &row.value);
+            for kv in image.live(&KeyRange::prefix(CONFIG_PREFIX)) {
+                check(op.version, &kv.key, &kv.value);
             }
         }
         _ => {}
     }
-    if faults.is_empty() {
+    if errors.is_empty() {
         Ok(())
     } else {
-        Err(told(&faults))
+        Err(refusal_for(&errors))
     }
 }
 
 /// Refuses a registered endpoint that nobody could use, in whichever branch it is written.
-fn check_registrations(command: &Command) -> Result<(), Refusal> {
-    let mut faults = Vec::new();
+fn check_registrations(command: &Command) -> Result<(), AdmissionError> {
+    let mut errors = Vec::new();
     match command {
-        Command::Put(put) => faults.extend(registration_fault(put)),
-        Command::Txn(txn) => collect_registration_faults(txn, &mut faults),
+        Command::Put(put) => errors.extend(registration_error(put)),
+        Command::Txn(txn) => collect_registration_errors(txn, &mut errors),
         _ => {}
     }
-    if faults.is_empty() {
+    if errors.is_empty() {
         Ok(())
     } else {
-        Err(told(&faults))
+        Err(refusal_for(&errors))
     }
 }
 
-fn collect_registration_faults(txn: &TxnOp, faults: &mut Vec<Fault>) {
+fn collect_registration_errors(txn: &TxnOp, errors: &mut Vec<Diagnostic>) {
     for op in txn.success.iter().chain(&txn.failure) {
         match op {
-            Op::Put(put) => faults.extend(registration_fault(put)),
-            Op::Txn(nested) => collect_registration_faults(nested, faults),
+            Op::Put(put) => errors.extend(registration_error(put)),
+            Op::Txn(nested) => collect_registration_errors(nested, errors),
             Op::Range(_) | Op::Delete(_) => {}
         }
     }
 }
 
-fn registration_fault(put: &PutOp) -> Option<Fault> {
+fn registration_error(put: &PutOp) -> Option<Diagnostic> {
     let written = put.key.starts_with(ENDPOINT_PREFIX.as_bytes()) && !put.ignore_value;
     written
         .then(|| check_registration(&put.key, &put.value))
@@ -149,7 +149,11 @@ fn registration_fault(put: &PutOp) -> Option<Fault> {
 }
 
 /// What `ops` make of `base`; `None` if they leave the config alone.
-fn after(base: &ConfigSet, image: &Image, ops: &[Op]) -> Result<Option<ConfigSet>, Refusal> {
+fn apply_ops(
+    base: &ConfigSet,
+    image: &Image,
+    ops: &[Op],
+) -> Result<Option<ConfigSet>, AdmissionError> {
     let mut set = base.clone();
     let mut touched = false;
     for op in ops {
@@ -173,7 +177,7 @@ fn after(base: &ConfigSet, image: &Image, ops: &[Op]) -> Result<Option<ConfigSet
     Ok(touched.then_some(set))
 }
 
-fn put_into(mut set: ConfigSet, put: &PutOp) -> Result<ConfigSet, Refusal> {
+fn put_into(mut set: ConfigSet, put: &PutOp) -> Result<ConfigSet, AdmissionError> {
     if is_config(&put.key) && put.lease != 0 {
         let key = String::from_utf8_lossy(&put.key);
         return Err(refusal(&format!(
@@ -193,7 +197,7 @@ fn put_into(mut set: ConfigSet, put: &PutOp) -> Result<ConfigSet, Refusal> {
         let changed = resource(&set).filter(|after| before.as_ref() != Some(after));
         let ignored = changed.map(|it| it.ignored_fields()).unwrap_or_default();
         if !ignored.is_empty() {
-            return Err(told(&ignored));
+            return Err(refusal_for(&ignored));
         }
     }
     Ok(set)
@@ -204,12 +208,12 @@ fn delete_from(mut set: ConfigSet, image: &Image, delete: &DeleteOp) -> ConfigSe
     if !delete.range.intersects(&config) {
         return set;
     }
-    let gone: Vec<Bytes> = image
+    let deleted: Vec<Bytes> = image
         .live(&config)
-        .filter(|row| delete.range.contains(&row.key))
-        .map(|row| row.key.clone())
+        .filter(|kv| delete.range.contains(&kv.key))
+        .map(|kv| kv.key.clone())
         .collect();
-    set.apply(gone.iter().map(|key| Change {
+    set.apply(deleted.iter().map(|key| Change {
         key,
         value: None,
         mod_revision: 0,
@@ -225,23 +229,23 @@ fn writes_config(txn: &TxnOp) -> bool {
     txn.writes_below(CONFIG_PREFIX.as_bytes())
 }
 
-fn told(faults: &[Fault]) -> Refusal {
-    let mut lines: Vec<String> = faults
+fn refusal_for(errors: &[Diagnostic]) -> AdmissionError {
+    let mut lines: Vec<String> = errors
         .iter()
-        .take(FAULTS_TOLD_MAX)
+        .take(REPORTED_ERRORS_MAX)
         .map(ToString::to_string)
         .collect();
-    if faults.len() > FAULTS_TOLD_MAX {
+    if errors.len() > REPORTED_ERRORS_MAX {
         lines.push(format!(
             "and {} more faults",
-            faults.len() - FAULTS_TOLD_MAX
+            errors.len() - REPORTED_ERRORS_MAX
         ));
     }
     refusal(&lines.join("\n"))
 }
 
-fn refusal(message: &str) -> Refusal {
-    Refusal {
+fn refusal(message: &str) -> AdmissionError {
+    AdmissionError {
         message: message.to_owned(),
     }
 }
@@ -277,9 +281,11 @@ mod tests {
     fn a_judge_that_is_new_blames_the_change_and_not_what_was_there() {
         let mut machine = Machine::new();
         apply(&mut machine, listener("web"));
-        let judge = ConfigAdmission::new(Committed::default(), DataKeys::for_test());
+        let admission = ConfigAdmission::new(ConfigCache::default(), DataKeys::for_test());
         // By name alone, `web` would be the later of the two, and so the one to blame.
-        let refused = judge.admit(&machine.image(), listener("two")).unwrap_err();
+        let refused = admission
+            .admit(&machine.image(), listener("two"))
+            .unwrap_err();
         assert!(
             refused.message.starts_with("Listener/two: bind: "),
             "{}",
@@ -293,24 +299,24 @@ mod tests {
             r#""domains":["*"],"routes":[{"respond":{"status":200},"grpc_timeout_max":"1s"}]"#;
         let host = put("VirtualHost", "v", fields);
         let mut machine = Machine::new();
-        let judge = ConfigAdmission::new(Committed::default(), DataKeys::for_test());
-        let refused = judge.admit(&machine.image(), host.clone()).unwrap_err();
+        let admission = ConfigAdmission::new(ConfigCache::default(), DataKeys::for_test());
+        let refused = admission.admit(&machine.image(), host.clone()).unwrap_err();
         assert!(refused.message.contains("routes[0].grpc_timeout_max"));
         apply(&mut machine, host.clone());
-        judge.admit(&machine.image(), listener("web")).unwrap();
-        judge.admit(&machine.image(), host).unwrap();
+        admission.admit(&machine.image(), listener("web")).unwrap();
+        admission.admit(&machine.image(), host).unwrap();
     }
 
     #[test]
     fn a_registration_may_have_a_lease_and_must_be_readable_in_every_branch() {
         let image = Machine::new().image();
-        let judge = ConfigAdmission::new(Committed::default(), DataKeys::for_test());
+        let admission = ConfigAdmission::new(ConfigCache::default(), DataKeys::for_test());
         let put = |key: &'static str, value: &'static str| PutOp {
             lease: 7,
             ..PutOp::new(key, value)
         };
         let good = put("/skein/endpoints/default/web/1", "10.0.0.1:80");
-        judge.admit(&image, Command::Put(good.clone())).unwrap();
+        admission.admit(&image, Command::Put(good.clone())).unwrap();
         let bad = put("/skein/endpoints/default/web/2", "nowhere");
         let nested = TxnOp {
             failure: vec![Op::Put(bad.clone())],
@@ -321,7 +327,7 @@ mod tests {
             ..TxnOp::default()
         };
         for command in [Command::Put(bad), Command::Txn(nested)] {
-            let refused = judge.admit(&image, command).unwrap_err().message;
+            let refused = admission.admit(&image, command).unwrap_err().message;
             assert!(
                 refused
                     .starts_with("endpoint web/2: \"nowhere\" is not an address to connect to; "),
@@ -329,7 +335,7 @@ mod tests {
             );
         }
         let stray = put("/skein/endpoints/web", "10.0.0.1:80");
-        let refused = judge
+        let refused = admission
             .admit(&image, Command::Put(stray))
             .unwrap_err()
             .message;
@@ -342,9 +348,9 @@ mod tests {
             ignore_value: true,
             ..put("/skein/endpoints/default/web/2", "")
         };
-        judge.admit(&image, Command::Put(kept)).unwrap();
+        admission.admit(&image, Command::Put(kept)).unwrap();
         let config = put("/skein/config/default/Cluster/web", "{}");
-        let refused = judge
+        let refused = admission
             .admit(&image, Command::Put(config))
             .unwrap_err()
             .message;
@@ -369,14 +375,14 @@ mod tests {
                 failure: failure.to_vec(),
             })
         };
-        let judge = ConfigAdmission::new(Committed::default(), DataKeys::for_test());
+        let admission = ConfigAdmission::new(ConfigCache::default(), DataKeys::for_test());
         let image = machine.image();
         let moved = [delete.clone(), two.clone()];
-        judge
+        admission
             .admit(&image, txn(&moved, std::slice::from_ref(&delete)))
             .unwrap();
         // The second branch starts from what is committed, where the port is taken.
-        let refused = judge.admit(&image, txn(&moved, &[two])).unwrap_err();
+        let refused = admission.admit(&image, txn(&moved, &[two])).unwrap_err();
         assert!(
             refused.message.starts_with("Listener/two: bind: "),
             "{}",

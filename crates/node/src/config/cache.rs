@@ -8,18 +8,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use model::{CONFIG_PREFIX, ConfigRevision};
 use planted::Bug;
-use proxy_config::{Change, Checked, ConfigSet};
+use proxy_config::{Change, ConfigSet, Validated};
 use store_mvcc::{Image, KeyRange};
 
 /// The newest committed config that anybody here asked for. A clone is another handle.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Committed {
-    newest: Arc<Mutex<Newest>>,
+pub(crate) struct ConfigCache {
+    cached: Arc<Mutex<CachedConfig>>,
 }
 
 /// The config of one image.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Newest {
+pub(crate) struct CachedConfig {
     /// The image's config revision.
     pub(crate) config_revision: ConfigRevision,
     /// The image's revision; 0: nothing was read yet, or what was is not to be trusted.
@@ -27,47 +27,47 @@ pub(crate) struct Newest {
     /// Its resources.
     pub(crate) set: ConfigSet,
     /// What was last found consistent: `set`, unless that is not.
-    pub(crate) checked: Checked,
+    pub(crate) checked: Validated,
     /// What the change that was admitted last leads to. Most often it is what comes next, and then
     /// neither parsed nor linked again.
-    pub(crate) expected: Option<Checked>,
+    pub(crate) expected: Option<Validated>,
 }
 
-impl Committed {
+impl ConfigCache {
     /// Begins with what this node ran before: what of it is still committed is shared.
-    pub(crate) fn known(checked: Option<Checked>) -> Self {
+    pub(crate) fn starting_from(checked: Option<Validated>) -> Self {
         let checked = checked.unwrap_or_default();
-        let newest = Newest {
+        let cached = CachedConfig {
             set: checked.resources().clone(),
             checked,
-            ..Newest::default()
+            ..CachedConfig::default()
         };
         Self {
-            newest: Arc::new(Mutex::new(newest)),
+            cached: Arc::new(Mutex::new(cached)),
         }
     }
 
     /// The config of `image`, or of a newer one that somebody has asked for.
-    pub(crate) fn at_least(&self, image: &Image) -> MutexGuard<'_, Newest> {
-        let mut newest = self.lock();
-        newest.follow(image);
-        newest
+    pub(crate) fn at_least(&self, image: &Image) -> MutexGuard<'_, CachedConfig> {
+        let mut cached = self.lock();
+        cached.advance(image);
+        cached
     }
 
     /// Reads all of it again the next time: the images that it came from may have been wrong, or
     /// another mesh's.
-    pub(crate) fn distrust(&self) {
-        let mut newest = self.lock();
-        (newest.revision, newest.config_revision) = Default::default();
+    pub(crate) fn invalidate(&self) {
+        let mut cached = self.lock();
+        (cached.revision, cached.config_revision) = Default::default();
     }
 
-    fn lock(&self) -> MutexGuard<'_, Newest> {
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, CachedConfig> {
+        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Newest {
-    fn follow(&mut self, image: &Image) {
+impl CachedConfig {
+    fn advance(&mut self, image: &Image) {
         if image.revision() < self.revision {
             return;
         }
@@ -81,35 +81,33 @@ impl Newest {
 
     /// Reads what changed, or all of it if the history in between was compacted.
     fn read(&mut self, image: &Image) {
-        let nothing = ConfigSet::default();
-        let expected = self.expected.as_ref().map(Checked::resources);
+        let empty = ConfigSet::default();
+        let expected = self.expected.as_ref().map(Validated::resources);
         match image.changes_since(self.revision + 1) {
             Ok(changes) if self.revision > 0 => {
-                let rows = changes.flat_map(|changes| changes.rows.iter());
-                let rows = rows.map(|changed| &changed.row);
-                let config = rows.filter(|row| row.key.starts_with(CONFIG_PREFIX.as_bytes()));
-                let config =
-                    config.filter(|row| !planted::is(Bug::HalfConfig) || row.id().sub == 0);
-                let changes = config.map(|row| Change {
-                    key: &row.key,
-                    value: (!row.is_tombstone()).then_some(&row.value[..]),
-                    mod_revision: row.mod_revision,
+                let kvs = changes.flat_map(|changes| changes.events.iter());
+                let kvs = kvs.map(|changed| &changed.kv);
+                let config = kvs.filter(|kv| kv.key.starts_with(CONFIG_PREFIX.as_bytes()));
+                let config = config.filter(|kv| !planted::is(Bug::HalfConfig) || kv.id().sub == 0);
+                let changes = config.map(|kv| Change {
+                    key: &kv.key,
+                    value: (!kv.is_tombstone()).then_some(&kv.value[..]),
+                    mod_revision: kv.mod_revision,
                 });
-                self.set
-                    .apply_knowing(changes, expected.unwrap_or(&nothing));
+                self.set.apply_reusing(changes, expected.unwrap_or(&empty));
             }
             _ => {
                 let config = KeyRange::prefix(CONFIG_PREFIX);
-                let rows = image.live(&config);
-                let rows = rows.map(|row| (row.key.clone(), row.value.clone(), row.mod_revision));
-                self.set = expected.unwrap_or(&self.set).replaced(rows);
+                let kvs = image.live(&config);
+                let kvs = kvs.map(|kv| (kv.key.clone(), kv.value.clone(), kv.mod_revision));
+                self.set = expected.unwrap_or(&self.set).replaced(kvs);
             }
         }
     }
 
     fn link(&mut self) {
         let expected = self.expected.take();
-        let expected = expected.filter(|expected| expected.is(&self.set));
+        let expected = expected.filter(|expected| expected.is_same_as(&self.set));
         let next = expected.as_ref().unwrap_or(&self.checked).next(&self.set);
         if let Ok(next) = next {
             self.checked = next;
@@ -119,7 +117,7 @@ impl Newest {
 
 #[cfg(test)]
 mod tests {
-    use proxy_config::compiled::Target;
+    use proxy_config::compiled::TargetNode;
     use proxy_config::{Resource, ResourceId, compile};
     use store_mvcc::{Command, Machine, Proposal, PutOp};
     use store_server::Admission;
@@ -149,8 +147,8 @@ mod tests {
         set.resource(&id).expect("it is there").clone()
     }
 
-    fn target() -> Target {
-        Target {
+    fn target() -> TargetNode {
+        TargetNode {
             node: "n1".parse().unwrap(),
             labels: Default::default(),
             proxy_ip: [127, 0, 0, 1].into(),
@@ -158,25 +156,25 @@ mod tests {
     }
 
     /// A cluster at port 80 may be written, and is not yet.
-    fn admitted() -> (Committed, Machine) {
-        let (committed, machine) = (Committed::default(), Machine::new());
-        let judge = ConfigAdmission::new(committed.clone(), DataKeys::for_test());
-        judge.admit(&machine.image(), cluster(80)).unwrap();
-        (committed, machine)
+    fn admitted() -> (ConfigCache, Machine) {
+        let (cache, machine) = (ConfigCache::default(), Machine::new());
+        let admission = ConfigAdmission::new(cache.clone(), DataKeys::for_test());
+        admission.admit(&machine.image(), cluster(80)).unwrap();
+        (cache, machine)
     }
 
     #[test]
     fn what_was_admitted_is_neither_parsed_nor_linked_again() {
-        let (committed, mut machine) = admitted();
-        let expected = committed.lock().expected.clone().unwrap();
+        let (cache, mut machine) = admitted();
+        let expected = cache.lock().expected.clone().unwrap();
         apply(&mut machine, cluster(80));
-        let newest = committed.at_least(&machine.image()).clone();
+        let newest = cache.at_least(&machine.image()).clone();
         assert!(Arc::ptr_eq(
             &resource(expected.resources()),
             &resource(&newest.set)
         ));
-        assert!(newest.checked.is(&newest.set) && newest.expected.is_none());
-        let compiled = |checked: &Checked| {
+        assert!(newest.checked.is_same_as(&newest.set) && newest.expected.is_none());
+        let compiled = |checked: &Validated| {
             let config = checked
                 .compile(&target(), None, newest.config_revision)
                 .config;
@@ -190,12 +188,12 @@ mod tests {
 
     #[test]
     fn what_was_admitted_is_shared_though_all_is_read_again() {
-        let (committed, mut machine) = admitted();
-        let expected = committed.lock().expected.clone().unwrap();
+        let (cache, mut machine) = admitted();
+        let expected = cache.lock().expected.clone().unwrap();
         apply(&mut machine, cluster(80));
         // As before the first config of a mesh.
-        committed.distrust();
-        let newest = committed.at_least(&machine.image()).clone();
+        cache.invalidate();
+        let newest = cache.at_least(&machine.image()).clone();
         assert!(Arc::ptr_eq(
             &resource(expected.resources()),
             &resource(&newest.set)
@@ -204,9 +202,9 @@ mod tests {
 
     #[test]
     fn what_was_admitted_and_came_otherwise_does_not_count() {
-        let (committed, mut machine) = admitted();
+        let (cache, mut machine) = admitted();
         apply(&mut machine, cluster(81));
-        let newest = committed.at_least(&machine.image()).clone();
+        let newest = cache.at_least(&machine.image()).clone();
         let config = newest
             .checked
             .compile(&target(), None, newest.config_revision);
@@ -223,35 +221,35 @@ mod tests {
             unreachable!("it is a put")
         };
         let disk = ConfigSet::from_pairs([(put.key, put.value, 0)]);
-        let ran = compile(&disk, &target(), None, image.config_revision());
-        let committed = Committed::known(ran.checked());
-        let newest = committed.at_least(&image).clone();
-        let runs = newest
+        let previous = compile(&disk, &target(), None, image.config_revision());
+        let cache = ConfigCache::starting_from(previous.checked());
+        let newest = cache.at_least(&image).clone();
+        let current = newest
             .checked
-            .compile(&target(), Some(&ran), newest.config_revision);
-        for (before, now) in ran
+            .compile(&target(), Some(&previous), newest.config_revision);
+        for (before, now) in previous
             .config
             .clusters
             .values()
-            .zip(runs.config.clusters.values())
+            .zip(current.config.clusters.values())
         {
             assert!(Arc::ptr_eq(before, now));
         }
-        assert_eq!(runs.config.clusters.len(), 1);
+        assert_eq!(current.config.clusters.len(), 1);
         assert!(Arc::ptr_eq(&resource(&disk), &resource(&newest.set)));
     }
 
     #[test]
     fn an_older_image_changes_nothing_unless_the_newer_one_was_wrong() {
-        let (committed, mut machine) = (Committed::default(), Machine::new());
+        let (cache, mut machine) = (ConfigCache::default(), Machine::new());
         apply(&mut machine, cluster(80));
         let older = machine.image();
         apply(&mut machine, cluster(81));
-        let newer = committed.at_least(&machine.image()).config_revision;
-        assert_eq!(committed.at_least(&older).config_revision, newer);
-        committed.distrust();
+        let newer = cache.at_least(&machine.image()).config_revision;
+        assert_eq!(cache.at_least(&older).config_revision, newer);
+        cache.invalidate();
         assert_eq!(
-            committed.at_least(&older).config_revision,
+            cache.at_least(&older).config_revision,
             older.config_revision()
         );
     }

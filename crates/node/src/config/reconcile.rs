@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use model::{ConfigRevision, MeshId};
 use proxy_config::compiled::CompiledConfig;
-use proxy_config::{Compiled, ConfigSet, Fault, compile};
+use proxy_config::{Compiled, ConfigSet, Diagnostic, compile};
 use proxy_server::ListenerOutcome;
 use store_mvcc::Image;
 use store_raft::Store;
@@ -23,7 +23,7 @@ use crate::discovery::dns;
 use crate::last_known_good::{LastKnownGood, LoadError};
 use crate::options::NodeOptions;
 use crate::runtime::parts::{Parts, target};
-use crate::state::images::{Images, Sound};
+use crate::state::images::{ImageStream, VerifiedImage};
 
 /// How often a listener that could not be opened is tried again: its port may be free by then.
 const RETRY_LISTENERS: Duration = Duration::from_secs(2);
@@ -88,15 +88,15 @@ pub(crate) async fn follow(parts: Arc<Parts>) {
     if !serves {
         skip_history(store.images(), store.caught_up(), CATCH_UP).await;
     }
-    let mut images = Images::of(&store);
+    let mut images = ImageStream::of(&store);
     // A revision that ended the compiler would do so again.
     let mut broke = None;
     loop {
         tokio::select! {
-            Sound { image, healed } = images.next(&parts) => {
+            VerifiedImage { image, repaired: healed } = images.next(&parts) => {
                 // What came from the damaged state is looked at again, whatever its revision.
                 if healed {
-                    parts.committed.distrust();
+                    parts.committed.invalidate();
                 }
                 let revision = image.config_revision();
                 let is_news = is_news(&parts, &image) && broke != Some(revision);
@@ -141,8 +141,8 @@ async fn skip_history(
     limit: Duration,
 ) {
     let first = images.wait_for(|image| image.config_revision().0 > 0);
-    let begun = first.await.is_ok();
-    if begun && tokio::time::timeout(limit, caught_up).await.is_err() {
+    let start = first.await.is_ok();
+    if start && tokio::time::timeout(limit, caught_up).await.is_err() {
         tracing::warn!("this node is far behind; it serves the config that it has so far");
     }
 }
@@ -158,18 +158,18 @@ async fn opened(parts: &Arc<Parts>, retry: &mut Retry) -> Store {
 }
 
 fn some_failed(parts: &Parts) -> bool {
-    let in_force = parts.in_force.borrow();
-    in_force.listeners.iter().any(|one| one.result.is_err())
+    let active = parts.active.borrow();
+    active.listeners.iter().any(|item| item.result.is_err())
 }
 
 fn is_news(parts: &Parts, image: &Image) -> bool {
-    let in_force = parts.in_force.borrow();
-    let running = in_force.compiled.config.config_revision;
+    let active = parts.active.borrow();
+    let running = active.compiled.config.config_revision;
     let newest = image.config_revision();
-    if in_force.mesh_id != parts.data.mesh() {
+    if active.mesh_id != parts.data.mesh() {
         return newest.0 > 0;
     }
-    newest > running || (in_force.from_disk && newest == running && newest.0 > 0)
+    newest > running || (active.from_disk && newest == running && newest.0 > 0)
 }
 
 /// The compiler ended in a panic.
@@ -177,9 +177,9 @@ struct Broke;
 
 /// Compiles `image`, or a newer one, for this node and swaps it in.
 async fn bring_into_force(parts: &Arc<Parts>, image: Image) -> Result<(), Broke> {
-    let previous = parts.in_force.borrow().clone();
+    let previous = parts.active.borrow().clone();
     if previous.mesh_id != parts.data.mesh() {
-        parts.committed.distrust();
+        parts.committed.invalidate();
     }
     let (target, revision) = (target(&parts.options), image.config_revision());
     // A large config takes a while: not on a thread that others wait for.
@@ -187,36 +187,36 @@ async fn bring_into_force(parts: &Arc<Parts>, image: Image) -> Result<(), Broke>
     let compiling = tokio::task::spawn_blocking(move || {
         let newest = committed.at_least(&image).clone();
         let (before, revision) = (Some(&before), newest.config_revision);
-        if newest.checked.is(&newest.set) {
+        if newest.checked.is_same_as(&newest.set) {
             newest.checked.compile(&target, before, revision)
         } else {
             compile(&newest.set, &target, before, revision)
         }
     });
     let Ok(compiled) = compiling.await else {
-        parts.committed.distrust();
+        parts.committed.invalidate();
         keep_previous(parts, &previous, revision);
         return Err(Broke);
     };
     let revision = compiled.config.config_revision;
-    for fault in &compiled.refused {
-        tracing::error!(%revision, %fault, "a resource keeps its previous version");
+    for error in &compiled.rejected {
+        tracing::error!(%revision, fault = %error, "a resource keeps its previous version");
     }
     let before = &previous.compiled.config;
-    dns::prepare(&parts.names, before, &compiled.config).await;
+    dns::resolve_added(&parts.names, before, &compiled.config).await;
     let listeners = parts.proxy.apply(Arc::clone(&compiled.config)).await;
-    dns::settle(&parts.names, before, &compiled.config);
+    dns::forget_removed(&parts.names, before, &compiled.config);
     tell_failed(&listeners);
     tracing::info!(%revision, listeners = listeners.len(), "config in force");
     let mesh_id = parts.data.mesh();
-    let in_force = InForce {
+    let active = InForce {
         compiled,
         never_opened: previous.never_opened.after(&previous.listeners, &listeners),
         listeners,
         mesh_id,
         from_disk: false,
     };
-    parts.in_force.send_replace(Arc::new(in_force));
+    parts.active.send_replace(Arc::new(active));
     parts.publish();
     Ok(())
 }
@@ -226,20 +226,20 @@ const COMPILER: &str = "config";
 
 /// The compiler itself failed: everything stays as it is, and the node says so.
 fn keep_previous(parts: &Parts, previous: &InForce, revision: ConfigRevision) {
-    let fault = Fault {
+    let error = Diagnostic {
         resource: COMPILER.to_owned(),
         path: String::new(),
         message: format!("compiling config revision {revision} ended in a panic"),
         remedy: "report the log line above; this node keeps the config before".to_owned(),
         location: None,
     };
-    tracing::error!(%revision, %fault, "the config keeps its previous version");
+    tracing::error!(%revision, fault = %error, "the config keeps its previous version");
     let mut compiled = previous.compiled.clone();
-    compiled.refused.retain(|known| known.resource != COMPILER);
-    compiled.refused.push(fault);
+    compiled.rejected.retain(|known| known.resource != COMPILER);
+    compiled.rejected.push(error);
     let (listeners, mesh_id) = (previous.listeners.clone(), previous.mesh_id);
     let from_disk = previous.from_disk;
-    parts.in_force.send_replace(Arc::new(InForce {
+    parts.active.send_replace(Arc::new(InForce {
         compiled,
         never_opened: previous.never_opened.clone(),
         listeners,
@@ -255,11 +255,11 @@ const SAVE_RETRY: Duration = Duration::from_secs(5);
 /// Keeps the last-known-good on disk up to date, for as long as this node runs. Behind the swap: a
 /// slow disk delays no config.
 pub(crate) async fn save(parts: Arc<Parts>) {
-    let mut in_force = parts.in_force.subscribe();
+    let mut active = parts.active.subscribe();
     // Not by its revision: what comes from a damaged state has the same as what heals it.
     let mut saved: Option<(_, Arc<CompiledConfig>)> = None;
     loop {
-        let newest = in_force.borrow_and_update().clone();
+        let newest = active.borrow_and_update().clone();
         let revision = (newest.mesh_id, newest.compiled.config.config_revision);
         let config = newest.compiled.config.clone();
         let is_saved = saved
@@ -269,20 +269,20 @@ pub(crate) async fn save(parts: Arc<Parts>) {
         if !newest.from_disk && !is_saved {
             let saving = Arc::clone(&parts);
             let save = move || {
-                let resources = newest.compiled.in_force();
+                let resources = newest.compiled.applied();
                 saving.disk_copy.save(resources, revision)
             };
             match tokio::task::spawn_blocking(save).await {
                 Ok(Ok(())) => saved = Some((revision.0, config)),
-                Ok(Err(fault)) => {
-                    tracing::error!(%fault, "cannot save the last-known-good config; a restart would serve an older one");
+                Ok(Err(error)) => {
+                    tracing::error!(fault = %error, "cannot save the last-known-good config; a restart would serve an older one");
                     failed = true;
                 }
                 Err(ended) => std::panic::resume_unwind(ended.into_panic()),
             }
         }
         tokio::select! {
-            changed = in_force.changed() => if changed.is_err() { return std::future::pending().await },
+            changed = active.changed() => if changed.is_err() { return std::future::pending().await },
             () = tokio::time::sleep(SAVE_RETRY), if failed => {}
         }
     }
@@ -291,9 +291,9 @@ pub(crate) async fn save(parts: Arc<Parts>) {
 /// The orderly end of [`save`]: what is started next may be an older version.
 pub(crate) async fn settle(parts: &Arc<Parts>) {
     let settling = Arc::clone(parts);
-    let settled = tokio::task::spawn_blocking(move || settling.disk_copy.fold()).await;
-    if let Ok(Err(fault)) = settled {
-        tracing::warn!(%fault, "cannot write the last-known-good config whole; an older version of Skein would begin with an older one");
+    let settled = tokio::task::spawn_blocking(move || settling.disk_copy.compact()).await;
+    if let Ok(Err(error)) = settled {
+        tracing::warn!(fault = %error, "cannot write the last-known-good config whole; an older version of Skein would begin with an older one");
     }
 }
 
@@ -301,22 +301,19 @@ async fn retry_listeners(parts: &Arc<Parts>) {
     if parts.stopping.load(Ordering::Relaxed) {
         return;
     }
-    let in_force = parts.in_force.borrow().clone();
-    let listeners = parts
-        .proxy
-        .apply(Arc::clone(&in_force.compiled.config))
-        .await;
-    if listeners == in_force.listeners {
+    let active = parts.active.borrow().clone();
+    let listeners = parts.proxy.apply(Arc::clone(&active.compiled.config)).await;
+    if listeners == active.listeners {
         return;
     }
     if listeners.iter().all(|outcome| outcome.result.is_ok()) {
         tracing::info!("every listener is open now");
     }
-    let (compiled, mesh_id) = (in_force.compiled.clone(), in_force.mesh_id);
-    let from_disk = in_force.from_disk;
-    parts.in_force.send_replace(Arc::new(InForce {
+    let (compiled, mesh_id) = (active.compiled.clone(), active.mesh_id);
+    let from_disk = active.from_disk;
+    parts.active.send_replace(Arc::new(InForce {
         compiled,
-        never_opened: in_force.never_opened.after(&in_force.listeners, &listeners),
+        never_opened: active.never_opened.after(&active.listeners, &listeners),
         listeners,
         mesh_id,
         from_disk,
@@ -327,8 +324,8 @@ async fn retry_listeners(parts: &Arc<Parts>) {
 /// Logs what is not open.
 pub(crate) fn tell_failed(listeners: &[ListenerOutcome]) {
     for outcome in listeners {
-        if let Err(fault) = &outcome.result {
-            tracing::error!(listener = %outcome.name, %fault, "a listener is not open");
+        if let Err(error) = &outcome.result {
+            tracing::error!(listener = %outcome.name, fault = %error, "a listener is not open");
         }
     }
 }

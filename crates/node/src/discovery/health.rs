@@ -9,46 +9,46 @@ use std::time::{Duration, Instant};
 use mesh_health::{EndpointKey, Health, Merger, Probed};
 use model::NodeId;
 use proxy_config::Verdict;
-use proxy_config::compiled::{Cluster, CompiledConfig, Endpoint, Probe};
-use proxy_server::probe::Prober;
+use proxy_config::compiled::{Cluster, CompiledConfig, Endpoint, HealthCheck};
+use proxy_server::probe::HealthChecker;
 use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 
 use crate::runtime::parts::Parts;
 
 /// The longest time between two rounds: reports expire, and this node's lease needs renewing.
-const MERGE_EVERY: Duration = Duration::from_secs(1);
+const MERGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The shortest time between two rounds. Changes that come faster are handled together, so that a
 /// cluster of many endpoints is not encoded and merged once for each of them.
-const BATCH: Duration = Duration::from_millis(20);
+const BATCH_DELAY: Duration = Duration::from_millis(20);
 
 /// Probes, reports and merges for as long as this node runs. A round costs what changed since the one
 /// before; only a change of the live nodes concerns every probed cluster.
-pub(crate) async fn share(parts: Arc<Parts>, prober: Prober) {
-    let mut in_force = parts.in_force.subscribe();
+pub(crate) async fn run(parts: Arc<Parts>, prober: HealthChecker) {
+    let mut active = parts.active.subscribe();
     let mut peers = parts.mesh.peers();
     let mut reports = parts.reports.clone();
-    let mut moves = parts.proxy.moves();
-    let mut shares = Shares::new(parts.node_id, prober);
+    let mut endpoint_changes = parts.proxy.cluster_updates();
+    let mut assignments = Assignments::new(parts.node_id, prober);
     loop {
-        let config = in_force.borrow_and_update().compiled.config.clone();
+        let config = active.borrow_and_update().compiled.config.clone();
         let known = peers.borrow_and_update().clone();
-        let moved = moves.take();
-        let stale = shares.advance(config, known.alive_ids(), moved.is_none());
+        let moved = endpoint_changes.take();
+        let stale = assignments.advance(config, known.alive_ids(), moved.is_none());
         for key in &stale {
-            shares.reassign(key, probes_of(&parts, key));
+            assignments.reassign(key, probes_of(&parts, key));
             consume_budget().await;
         }
         for key in BTreeSet::from_iter(moved.unwrap_or_default()).difference(&stale) {
-            shares.take_move(key, probes_of(&parts, key));
+            assignments.update_endpoints(key, probes_of(&parts, key));
             consume_budget().await;
         }
         let own = reports.borrow_and_update().clone();
         parts.mesh.publish_reports(&own);
-        let merger = &mut shares.merger;
+        let merger = &mut assignments.merger;
         let version = merger.view().version;
-        merger.set_own(&own);
+        merger.set_local_reports(&own);
         merger.set_peers(known.reports());
         merger.merge(Instant::now());
         if merger.view().version != version {
@@ -56,32 +56,32 @@ pub(crate) async fn share(parts: Arc<Parts>, prober: Prober) {
             parts.proxy.set_health(Arc::clone(&view));
             parts.health.send_replace(view);
         }
-        tokio::time::sleep(BATCH).await;
+        tokio::time::sleep(BATCH_DELAY).await;
         tokio::select! {
-            () = news(&mut in_force, &mut peers, &mut reports) => {}
-            true = moves.changed() => {}
+            () = wait_for_change(&mut active, &mut peers, &mut reports) => {}
+            true = endpoint_changes.changed() => {}
         }
     }
 }
 
 /// Who probes what, kept in step between the prober and the merger.
-struct Shares {
-    own: NodeId,
+struct Assignments {
+    local_id: NodeId,
     config: Arc<CompiledConfig>,
     /// The live nodes, this one included.
     live: BTreeSet<NodeId>,
-    prober: Prober,
+    prober: HealthChecker,
     merger: Merger,
 }
 
-impl Shares {
-    fn new(own: NodeId, prober: Prober) -> Self {
+impl Assignments {
+    fn new(local_id: NodeId, prober: HealthChecker) -> Self {
         Self {
-            own,
+            local_id,
             config: Arc::default(),
-            live: BTreeSet::from([own]),
+            live: BTreeSet::from([local_id]),
             prober,
-            merger: Merger::new(own),
+            merger: Merger::new(local_id),
         }
     }
 
@@ -91,13 +91,13 @@ impl Shares {
         &mut self,
         config: Arc<CompiledConfig>,
         mut live: BTreeSet<NodeId>,
-        all_moved: bool,
+        all_changed: bool,
     ) -> BTreeSet<Arc<str>> {
-        live.insert(self.own);
+        live.insert(self.local_id);
         let changes = config.clusters.changed_since(&self.config.clusters);
-        let changed = changes.filter_map(|change| change.now.or(change.before));
+        let changed = changes.filter_map(|change| change.after.or(change.before));
         let mut stale: BTreeSet<_> = changed.map(|cluster| cluster.key.clone()).collect();
-        if all_moved || live != self.live {
+        if all_changed || live != self.live {
             let probed = config.clusters.values().filter(|it| it.probe.is_some());
             stale.extend(probed.map(|cluster| cluster.key.clone()));
         }
@@ -107,41 +107,45 @@ impl Shares {
 
     /// Takes over the endpoints of one cluster, which may be the same as before: probers are chosen
     /// again only if the addresses differ.
-    fn take_move(&mut self, key: &Arc<str>, probes: BTreeMap<EndpointKey, Probe>) {
+    fn update_endpoints(&mut self, key: &Arc<str>, probes: BTreeMap<EndpointKey, HealthCheck>) {
         let addresses = probes.keys().map(|endpoint| endpoint.address);
         if self.merger.assignment().addresses(key).eq(addresses) {
             // Another host may be there, which is asked for by its own name.
-            self.probe_share(key, probes);
+            self.assign_local_probes(key, probes);
         } else {
             self.reassign(key, probes);
         }
     }
 
     /// Chooses the probers of one cluster again.
-    fn reassign(&mut self, key: &Arc<str>, probes: BTreeMap<EndpointKey, Probe>) {
+    fn reassign(&mut self, key: &Arc<str>, probes: BTreeMap<EndpointKey, HealthCheck>) {
         let endpoints = probes.iter().map(|(endpoint, probe)| Probed {
             address: endpoint.address,
             is_shared: probe.is_shared,
         });
         self.merger
             .assign(key, &Vec::from_iter(endpoints), &self.live);
-        self.probe_share(key, probes);
+        self.assign_local_probes(key, probes);
     }
 
     /// Probes what is this node's share of one cluster.
-    fn probe_share(&mut self, key: &Arc<str>, mut probes: BTreeMap<EndpointKey, Probe>) {
+    fn assign_local_probes(
+        &mut self,
+        key: &Arc<str>,
+        mut probes: BTreeMap<EndpointKey, HealthCheck>,
+    ) {
         let assignment = self.merger.assignment();
         probes.retain(|endpoint, _| {
             assignment
                 .probers(key, endpoint.address)
-                .contains(&self.own)
+                .contains(&self.local_id)
         });
         self.prober.assign_cluster(key, probes);
     }
 }
 
 /// The probes of one cluster as it is served.
-fn probes_of(parts: &Parts, key: &str) -> BTreeMap<EndpointKey, Probe> {
+fn probes_of(parts: &Parts, key: &str) -> BTreeMap<EndpointKey, HealthCheck> {
     let cluster = parts.proxy.cluster(key);
     let endpoints = cluster.iter().flat_map(|cluster| cluster.endpoints.iter());
     endpoints
@@ -149,30 +153,30 @@ fn probes_of(parts: &Parts, key: &str) -> BTreeMap<EndpointKey, Probe> {
         .collect()
 }
 
-/// Waits for anything that changes the view, at most [`MERGE_EVERY`]. While the node drains, gossip
+/// Waits for anything that changes the view, at most [`MERGE_INTERVAL`]. While the node drains, gossip
 /// has ended and probes go on: a closed channel only ends its own branch.
-async fn news<A, B, C>(
-    in_force: &mut watch::Receiver<A>,
+async fn wait_for_change<A, B, C>(
+    active: &mut watch::Receiver<A>,
     peers: &mut watch::Receiver<B>,
     reports: &mut watch::Receiver<C>,
 ) {
     tokio::select! {
-        Ok(()) = in_force.changed() => {}
+        Ok(()) = active.changed() => {}
         Ok(()) = peers.changed() => {}
         Ok(()) = reports.changed() => {}
-        () = tokio::time::sleep(MERGE_EVERY) => {}
+        () = tokio::time::sleep(MERGE_INTERVAL) => {}
     }
 }
 
 /// The probe of one endpoint, if its cluster has any.
-fn probe(cluster: &Cluster, endpoint: &Endpoint) -> Option<(EndpointKey, Probe)> {
+fn probe(cluster: &Cluster, endpoint: &Endpoint) -> Option<(EndpointKey, HealthCheck)> {
     let probe = cluster.probe.clone()?;
     let key = EndpointKey {
         cluster: Arc::clone(&cluster.key),
         address: endpoint.address,
     };
     let (socket, hostname) = (endpoint.socket.clone(), endpoint.hostname.clone());
-    let probe = Probe {
+    let probe = HealthCheck {
         // A Unix socket is each node's own: what one finds there says nothing to others.
         is_shared: probe.is_shared && socket.is_none(),
         socket,
@@ -193,7 +197,7 @@ pub(crate) fn verdict(health: Health) -> Verdict {
 
 #[cfg(test)]
 mod tests {
-    use proxy_config::compiled::ProbeKind;
+    use proxy_config::compiled::HealthCheckKind;
     use tokio::io::{AsyncBufReadExt, BufReader};
     use tokio::net::TcpListener;
 
@@ -201,7 +205,7 @@ mod tests {
 
     fn config(text: &str) -> Arc<CompiledConfig> {
         let set = proxy_config::parse_documents("in", text).unwrap();
-        let target = proxy_config::compiled::Target {
+        let target = proxy_config::compiled::TargetNode {
             node: "n".parse().unwrap(),
             labels: BTreeMap::new(),
             proxy_ip: [127, 0, 0, 1].into(),
@@ -219,10 +223,14 @@ mod tests {
         let endpoints = cluster.endpoints.iter();
         let probes: BTreeMap<_, _> = endpoints.filter_map(|it| probe(cluster, it)).collect();
         let share = |node| {
-            let mut shares = Shares::new(NodeId(node), Prober::new());
-            shares.advance(config.clone(), (1..=9).map(NodeId).collect(), false);
-            shares.reassign(&cluster.key, probes.clone());
-            shares.merger.assignment().share(NodeId(node)).collect()
+            let mut assignments = Assignments::new(NodeId(node), HealthChecker::new());
+            assignments.advance(config.clone(), (1..=9).map(NodeId).collect(), false);
+            assignments.reassign(&cluster.key, probes.clone());
+            assignments
+                .merger
+                .assignment()
+                .share(NodeId(node))
+                .collect()
         };
         let shares: Vec<Vec<EndpointKey>> = (1..=9).map(share).collect();
         let is_socket = |key: &&EndpointKey| probes[key].socket.is_some();
@@ -244,9 +252,9 @@ mod tests {
             "{kind: Cluster, name: a, endpoints: ['127.0.0.1:1'], probe: {tcp: true}}\n---\n\
              {kind: Cluster, name: b, endpoints: ['127.0.0.1:1']}",
         );
-        let mut shares = Shares::new(NodeId(1), Prober::new());
-        let mut stale = |config: &Arc<CompiledConfig>, peer, all_moved| {
-            let stale = shares.advance(config.clone(), [NodeId(peer)].into(), all_moved);
+        let mut assignments = Assignments::new(NodeId(1), HealthChecker::new());
+        let mut stale = |config: &Arc<CompiledConfig>, peer, all_changed| {
+            let stale = assignments.advance(config.clone(), [NodeId(peer)].into(), all_changed);
             Vec::from_iter(stale).join(" ")
         };
         assert_eq!(stale(&config, 2, false), "default/a default/b");
@@ -265,8 +273,8 @@ mod tests {
             cluster: key.clone(),
             address,
         };
-        let probe = |hostname: &str| Probe {
-            kind: ProbeKind::Http {
+        let probe = |hostname: &str| HealthCheck {
+            kind: HealthCheckKind::Http {
                 path: "/".into(),
                 host: None,
             },
@@ -283,11 +291,11 @@ mod tests {
             healthy_statuses: Box::default(),
             hold_new_endpoints: false,
         };
-        let mut shares = Shares::new(NodeId(1), Prober::new());
+        let mut assignments = Assignments::new(NodeId(1), HealthChecker::new());
         for name in ["old.example", "new.example"] {
             let probes = BTreeMap::from([(endpoint.clone(), probe(name))]);
-            shares.take_move(&key, probes);
-            let asked = async {
+            assignments.update_endpoints(&key, probes);
+            let probed = async {
                 let host = format!("\r\nhost: {name}\r\n");
                 let mut head = String::new();
                 while !head.contains(&host) {
@@ -299,29 +307,29 @@ mod tests {
                     }
                 }
             };
-            let asked = tokio::time::timeout(Duration::from_secs(10), asked).await;
-            asked.unwrap_or_else(|_| panic!("nobody asks for {name}"));
+            let probed = tokio::time::timeout(Duration::from_secs(10), probed).await;
+            probed.unwrap_or_else(|_| panic!("nobody asks for {name}"));
         }
     }
 
     #[tokio::test]
     async fn while_the_node_drains_the_loop_neither_spins_nor_ends() {
-        let (in_force, mut config_changed) = watch::channel(0);
+        let (active, mut config_changed) = watch::channel(0);
         let (gossip, mut peers) = watch::channel(0);
         let (probes, mut reports) = watch::channel(0);
         // Gossip was left; what remains are the probes and the clock.
         drop(gossip);
-        let began = Instant::now();
-        news(&mut config_changed, &mut peers, &mut reports).await;
-        assert!(began.elapsed() >= MERGE_EVERY, "it spins");
-        for source in [&probes, &in_force] {
+        let start = Instant::now();
+        wait_for_change(&mut config_changed, &mut peers, &mut reports).await;
+        assert!(start.elapsed() >= MERGE_INTERVAL, "it spins");
+        for source in [&probes, &active] {
             source.send_modify(|value| *value += 1);
-            news(&mut config_changed, &mut peers, &mut reports).await;
+            wait_for_change(&mut config_changed, &mut peers, &mut reports).await;
             assert!(!config_changed.has_changed().unwrap() && !reports.has_changed().unwrap());
         }
-        drop((in_force, probes));
-        let began = Instant::now();
-        news(&mut config_changed, &mut peers, &mut reports).await;
-        assert!(began.elapsed() >= MERGE_EVERY, "it spins");
+        drop((active, probes));
+        let start = Instant::now();
+        wait_for_change(&mut config_changed, &mut peers, &mut reports).await;
+        assert!(start.elapsed() >= MERGE_INTERVAL, "it spins");
     }
 }

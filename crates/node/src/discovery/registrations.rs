@@ -10,10 +10,10 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use lifecycle::aside;
+use lifecycle::block_in_place;
 use model::{ENDPOINT_PREFIX, MeshId};
-use proxy_config::compiled::{Endpoint, Origin, ResourceName};
-use proxy_config::{Change, Fault, Registry};
+use proxy_config::compiled::{DiscoveryTarget, Endpoint, ResourceName};
+use proxy_config::{Change, Diagnostic, Registry};
 use serde::{Deserialize, Serialize};
 use store_mvcc::{Image, KeyRange};
 use store_raft::Store;
@@ -21,44 +21,44 @@ use tokio::sync::watch;
 
 use crate::last_known_good::{self, LoadError};
 use crate::runtime::parts::Parts;
-use crate::state::images::{Images, Sound};
+use crate::state::images::{ImageStream, VerifiedImage};
 
 /// The file's name in the data directory.
 const FILE: &str = "last-known-endpoints.json";
 /// The first words of the file; the number is the format.
 const HEADER: &str = "skein last-known-endpoints 1 ";
 /// The copy on disk is at most so much older than what is served.
-const SAVE_EVERY: Duration = Duration::from_secs(5);
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a node that knows no endpoints yet waits for the newest before older ones have to do.
-const CATCH_UP: Duration = Duration::from_secs(10);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What is found for each service that changed.
-type Found = Vec<(Origin, Arc<[Endpoint]>)>;
+type ServiceEndpoints = Vec<(DiscoveryTarget, Arc<[Endpoint]>)>;
 
 /// What an image made of those before it.
 #[derive(Debug, Default)]
-struct Moved {
-    found: Found,
+struct Update {
+    endpoints: ServiceEndpoints,
     /// What cannot be read is other than before.
-    faults: bool,
+    errors_changed: bool,
 }
 
 /// All registrations as this node knows them.
 #[derive(Debug)]
 pub(crate) struct Registrations {
-    known: Mutex<Known>,
+    state: Mutex<State>,
     /// Counts the changes.
     changed: watch::Sender<u64>,
 }
 
 #[derive(Debug, Clone, Default)]
-struct Known {
+struct State {
     registry: Registry,
     mesh_id: Option<MeshId>,
     /// That of the image; 0: they are of none yet.
     revision: i64,
     /// What they come from is not the store as it is now: the disk, or a damaged state.
-    doubtful: bool,
+    needs_reload: bool,
 }
 
 /// What the disk keeps.
@@ -83,61 +83,73 @@ impl Registrations {
                 mod_revision: *mod_revision,
             });
         }
-        Ok(Self::of(Known {
+        Ok(Self::new(State {
             registry,
             mesh_id: saved.mesh_id,
             revision: saved.revision,
-            doubtful: true,
+            needs_reload: true,
         }))
     }
 
     /// None, for a node whose disk holds none that can be used.
-    pub(crate) fn nothing() -> Self {
-        Self::of(Known {
-            doubtful: true,
-            ..Known::default()
+    pub(crate) fn empty() -> Self {
+        Self::new(State {
+            needs_reload: true,
+            ..State::default()
         })
     }
 
-    fn of(known: Known) -> Self {
+    fn new(state: State) -> Self {
         Self {
-            known: Mutex::new(known),
+            state: Mutex::new(state),
             changed: watch::Sender::new(0),
         }
     }
 
     /// Whoever panicked with it left a state that the next image makes whole: it is replaced, or each
     /// row of it.
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The endpoints of all services.
-    pub(crate) fn found(&self) -> Found {
-        let known = self.known();
-        let services = known.registry.services();
-        services.map(|name| known.found(name.clone())).collect()
+    pub(crate) fn endpoints(&self) -> ServiceEndpoints {
+        let state = self.state();
+        let services = state.registry.services();
+        services
+            .map(|name| state.endpoints_of(name.clone()))
+            .collect()
     }
 
     /// Moves on to `image`, at the cost of what changed since the one before. What that makes of each
     /// service with a change. For one task only.
-    fn follow(&self, image: &Image, mesh_id: Option<MeshId>) -> Moved {
+    fn advance(&self, image: &Image, mesh_id: Option<MeshId>) -> Update {
         // A copy, which costs little: nobody waits for the original meanwhile.
-        let mut known = self.known().clone();
-        let is_long = image.is_long_since(known.revision + 1);
-        let mut follow = || known.follow(image);
-        let (touched, faults) = if is_long { aside(follow) } else { follow() };
-        known.mesh_id = mesh_id;
-        let found: Found = touched.into_iter().map(|name| known.found(name)).collect();
-        *self.known() = known;
-        if !found.is_empty() {
+        let mut state = self.state().clone();
+        let is_long = image.is_expensive_since(state.revision + 1);
+        let mut advance = || state.advance(image);
+        let (touched, errors_changed) = if is_long {
+            block_in_place(advance)
+        } else {
+            advance()
+        };
+        state.mesh_id = mesh_id;
+        let endpoints: ServiceEndpoints = touched
+            .into_iter()
+            .map(|name| state.endpoints_of(name))
+            .collect();
+        *self.state() = state;
+        if !endpoints.is_empty() {
             self.changed.send_modify(|count| *count += 1);
         }
-        Moved { found, faults }
+        Update {
+            endpoints,
+            errors_changed,
+        }
     }
 
     fn registry(&self) -> Registry {
-        self.known().registry.clone()
+        self.state().registry.clone()
     }
 
     /// Those of a service that are not used, and why.
@@ -148,65 +160,66 @@ impl Registrations {
     /// How many can be read, and how many cannot.
     pub(crate) fn count(&self) -> (usize, usize) {
         let registry = self.registry();
-        (registry.len(), registry.refused())
+        (registry.len(), registry.rejected())
     }
 
     /// The first of what cannot be read.
-    pub(crate) fn faults(&self, most: usize) -> Vec<Fault> {
-        self.registry().faults().take(most).cloned().collect()
+    pub(crate) fn errors(&self, limit: usize) -> Vec<Diagnostic> {
+        self.registry().errors().take(limit).cloned().collect()
     }
 
     fn saved(&self) -> Saved {
         let (registry, mesh_id, revision) = {
-            let known = self.known();
-            (known.registry.clone(), known.mesh_id, known.revision)
+            let state = self.state();
+            (state.registry.clone(), state.mesh_id, state.revision)
         };
         Saved {
             mesh_id,
             revision,
-            rows: registry.rows().collect(),
+            rows: registry.key_values().collect(),
         }
     }
 }
 
-impl Known {
-    fn found(&self, service: ResourceName) -> (Origin, Arc<[Endpoint]>) {
+impl State {
+    fn endpoints_of(&self, service: ResourceName) -> (DiscoveryTarget, Arc<[Endpoint]>) {
         let endpoints = self.registry.endpoints(&service);
-        (Origin::Service(service), endpoints)
+        (DiscoveryTarget::Service(service), endpoints)
     }
 
     /// The services whose registrations changed, and whether what cannot be read did.
-    fn follow(&mut self, image: &Image) -> (BTreeSet<ResourceName>, bool) {
-        let mut faults = false;
-        let behind = !self.doubtful && self.revision > 0 && self.revision <= image.revision();
+    fn advance(&mut self, image: &Image) -> (BTreeSet<ResourceName>, bool) {
+        let mut errors_changed = false;
+        let is_incremental =
+            !self.needs_reload && self.revision > 0 && self.revision <= image.revision();
         let changes = image.changes_since(self.revision + 1);
         let touched = match changes {
-            Ok(changes) if behind => {
+            Ok(changes) if is_incremental => {
                 let mut touched = BTreeSet::new();
-                for row in changes.flat_map(|changes| changes.rows.iter().map(|one| &one.row)) {
-                    if row.key.starts_with(ENDPOINT_PREFIX.as_bytes()) {
-                        let value = (!row.is_tombstone()).then_some(&row.value[..]);
-                        let was_faulty = self.registry.fault(&row.key).is_some();
-                        touched.extend(self.apply(&row.key, value, row.mod_revision));
-                        faults |= was_faulty || self.registry.fault(&row.key).is_some();
+                for kv in changes.flat_map(|changes| changes.events.iter().map(|item| &item.kv)) {
+                    if kv.key.starts_with(ENDPOINT_PREFIX.as_bytes()) {
+                        let value = (!kv.is_tombstone()).then_some(&kv.value[..]);
+                        let was_invalid = self.registry.error(&kv.key).is_some();
+                        touched.extend(self.apply(&kv.key, value, kv.mod_revision));
+                        errors_changed |= was_invalid || self.registry.error(&kv.key).is_some();
                     }
                 }
                 touched
             }
             _ => {
-                faults = true;
-                aside(|| self.read_all(image))
+                errors_changed = true;
+                block_in_place(|| self.read_all(image))
             }
         };
-        self.doubtful = false;
+        self.needs_reload = false;
         self.revision = image.revision();
-        (touched, faults)
+        (touched, errors_changed)
     }
 
     fn read_all(&mut self, image: &Image) -> BTreeSet<ResourceName> {
         let before = std::mem::take(&mut self.registry);
-        for row in image.live(&KeyRange::prefix(ENDPOINT_PREFIX)) {
-            self.apply(&row.key, Some(&row.value), row.mod_revision);
+        for kv in image.live(&KeyRange::prefix(ENDPOINT_PREFIX)) {
+            self.apply(&kv.key, Some(&kv.value), kv.mod_revision);
         }
         let services = before.services().chain(self.registry.services());
         services.cloned().collect()
@@ -223,8 +236,8 @@ impl Known {
             value,
             mod_revision,
         });
-        if let Some(fault) = self.registry.fault(key) {
-            tracing::warn!(%fault, "a registered endpoint is not used");
+        if let Some(error) = self.registry.error(key) {
+            tracing::warn!(fault = %error, "a registered endpoint is not used");
         }
         touched
     }
@@ -233,18 +246,21 @@ impl Known {
 /// Follows the store's images for as long as this node runs.
 pub(crate) async fn follow(parts: Arc<Parts>) {
     let store = parts.opened().await;
-    as_far_as_disk(&parts, &store).await;
-    let mut images = Images::of(&store);
+    wait_for_saved_revision(&parts, &store).await;
+    let mut images = ImageStream::of(&store);
     loop {
-        let Sound { image, healed } = images.next(&parts).await;
+        let VerifiedImage {
+            image,
+            repaired: healed,
+        } = images.next(&parts).await;
         if healed {
-            parts.registrations.known().doubtful = true;
+            parts.registrations.state().needs_reload = true;
         }
-        let moved = parts.registrations.follow(&image, parts.data.mesh());
-        if !moved.found.is_empty() {
-            parts.proxy.set_found(moved.found);
+        let update = parts.registrations.advance(&image, parts.data.mesh());
+        if !update.endpoints.is_empty() {
+            parts.proxy.set_discovered(update.endpoints);
         }
-        if moved.faults {
+        if update.errors_changed {
             parts.publish();
         }
     }
@@ -252,10 +268,10 @@ pub(crate) async fn follow(parts: Arc<Parts>) {
 
 /// Waits until the store is as far as what the disk held: a log that is still being replayed tells of
 /// endpoints of the past.
-async fn as_far_as_disk(parts: &Parts, store: &Store) {
+async fn wait_for_saved_revision(parts: &Parts, store: &Store) {
     let (mesh_id, revision) = {
-        let known = parts.registrations.known();
-        (known.mesh_id, known.revision)
+        let state = parts.registrations.state();
+        (state.mesh_id, state.revision)
     };
     let mut images = store.images();
     let is_known = revision > 0 && mesh_id == parts.data.mesh();
@@ -263,7 +279,7 @@ async fn as_far_as_disk(parts: &Parts, store: &Store) {
     tokio::select! {
         _ = reached => {}
         () = store.caught_up() => {}
-        () = tokio::time::sleep(CATCH_UP), if !is_known => {
+        () = tokio::time::sleep(CATCH_UP_TIMEOUT), if !is_known => {
             tracing::warn!("this node is far behind; it serves the endpoints that it has so far");
         }
     }
@@ -283,13 +299,13 @@ pub(crate) async fn save(parts: Arc<Parts>) {
         });
         match saved.await {
             Ok(Ok(())) => {}
-            Ok(Err(fault)) => {
-                tracing::error!(%fault, "cannot save the registered endpoints; a restart would begin with older ones");
+            Ok(Err(error)) => {
+                tracing::error!(fault = %error, "cannot save the registered endpoints; a restart would begin with older ones");
                 changed.mark_changed();
             }
             Err(ended) => std::panic::resume_unwind(ended.into_panic()),
         }
-        tokio::time::sleep(SAVE_EVERY).await;
+        tokio::time::sleep(SAVE_INTERVAL).await;
     }
 }
 

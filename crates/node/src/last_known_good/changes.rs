@@ -22,7 +22,7 @@ const HEADER: &str = "skein last-known-good changes 1 ";
 
 /// From one config in force to the next.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Step {
+pub(super) struct JournalEntry {
     pub(super) mesh_id: Option<MeshId>,
     pub(super) config_revision: ConfigRevision,
     /// The keys that changed, each with its text; `None`: it is gone.
@@ -31,22 +31,22 @@ pub(super) struct Step {
 
 /// The file, open for more.
 #[derive(Debug)]
-pub(super) struct Changes {
+pub(super) struct Journal {
     file: File,
     pub(super) bytes: usize,
 }
 
-impl Changes {
+impl Journal {
     /// Begins anew in `data_dir`, with nothing changed since the whole file of this checksum.
-    pub(super) fn begin(data_dir: &Path, whole: u32) -> io::Result<Self> {
+    pub(super) fn create(data_dir: &Path, base_checksum: u32) -> io::Result<Self> {
         let path = data_dir.join(FILE);
-        store_disk::replace_file(&path, first_line(whole).as_bytes())?;
+        store_disk::replace_file(&path, first_line(base_checksum).as_bytes())?;
         let file = OpenOptions::new().append(true).open(path)?;
         Ok(Self { file, bytes: 0 })
     }
 
     /// Adds a line, durably. After an error the file must not be used again: it may end in half a line.
-    pub(super) fn add(&mut self, line: &[u8]) -> io::Result<()> {
+    pub(super) fn append(&mut self, line: &[u8]) -> io::Result<()> {
         self.file.write_all(line)?;
         self.file.sync_data()?;
         self.bytes += line.len();
@@ -54,58 +54,58 @@ impl Changes {
     }
 }
 
-pub(crate) fn first_line(whole: u32) -> String {
-    format!("{HEADER}{whole:08x}\n")
+pub(crate) fn first_line(base_checksum: u32) -> String {
+    format!("{HEADER}{base_checksum:08x}\n")
 }
 
-impl Step {
+impl JournalEntry {
     pub(super) fn line(&self) -> io::Result<Vec<u8>> {
-        Ok(line_of(&serde_json::to_vec(self)?))
+        Ok(frame_line(&serde_json::to_vec(self)?))
     }
 
     fn read(line: &[u8]) -> Option<Self> {
         let (sum, body) = line.strip_suffix(b"\n")?.split_at_checked(9)?;
-        let is_whole = sum == format!("{:08x} ", crc32fast::hash(body)).as_bytes();
-        serde_json::from_slice(body).ok().filter(|_| is_whole)
+        let is_intact = sum == format!("{:08x} ", crc32fast::hash(body)).as_bytes();
+        serde_json::from_slice(body).ok().filter(|_| is_intact)
     }
 }
 
 /// A line with this body.
-pub(crate) fn line_of(body: &[u8]) -> Vec<u8> {
+pub(crate) fn frame_line(body: &[u8]) -> Vec<u8> {
     let sum = format!("{:08x} ", crc32fast::hash(body));
     [sum.as_bytes(), body, b"\n"].concat()
 }
 
 /// Brings `whole`, the content of the file of this checksum, up to the last change that was written
 /// after it.
-pub(super) fn replay(data_dir: &Path, sum: u32, whole: LastKnownGood) -> LastKnownGood {
+pub(super) fn replay(data_dir: &Path, base_checksum: u32, base: LastKnownGood) -> LastKnownGood {
     let path = data_dir.join(FILE);
     let bytes = match std::fs::read(&path) {
         Ok(bytes) => bytes,
-        Err(fault) => {
-            if fault.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(path = %path.display(), %fault, "cannot read the newest changes of the config; an older one is served until the store tells the newest");
+        Err(error) => {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!(path = %path.display(), fault = %error, "cannot read the newest changes of the config; an older one is served until the store tells the newest");
             }
-            return whole;
+            return base;
         }
     };
     // Those of another whole file are older than this one: it was just written when the node ended.
-    let Some(lines) = bytes.strip_prefix(first_line(sum).as_bytes()) else {
-        return whole;
+    let Some(lines) = bytes.strip_prefix(first_line(base_checksum).as_bytes()) else {
+        return base;
     };
     let LastKnownGood {
         mut mesh_id,
         mut config_revision,
         resources,
-    } = whole;
+    } = base;
     let mut resources: BTreeMap<String, String> = resources.into_iter().collect();
     for line in lines.split_inclusive(|&byte| byte == b'\n') {
-        let Some(step) = Step::read(line) else {
+        let Some(entry) = JournalEntry::read(line) else {
             tracing::warn!(path = %path.display(), %config_revision, "a change of the config is not whole, as after a power cut; the config before it is served until the store tells the newest");
             break;
         };
-        (mesh_id, config_revision) = (step.mesh_id, step.config_revision);
-        for (key, text) in step.changed {
+        (mesh_id, config_revision) = (entry.mesh_id, entry.config_revision);
+        for (key, text) in entry.changed {
             match text {
                 Some(text) => drop(resources.insert(key, text)),
                 None => drop(resources.remove(&key)),

@@ -9,38 +9,40 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use mesh_gossip::{GOSSIP_INTERVAL, HEARD_WITHIN_INTERVALS, Identity, Peers, Promised};
+use mesh_gossip::{BootstrapMember, GOSSIP_INTERVAL, HEARD_WITHIN_INTERVALS, Identity, Peers};
 use model::{HostPort, MeshId, NodeId};
-use store_disk::Promise;
+use store_disk::BootstrapCommitment;
 use store_raft::{Member, Store};
 use store_server::JoinError;
 
-use crate::membership::bootstrap::plan::{FoundingSet, Other, Own, Step, Waiting, next_step};
+use crate::membership::bootstrap::plan::{
+    BootstrapSet, LocalNode, PeerNode, Step, Waiting, next_step,
+};
 use crate::membership::record;
 use crate::runtime::parts::{Parts, client_address};
 
 /// How often the view of gossip is looked at again.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a founder listens for a mesh that knows its address before it founds one: every node of such
 /// a mesh that has it among its seeds has called by then. That its own seeds answer is not enough, as they may
 /// be empty, too. Looks are counted, not time: a node that stood still heard nobody meanwhile.
-const LISTEN: Duration = GOSSIP_INTERVAL.saturating_mul(HEARD_WITHIN_INTERVALS);
+const LISTEN_PERIOD: Duration = GOSSIP_INTERVAL.saturating_mul(HEARD_WITHIN_INTERVALS);
 /// The pause after a step that did not work.
-const RETRY: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 /// The pause after a refusal: it stands until something changed.
-const REFUSED_RETRY: Duration = Duration::from_secs(3);
+const REFUSED_RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// How long the store may take after its start to know its members from its log.
-const MEMBERS_KNOWN: Duration = Duration::from_secs(2);
+const MEMBERS_LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Forms, joins or simply returns to the mesh, and keeps this node's place in it.
 pub(crate) async fn be_member(parts: &Parts) {
     let store = &parts.opened().await;
     let place = async {
         become_member(parts, store).await;
-        record::keep(parts, store).await;
+        record::maintain(parts, store).await;
     };
-    tokio::join!(record::tell_addresses(parts, store), place);
+    tokio::join!(record::sync_addresses(parts, store), place);
 }
 
 /// Ends when this node is a member, or has been one.
@@ -49,42 +51,45 @@ async fn become_member(parts: &Parts, store: &Store) {
         // A node whose log does not name it, because its join was interrupted, waits in vain.
         let mut status = store.status_watch();
         let known = status.wait_for(record::was_member);
-        let _ = tokio::time::timeout(MEMBERS_KNOWN, known).await;
+        let _ = tokio::time::timeout(MEMBERS_LOAD_TIMEOUT, known).await;
     }
     // A seed node that lost its disk also names only itself, and must wait for its mesh.
     let only_joins = !parts.options.join.is_empty() && !parts.options.is_bootstrap_expect_given;
     let has_seeds = parts.knew_peers || only_joins || joins_another_node(parts).await;
     let mut listened = Duration::ZERO;
-    let mut said = String::new();
+    let mut logged = String::new();
     loop {
         if record::was_member(&store.status()) {
             return;
         }
         let peers = parts.mesh.peers().borrow().clone();
-        let own = Own {
+        let local = LocalNode {
             has_seeds,
-            listened: listened >= LISTEN,
-            ..own(parts)
+            listened: listened >= LISTEN_PERIOD,
+            ..local_node(parts)
         };
-        let result = match next_step(&own, &others(&peers)) {
+        let result = match next_step(&local, &peer_nodes(&peers)) {
             Step::Wait(waiting) => Err(Pending {
-                why: reason(parts, &waiting),
-                pause: LOOK_EVERY,
+                reason: wait_reason(parts, &waiting),
+                delay: POLL_INTERVAL,
             }),
             Step::Promise(set) => promise(parts, &set).await,
-            Step::Found(set) => found(parts, store, &set, &peers).await,
-            Step::Join { mesh, through } => join(parts, store, mesh, &through).await,
+            Step::Bootstrap(set) => bootstrap(parts, store, &set, &peers).await,
+            Step::Join {
+                mesh,
+                peer_addrs: through,
+            } => join(parts, store, mesh, &through).await,
         };
-        listened += LOOK_EVERY;
+        listened += POLL_INTERVAL;
         match result {
-            Ok(()) => tokio::time::sleep(LOOK_EVERY).await,
+            Ok(()) => tokio::time::sleep(POLL_INTERVAL).await,
             Err(pending) => {
                 // Said once, however often it is tried.
-                if said != pending.why {
-                    tracing::info!(why = %pending.why, "not a member of a mesh yet");
-                    said = pending.why;
+                if logged != pending.reason {
+                    tracing::info!(why = %pending.reason, "not a member of a mesh yet");
+                    logged = pending.reason;
                 }
-                tokio::time::sleep(pending.pause).await;
+                tokio::time::sleep(pending.delay).await;
             }
         }
     }
@@ -92,21 +97,21 @@ async fn become_member(parts: &Parts, store: &Store) {
 
 /// Why this node is no member yet, and when to look again.
 struct Pending {
-    why: String,
-    pause: Duration,
+    reason: String,
+    delay: Duration,
 }
 
 impl Pending {
-    fn retry(fault: impl std::fmt::Display) -> Self {
+    fn retry(error: impl std::fmt::Display) -> Self {
         Self {
-            why: fault.to_string(),
-            pause: RETRY,
+            reason: error.to_string(),
+            delay: RETRY_DELAY,
         }
     }
 }
 
 /// Why this node waits. A seed that it cannot send to explains a mesh or a founder that is missing.
-fn reason(parts: &Parts, waiting: &Waiting) -> String {
+fn wait_reason(parts: &Parts, waiting: &Waiting) -> String {
     let is_missing_nodes = matches!(waiting, Waiting::ForMesh | Waiting::ForNodes { .. });
     match parts.mesh.unreachable_seeds().first() {
         Some(error) if is_missing_nodes => error.to_string(),
@@ -117,7 +122,7 @@ fn reason(parts: &Parts, waiting: &Waiting) -> String {
 /// Whether `--join` names any node but this one. A name that does not resolve may be another node.
 async fn joins_another_node(parts: &Parts) -> bool {
     let gossip = &parts.options.addresses.gossip;
-    let is_own = |seed: &SocketAddr| {
+    let is_local = |seed: &SocketAddr| {
         let listens = |bound: &HostPort| {
             let covers = bound.host().is_wildcard() && seed.ip().is_loopback();
             bound.port() == seed.port() && (covers || bound.socket_addr() == Some(*seed))
@@ -131,35 +136,38 @@ async fn joins_another_node(parts: &Parts) -> bool {
         let is_alias = |it: &SocketAddr| {
             it.ip().is_loopback() && it.is_ipv4() != parts.mesh.address().is_ipv4()
         };
-        if !found.iter().any(is_own) || !found.iter().all(|it| is_own(it) || is_alias(it)) {
+        if !found.iter().any(is_local) || !found.iter().all(|it| is_local(it) || is_alias(it)) {
             return true;
         }
     }
     false
 }
 
-fn own(parts: &Parts) -> Own {
-    Own {
+fn local_node(parts: &Parts) -> LocalNode {
+    LocalNode {
         id: parts.node_id,
         peer_addr: parts.options.addresses.peer.advertise.clone(),
         expect: parts.options.bootstrap_expect,
         mesh: parts.data.mesh(),
         has_seeds: true,
         listened: false,
-        promise: parts.data.promise().and_then(|promise| from_disk(&promise)),
+        promise: parts
+            .data
+            .commitment()
+            .and_then(|promise| from_disk(&promise)),
     }
 }
 
-fn others(peers: &Peers) -> Vec<Other> {
+fn peer_nodes(peers: &Peers) -> Vec<PeerNode> {
     peers
         .iter()
         .filter(|peer| peer.liveness == mesh_gossip::Liveness::Alive)
-        .filter_map(|peer| other(&peer.facts.identity))
+        .filter_map(|peer| peer_node(&peer.metadata.identity))
         .collect()
 }
 
-fn other(identity: &Identity) -> Option<Other> {
-    Some(Other {
+fn peer_node(identity: &Identity) -> Option<PeerNode> {
+    Some(PeerNode {
         id: identity.node_id,
         name: identity.name.clone(),
         peer_addr: identity.peer()?,
@@ -173,42 +181,46 @@ fn other(identity: &Identity) -> Option<Other> {
 }
 
 /// The promise as gossip tells it.
-pub(crate) fn to_gossip(promise: &Promise) -> Vec<Promised> {
+pub(crate) fn to_gossip(promise: &BootstrapCommitment) -> Vec<BootstrapMember> {
     let members = promise.members.iter();
     members
-        .map(|(node_id, peer_addr)| Promised {
+        .map(|(node_id, peer_addr)| BootstrapMember {
             node_id: *node_id,
             peer_addr: peer_addr.clone(),
         })
         .collect()
 }
 
-fn from_gossip(promised: &[Promised]) -> Option<FoundingSet> {
-    set(promised
-        .iter()
-        .map(|one| (one.node_id, one.peer_addr.as_str())))
+fn from_gossip(promised: &[BootstrapMember]) -> Option<BootstrapSet> {
+    parse_set(
+        promised
+            .iter()
+            .map(|item| (item.node_id, item.peer_addr.as_str())),
+    )
 }
 
-fn from_disk(promise: &Promise) -> Option<FoundingSet> {
-    set(promise
-        .members
-        .iter()
-        .map(|(id, address)| (*id, address.as_str())))
+fn from_disk(promise: &BootstrapCommitment) -> Option<BootstrapSet> {
+    parse_set(
+        promise
+            .members
+            .iter()
+            .map(|(id, address)| (*id, address.as_str())),
+    )
 }
 
-fn set<'a>(members: impl Iterator<Item = (NodeId, &'a str)>) -> Option<FoundingSet> {
+fn parse_set<'a>(members: impl Iterator<Item = (NodeId, &'a str)>) -> Option<BootstrapSet> {
     let parsed = members.map(|(id, address)| Some((id, address.parse::<HostPort>().ok()?)));
-    parsed.collect::<Option<BTreeMap<_, _>>>().map(FoundingSet)
+    parsed.collect::<Option<BTreeMap<_, _>>>().map(BootstrapSet)
 }
 
-async fn promise(parts: &Parts, set: &FoundingSet) -> Result<(), Pending> {
+async fn promise(parts: &Parts, set: &BootstrapSet) -> Result<(), Pending> {
     let members = set
         .0
         .iter()
         .map(|(id, address)| (*id, address.to_string()))
         .collect();
-    let (data, promise) = (parts.data.clone(), Promise { members });
-    blocking(move || data.save_promise(promise))
+    let (data, promise) = (parts.data.clone(), BootstrapCommitment { members });
+    blocking(move || data.save_commitment(promise))
         .await
         .map_err(Pending::retry)?;
     tracing::info!(
@@ -219,33 +231,33 @@ async fn promise(parts: &Parts, set: &FoundingSet) -> Result<(), Pending> {
     Ok(())
 }
 
-async fn found(
+async fn bootstrap(
     parts: &Parts,
     store: &Store,
-    set: &FoundingSet,
+    set: &BootstrapSet,
     peers: &Peers,
 ) -> Result<(), Pending> {
-    let founders = set
+    let initial_members = set
         .0
         .iter()
-        .map(|(id, address)| founder(parts, *id, address, peers));
-    let Some(members) = founders.collect::<Option<Vec<Member>>>() else {
+        .map(|(id, address)| initial_member(parts, *id, address, peers));
+    let Some(members) = initial_members.collect::<Option<Vec<Member>>>() else {
         return Err(Pending::retry("a founding node was just lost from view"));
     };
     let mesh = set.mesh_id();
-    let founded = store.initialize(members, mesh).await;
-    founded.map_err(Pending::retry)?;
+    let initialized = store.initialize(members, mesh).await;
+    initialized.map_err(Pending::retry)?;
     tracing::info!(%mesh, nodes = set.0.len(), "founded a mesh");
     wait_for_membership(store).await;
     Ok(())
 }
 
 /// A founding member: its id and address as promised, the rest as gossip has it.
-fn founder(parts: &Parts, id: NodeId, address: &HostPort, peers: &Peers) -> Option<Member> {
+fn initial_member(parts: &Parts, id: NodeId, address: &HostPort, peers: &Peers) -> Option<Member> {
     if id == parts.node_id {
         return Some(parts.own_member());
     }
-    let identity = &peers.peer(id)?.facts.identity;
+    let identity = &peers.peer(id)?.metadata.identity;
     Some(Member {
         id,
         name: identity.name.to_string(),
@@ -272,12 +284,12 @@ async fn join(
         Some(mesh),
     )
     .await;
-    let joined = joined.map_err(|fault| match fault {
-        JoinError::Refused(why) | JoinError::Removed(why) => Pending {
-            why,
-            pause: REFUSED_RETRY,
+    let joined = joined.map_err(|error| match error {
+        JoinError::Refused(reason) | JoinError::Removed(reason) => Pending {
+            reason,
+            delay: REFUSED_RETRY_DELAY,
         },
-        JoinError::Unavailable(_) => Pending::retry(fault),
+        JoinError::Unavailable(_) => Pending::retry(error),
     })?;
     tracing::info!(%mesh, members = joined.members.len(), "joined a mesh as a learner");
     wait_for_membership(store).await;

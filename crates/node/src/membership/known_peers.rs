@@ -29,14 +29,14 @@ pub(crate) fn load(data_dir: &Path) -> Vec<String> {
 
 /// Keeps the file up to date for as long as this node runs. It never forgets the last peer: when all
 /// others are gone, those are whom to look for.
-pub(crate) async fn remember(parts: Arc<Parts>) {
+pub(crate) async fn persist(parts: Arc<Parts>) {
     let mut peers = parts.mesh.peers();
     let mut kept = BTreeSet::new();
     loop {
         let alive: BTreeSet<SocketAddr> = peers
             .borrow_and_update()
             .alive()
-            .filter_map(|peer| peer.facts.identity.gossip_addr)
+            .filter_map(|peer| peer.metadata.identity.gossip_addr)
             .take(PEERS_MAX)
             .collect();
         if !alive.is_empty() && !alive.is_subset(&kept) {
@@ -47,7 +47,7 @@ pub(crate) async fn remember(parts: Arc<Parts>) {
             });
             match saved.await {
                 Ok(Ok(())) => kept = alive,
-                Ok(Err(fault)) => tracing::warn!(%fault, "cannot save the known peers"),
+                Ok(Err(error)) => tracing::warn!(fault = %error, "cannot save the known peers"),
                 Err(ended) => std::panic::resume_unwind(ended.into_panic()),
             }
         }

@@ -14,11 +14,11 @@ use store_server::JoinError;
 use crate::runtime::parts::Parts;
 
 /// A member that heard of no leader for so long asks whether it still is one. Elections take less.
-const SILENCE: Duration = Duration::from_secs(3);
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause after a question that nobody answered.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The pause after a refusal: it stands until something changed.
-const REFUSED_RETRY: Duration = Duration::from_secs(3);
+const REFUSED_RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// Whether this node was a member at some time, as far as its disk knows: only members get entries.
 pub(crate) fn was_member(status: &RaftStatus) -> bool {
@@ -26,7 +26,7 @@ pub(crate) fn was_member(status: &RaftStatus) -> bool {
 }
 
 /// Keeps the record of this node up to date; ends if it is a member no longer.
-pub(crate) async fn keep(parts: &Parts, store: &Store) {
+pub(crate) async fn maintain(parts: &Parts, store: &Store) {
     let me = parts.own_member();
     // Once in a process: afterwards the record is what an operator makes of it.
     let mut recorded = false;
@@ -42,67 +42,74 @@ pub(crate) async fn keep(parts: &Parts, store: &Store) {
                     return;
                 }
             }
-            let heard = status.wait_for(|now| now.leader.is_some());
-            let silence = SILENCE.max(2 * parts.options.timings.election_max);
-            if tokio::time::timeout(silence, heard).await.is_ok() {
+            let has_leader = status.wait_for(|now| now.leader.is_some());
+            let limit = LEADERLESS_TIMEOUT.max(2 * parts.options.timings.election_max);
+            if tokio::time::timeout(limit, has_leader).await.is_ok() {
                 continue;
             }
         }
         let Some(mesh) = now.mesh_id else { return };
-        match ask(parts, store, &me, mesh).await {
+        match confirm_membership(parts, store, &me, mesh).await {
             Ok(()) => recorded = true,
-            Err(JoinError::Removed(why)) => {
-                tracing::error!(fault = %why, "removed from the mesh");
-                parts.set_standing(Some(why));
+            Err(JoinError::Removed(reason)) => {
+                tracing::error!(fault = %reason, "removed from the mesh");
+                parts.set_standing(Some(reason));
                 store.retire();
                 return;
             }
-            Err(JoinError::Refused(why)) => {
-                if parts.set_standing(Some(why.clone())) {
-                    tracing::warn!(fault = %why, "the mesh does not take over this node's addresses");
+            Err(JoinError::Refused(reason)) => {
+                if parts.set_standing(Some(reason.clone())) {
+                    tracing::warn!(fault = %reason, "the mesh does not take over this node's addresses");
                 }
-                tokio::time::sleep(REFUSED_RETRY).await;
+                tokio::time::sleep(REFUSED_RETRY_DELAY).await;
             }
-            Err(JoinError::Unavailable(why)) => {
-                tracing::debug!(why, "nobody confirms this node's membership");
-                tokio::time::sleep(RETRY).await;
+            Err(JoinError::Unavailable(reason)) => {
+                tracing::debug!(why = reason, "nobody confirms this node's membership");
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
 }
 
-async fn ask(parts: &Parts, store: &Store, me: &Member, mesh: MeshId) -> Result<(), JoinError> {
+async fn confirm_membership(
+    parts: &Parts,
+    store: &Store,
+    me: &Member,
+    mesh: MeshId,
+) -> Result<(), JoinError> {
     // Its own store first: it may lead, alone perhaps, or know who does.
-    let mut through = vec![me.peer_addr.clone()];
+    let mut peer_addrs = vec![me.peer_addr.clone()];
     let peers = parts.mesh.peers().borrow().clone();
-    let told = peers.alive().filter_map(|peer| peer.facts.identity.peer());
-    through.extend(told.map(|address| address.to_string()));
-    through.extend(
+    let gossiped = peers
+        .alive()
+        .filter_map(|peer| peer.metadata.identity.peer());
+    peer_addrs.extend(gossiped.map(|address| address.to_string()));
+    peer_addrs.extend(
         store
             .status()
             .members()
             .map(|member| member.peer_addr.clone()),
     );
     let mut seen = BTreeSet::new();
-    through.retain(|address| seen.insert(address.clone()));
-    let joined = store_server::request_record(store.peer_tls(), &through, me, mesh).await?;
+    peer_addrs.retain(|address| seen.insert(address.clone()));
+    let joined = store_server::request_rejoin(store.peer_tls(), &peer_addrs, me, mesh).await?;
     tracing::debug!(members = joined.members.len(), "still a member");
     Ok(())
 }
 
 /// Tells the store where the living members say that they are, as long as this node runs.
-pub(crate) async fn tell_addresses(parts: &Parts, store: &Store) {
+pub(crate) async fn sync_addresses(parts: &Parts, store: &Store) {
     let mut peers = parts.mesh.peers();
     loop {
         let known = peers.borrow_and_update().clone();
-        let told: BTreeMap<_, _> = known
+        let addresses: BTreeMap<_, _> = known
             .alive()
             .filter_map(|peer| {
-                let identity = &peer.facts.identity;
+                let identity = &peer.metadata.identity;
                 Some((identity.node_id, identity.peer()?.to_string()))
             })
             .collect();
-        store.tell_addresses(told);
+        store.set_gossiped_addresses(addresses);
         if peers.changed().await.is_err() {
             return;
         }

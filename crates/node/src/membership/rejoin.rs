@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use store_disk::{DataDir, FreshError, OpenError};
+use store_disk::{DataDir, OpenError, StagingError};
 use store_server::JoinError;
 
 use crate::runtime::RunError;
@@ -14,66 +14,68 @@ use crate::runtime::parts::Parts;
 use crate::state::store::StoreState;
 
 /// The pause between two questions.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long what used the data directory may take to end.
-const END_WAIT: Duration = Duration::from_secs(5);
+const UNLOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between two looks at whether it has.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Whether there are others who may have what this node lost.
-pub(crate) fn has_others(parts: &Parts) -> bool {
+pub(crate) fn has_peers(parts: &Parts) -> bool {
     parts.data.mesh().is_some() && (parts.knew_peers || !parts.options.join.is_empty())
 }
 
 /// Returns once this node can begin anew: a leader that a majority follows has it among its members, and so all that
 /// was acknowledged, and what its data directory is to hold then is on the disk. For ever if this node was removed.
 /// What is in the way is told, after `fault`.
-pub(crate) async fn can_begin_anew(parts: &Parts, fault: &str) {
+pub(crate) async fn wait_until_possible(parts: &Parts, error: &str) {
     let Some(mesh) = parts.data.mesh() else {
         return std::future::pending().await;
     };
     let (tls, me) = (parts.certificates.dialer(), parts.own_member());
     loop {
         let peers = parts.mesh.peers().borrow().clone();
-        let through = peers.alive().filter_map(|peer| peer.facts.identity.peer());
+        let through = peers
+            .alive()
+            .filter_map(|peer| peer.metadata.identity.peer());
         let through: Vec<String> = through.map(|address| address.to_string()).collect();
-        match store_server::request_record(tls.as_ref(), &through, &me, mesh).await {
+        match store_server::request_rejoin(tls.as_ref(), &through, &me, mesh).await {
             Ok(_) => match prepare(parts).await {
                 Ok(()) => return,
-                Err(why) => tell(parts, format!("{fault}; this cannot be prepared: {why}")),
+                Err(reason) => tell(parts, format!("{error}; this cannot be prepared: {reason}")),
             },
-            Err(JoinError::Removed(why)) => {
-                tracing::error!(fault = %why, "removed from the mesh");
-                tell(parts, why);
+            Err(JoinError::Removed(reason)) => {
+                tracing::error!(fault = %reason, "removed from the mesh");
+                tell(parts, reason);
                 return std::future::pending().await;
             }
-            Err(JoinError::Refused(why)) => {
-                tell(parts, format!("{fault}; the mesh refuses it: {why}"))
+            Err(JoinError::Refused(reason)) => {
+                tell(parts, format!("{error}; the mesh refuses it: {reason}"))
             }
-            Err(why @ JoinError::Unavailable(_)) => {
-                tracing::debug!(%why, "no majority answers yet")
+            Err(reason @ JoinError::Unavailable(_)) => {
+                tracing::debug!(why = %reason, "no majority answers yet")
             }
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 /// What this node says of its store from now on.
-fn tell(parts: &Parts, fault: String) {
+fn tell(parts: &Parts, error: String) {
     parts.store.send_if_modified(|state| {
-        let is_news = !matches!(state, StoreState::Failed(known) if **known == *fault);
-        *state = StoreState::Failed(fault.into());
+        let is_news = !matches!(state, StoreState::Failed(known) if **known == *error);
+        *state = StoreState::Failed(error.into());
         is_news
     });
 }
 
 async fn prepare(parts: &Parts) -> Result<(), RunError> {
     let data = parts.data.clone();
-    blocking(move || data.prepare_successor()).await
+    blocking(move || data.prepare_new_identity()).await
 }
 
 async fn blocking(
-    work: impl FnOnce() -> Result<(), FreshError> + Send + 'static,
+    work: impl FnOnce() -> Result<(), StagingError> + Send + 'static,
 ) -> Result<(), RunError> {
     let done = tokio::task::spawn_blocking(work).await;
     Ok(done.map_err(std::io::Error::other)??)
@@ -84,8 +86,8 @@ pub(crate) async fn begin_anew(path: &Path) -> Result<(), RunError> {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     let keep = format!("damaged-{}", since.unwrap_or_default().as_secs());
     let data = open(path).await?;
-    let folder = keep.clone();
-    blocking(move || data.replace(&folder)).await?;
+    let dir = keep.clone();
+    blocking(move || data.replace(&dir)).await?;
     tracing::warn!(
         kept = %path.join(keep).display(),
         "the damaged log was put aside, and this node joins its mesh anew; remove that folder when all is well"
@@ -101,11 +103,11 @@ pub(crate) async fn let_go(path: &Path) -> Result<(), RunError> {
 
 /// What had the directory open in this process ends a moment after everybody who used it.
 async fn open(path: &Path) -> Result<DataDir, OpenError> {
-    let until = Instant::now() + END_WAIT;
+    let until = Instant::now() + UNLOCK_TIMEOUT;
     loop {
         match DataDir::open(path) {
             Err(OpenError::InUse { .. }) if Instant::now() < until => {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             opened => return opened,
         }

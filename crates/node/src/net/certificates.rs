@@ -11,12 +11,12 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::gauge::ConstGauge;
 use telemetry::Registry;
-use tls::{Credentials, Dialer, Fault, Standing, Use, date};
+use tls::{CertificateStatus, Credentials, Dialer, LoadError, PortKind, date};
 
 use crate::options::NodeOptions;
 
 /// A certificate that ends so soon is warned of.
-const ENDS_SOON: Duration = Duration::from_secs(7 * 24 * 3600);
+const EXPIRY_WARNING: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The certificates of one node, by port. A clone is the same.
 #[derive(Debug, Clone, Default)]
@@ -31,14 +31,14 @@ pub(crate) struct Certificates {
 
 impl Certificates {
     /// Reads and checks what the options name.
-    pub(crate) fn load(options: &NodeOptions) -> Result<Self, Fault> {
+    pub(crate) fn load(options: &NodeOptions) -> Result<Self, LoadError> {
         let client = options.client_files();
-        let client = client.map(|files| Credentials::load(files, Use::Clients));
+        let client = client.map(|files| Credentials::load(files, PortKind::Clients));
         let host = options.addresses.peer.advertise.host().to_string();
         let peer = options.peer_files();
         let peer = peer.map(|files| Credentials::load_for_peers(files, &host));
         let admin = options.admin_files();
-        let admin = admin.map(|files| Credentials::load(files, Use::Clients));
+        let admin = admin.map(|files| Credentials::load(files, PortKind::Clients));
         Ok(Self {
             client: client.transpose()?,
             peer: peer.transpose()?,
@@ -52,23 +52,23 @@ impl Certificates {
     }
 
     /// Looks at the files again and again from now on.
-    pub(crate) fn follow(&self, tasks: &Tasks) {
+    pub(crate) fn spawn_reloaders(&self, tasks: &Tasks) {
         for (port, credentials) in self.ports() {
             let task = match port {
                 "client" => "client certificates",
                 "admin" => "admin certificates",
                 _ => "peer certificates",
             };
-            tasks.spawn(task, Arc::clone(credentials).follow());
+            tasks.spawn(task, Arc::clone(credentials).watch_files());
         }
     }
 
     /// What an operator should do something about, if there is anything.
-    pub(crate) fn doubt(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let now = now.unwrap_or_default().as_secs();
         self.ports()
-            .find_map(|(port, credentials)| doubt(port, credentials.standing(), now))
+            .find_map(|(port, credentials)| port_warning(port, credentials.status(), now))
     }
 
     /// Adds their metrics to `registry`.
@@ -86,20 +86,20 @@ impl Certificates {
     }
 }
 
-fn doubt(port: &str, standing: Standing, now: u64) -> Option<String> {
-    if let Some(fault) = standing.refused {
+fn port_warning(port: &str, status: CertificateStatus, now: u64) -> Option<String> {
+    if let Some(error) = status.reload_error {
         return Some(format!(
-            "{fault}; until then the {port} port goes on with the old ones"
+            "{error}; until then the {port} port goes on with the old ones"
         ));
     }
-    let ends = date(standing.expires);
-    if standing.expires < now {
+    let expiry = date(status.expires);
+    if status.expires < now {
         Some(format!(
-            "the certificate of the {port} port expired on {ends}; renew it"
+            "the certificate of the {port} port expired on {expiry}; renew it"
         ))
-    } else if standing.expires < now + ENDS_SOON.as_secs() {
+    } else if status.expires < now + EXPIRY_WARNING.as_secs() {
         Some(format!(
-            "the certificate of the {port} port expires on {ends}; renew it"
+            "the certificate of the {port} port expires on {expiry}; renew it"
         ))
     } else {
         None
@@ -107,33 +107,33 @@ fn doubt(port: &str, standing: Standing, now: u64) -> Option<String> {
 }
 
 /// A metric's name, help and value.
-type Figure = (&'static str, &'static str, fn(&Standing) -> u64);
+type Gauge = (&'static str, &'static str, fn(&CertificateStatus) -> u64);
 
 impl Collector for Certificates {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-        let figures: [Figure; 3] = [
+        let gauges: [Gauge; 3] = [
             (
                 "skein_tls_certificate_expiry_seconds",
                 "When the port's certificate ends, in seconds since the Unix epoch",
-                |standing| standing.expires,
+                |status| status.expires,
             ),
             (
                 "skein_tls_reloads",
                 "How often new files of the port's certificates came into force",
-                |standing| standing.reloads,
+                |status| status.reloads,
             ),
             (
                 "skein_tls_files_refused",
                 "1 while the files of the port's certificates cannot be used and older ones are in force",
-                |standing| u64::from(standing.refused.is_some()),
+                |status| u64::from(status.reload_error.is_some()),
             ),
         ];
-        for (name, help, value) in figures {
+        for (name, help, value) in gauges {
             let kind = ConstGauge::new(0_i64).metric_type();
             let mut metric = encoder.encode_descriptor(name, help, None, kind)?;
             for (port, credentials) in self.ports() {
-                let gauge = ConstGauge::new(number(value(&credentials.standing())));
+                let gauge = ConstGauge::new(number(value(&credentials.status())));
                 gauge.encode(metric.encode_family(&[("port", port)])?)?;
             }
         }
@@ -147,18 +147,21 @@ mod tests {
 
     #[test]
     fn an_end_that_is_near_is_warned_of() {
-        let doubt = |expires| {
-            let standing = Standing {
+        let warning = |expires| {
+            let status = CertificateStatus {
                 expires,
-                ..Standing::default()
+                ..CertificateStatus::default()
             };
-            doubt("client", standing, 1_000_000_000)
+            port_warning("client", status, 1_000_000_000)
         };
-        let week = ENDS_SOON.as_secs();
-        assert_eq!(doubt(1_000_000_000 + week), None);
-        let soon = doubt(1_000_000_000 + week - 1).unwrap();
+        let week = EXPIRY_WARNING.as_secs();
+        assert_eq!(warning(1_000_000_000 + week), None);
+        let soon = warning(1_000_000_000 + week - 1).unwrap();
         assert!(soon.contains("client port expires on 2001-09-16"), "{soon}");
-        let over = doubt(999_999_999).unwrap();
-        assert!(over.contains("expired on 2001-09-09 01:46 UTC"), "{over}");
+        let expired = warning(999_999_999).unwrap();
+        assert!(
+            expired.contains("expired on 2001-09-09 01:46 UTC"),
+            "{expired}"
+        );
     }
 }

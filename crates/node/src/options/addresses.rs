@@ -99,10 +99,10 @@ impl AddressFlags {
             .iter()
             .flat_map(|it| it.advertise.iter().chain(&it.listen));
         let is_specific = |host: &Host| !host.is_loopback() && !host.is_wildcard();
-        let of_another_port = given.map(HostPort::host).find(is_specific);
+        let other_port_host = given.map(HostPort::host).find(is_specific);
         let for_wildcard = || {
             let routed = || Host::Ip(default_route().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)));
-            of_another_port.clone().unwrap_or_else(routed)
+            other_port_host.clone().unwrap_or_else(routed)
         };
         let complete = |flags: PortFlags, default_port: u16| {
             let mut listen = flags.listen;

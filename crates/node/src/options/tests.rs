@@ -9,7 +9,7 @@ fn options() -> NodeOptions {
 
 #[test]
 fn the_defaults_stand() {
-    assert_eq!(options().check(), Ok(()));
+    assert_eq!(options().validate(), Ok(()));
 }
 
 #[test]
@@ -17,20 +17,20 @@ fn plain_text_stays_on_loopback_unless_asked_for() {
     let lan: SocketAddr = "192.0.2.1:2379".parse().unwrap();
     let mut node = options();
     node.addresses.client.listen.push(lan.into());
-    let fault = node.check().unwrap_err().to_string();
+    let error = node.validate().unwrap_err().to_string();
     for part in [
         "--client-addr 192.0.2.1:2379",
         "--client-cert-file",
         "--insecure",
     ] {
-        assert!(fault.contains(part), "{fault}");
+        assert!(error.contains(part), "{error}");
     }
     node.insecure = true;
-    assert_eq!(node.check(), Ok(()));
+    assert_eq!(node.validate(), Ok(()));
     node.insecure = false;
     node.client_tls.cert = Some("a.pem".into());
     node.client_tls.key = Some("a.key".into());
-    assert_eq!(node.check(), Ok(()), "TLS is no plain text");
+    assert_eq!(node.validate(), Ok(()), "TLS is no plain text");
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn half_of_tls_is_none() {
             client_tls,
             ..options()
         };
-        node.check().err().map(|fault| fault.to_string())
+        node.validate().err().map(|error| error.to_string())
     };
     let needs = |given, missing| {
         Some(format!(
@@ -67,9 +67,9 @@ fn the_published_gossip_key_stays_on_loopback() {
     let lan: SocketAddr = "192.0.2.1:7946".parse().unwrap();
     let mut node = options();
     node.addresses.gossip = PortAddresses::at(lan);
-    assert_eq!(node.check(), Err(OptionsError::NoGossipKey(lan.into())));
+    assert_eq!(node.validate(), Err(OptionsError::NoGossipKey(lan.into())));
     node.gossip_key_file = Some("gossip.key".into());
-    assert_eq!(node.check(), Ok(()));
+    assert_eq!(node.validate(), Ok(()));
 }
 
 #[test]
@@ -78,17 +78,20 @@ fn an_address_that_others_are_told_is_no_wildcard() {
     let mut node = options();
     node.insecure = true;
     node.addresses.peer.listen = vec![any.into()];
-    assert_eq!(node.check(), Ok(()));
+    assert_eq!(node.validate(), Ok(()));
     node.addresses.peer.advertise = any.into();
     let (port, address) = ("peer", any.into());
-    assert_eq!(node.check(), Err(OptionsError::Wildcard { port, address }));
+    assert_eq!(
+        node.validate(),
+        Err(OptionsError::Wildcard { port, address })
+    );
 }
 
 #[test]
 fn the_admin_port_may_be_exposed_without_its_config() {
     let mut node = options();
     node.addresses.admin = PortAddresses::at("192.0.2.1:9901".parse().unwrap());
-    assert_eq!(node.check(), Ok(()));
+    assert_eq!(node.validate(), Ok(()));
     assert!(!node.trusts_remote_admin_clients());
     node.admin_tls.cert = Some("a.pem".into());
     node.admin_tls.key = Some("a.key".into());
@@ -105,7 +108,7 @@ fn limits_that_nobody_could_mean_are_refused() {
     let check = |change: fn(&mut Limits)| {
         let mut node = options();
         change(&mut node.limits);
-        node.check()
+        node.validate()
     };
     assert_eq!(
         check(|limits| limits.request_bytes = 9 << 20),
@@ -131,18 +134,18 @@ fn snapshots_are_kept_and_lie_elsewhere() {
     let check = |dir: &str, seconds, keep| {
         let schedule = SnapshotSchedule {
             dir: dir.into(),
-            every: Duration::from_secs(seconds),
+            interval: Duration::from_secs(seconds),
             keep,
         };
         let node = NodeOptions {
             snapshots: Some(schedule),
             ..options()
         };
-        node.check()
+        node.validate()
     };
     assert_eq!(check("/backup", 3_600, 24), Ok(()));
-    assert_eq!(check("/backup", 0, 24), Err(OptionsError::Schedule));
-    assert_eq!(check("/backup", 60, 0), Err(OptionsError::Schedule));
+    assert_eq!(check("/backup", 0, 24), Err(OptionsError::SnapshotSchedule));
+    assert_eq!(check("/backup", 60, 0), Err(OptionsError::SnapshotSchedule));
     let inside = check("./skein-data/backup", 60, 1).unwrap_err();
     assert!(inside.to_string().contains("another disk"), "{inside}");
 }
@@ -153,13 +156,13 @@ fn several_founders_need_to_find_each_other() {
         bootstrap_expect: 3,
         ..options()
     };
-    assert_eq!(node.check(), Err(OptionsError::ExpectWithoutJoin(3)));
+    assert_eq!(node.validate(), Err(OptionsError::ExpectWithoutJoin(3)));
     assert_eq!(
         NodeOptions {
             workers: 0,
             ..options()
         }
-        .check(),
+        .validate(),
         Err(OptionsError::Workers(0))
     );
     assert_eq!(
@@ -167,7 +170,7 @@ fn several_founders_need_to_find_each_other() {
             control_threads: 0,
             ..options()
         }
-        .check(),
+        .validate(),
         Err(OptionsError::ControlThreads(0))
     );
 }

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use mesh_gossip::KeyRing;
-use proxy_dns::Names;
+use proxy_dns::DnsDiscovery;
 use proxy_server::{ProxyOptions, ProxyServer};
 
 use crate::api::readiness::NeverOpened;
@@ -19,17 +19,17 @@ use crate::status::process;
 
 /// What connections hang on. A clone is another handle.
 #[derive(Clone)]
-pub(crate) struct Traffic {
+pub(crate) struct DataPlane {
     pub(crate) proxy: Arc<ProxyServer>,
     pub(crate) gossip_keys: KeyRing,
     /// What the private keys of certificates are sealed under.
     pub(crate) data_keys: DataKeys,
-    pub(crate) in_force: Arc<InForce>,
+    pub(crate) active: Arc<InForce>,
     pub(crate) registrations: Arc<Registrations>,
-    pub(crate) names: Arc<Names>,
+    pub(crate) names: Arc<DnsDiscovery>,
 }
 
-impl Traffic {
+impl DataPlane {
     /// A proxy with what this node ran last.
     pub(crate) async fn start(
         options: &NodeOptions,
@@ -42,32 +42,32 @@ impl Traffic {
             private_keys: Arc::new(data_keys.clone()),
             ..ProxyOptions::default()
         })?);
-        let mut in_force = match reconcile::from_disk(options) {
-            Ok(in_force) => in_force,
-            Err(fault) => {
-                tracing::error!(%fault, "no last-known-good config");
+        let mut active = match reconcile::from_disk(options) {
+            Ok(active) => active,
+            Err(error) => {
+                tracing::error!(fault = %error, "no last-known-good config");
                 reconcile::nothing(options)
             }
         };
-        let registrations = Registrations::from_disk(&options.data_dir).unwrap_or_else(|fault| {
-            tracing::error!(%fault, "no registered endpoints of before");
-            Registrations::nothing()
+        let registrations = Registrations::from_disk(&options.data_dir).unwrap_or_else(|error| {
+            tracing::error!(fault = %error, "no registered endpoints of before");
+            Registrations::empty()
         });
-        proxy.set_found(registrations.found());
-        let config = Arc::clone(&in_force.compiled.config);
+        proxy.set_discovered(registrations.endpoints());
+        let config = Arc::clone(&active.compiled.config);
         let names = dns::start(options, &proxy, &config, dns::from_disk(options));
         if config.config_revision.0 > 0 {
-            in_force.listeners = proxy.apply(Arc::clone(&config)).await;
-            in_force.never_opened = NeverOpened::default().after(&[], &in_force.listeners);
-            reconcile::tell_failed(&in_force.listeners);
-            let (revision, listeners) = (config.config_revision, in_force.listeners.len());
+            active.listeners = proxy.apply(Arc::clone(&config)).await;
+            active.never_opened = NeverOpened::default().after(&[], &active.listeners);
+            reconcile::tell_failed(&active.listeners);
+            let (revision, listeners) = (config.config_revision, active.listeners.len());
             tracing::info!(%revision, listeners, "serving the last-known-good config");
         }
         Ok(Self {
             proxy,
             gossip_keys,
             data_keys,
-            in_force: Arc::new(in_force),
+            active: Arc::new(active),
             registrations: Arc::new(registrations),
             names: Arc::new(names),
         })

@@ -11,33 +11,33 @@ use std::time::{Instant, SystemTime};
 use control_api::v1;
 use lifecycle::{Executor, Tasks};
 use mesh_gossip::{
-    Facts, Identity, KeyRing, ListenerFact, Mesh, NodeState, RefusedResource, Warning,
+    Gossip, Identity, KeyRing, ListenerInfo, NodeMetadata, NodeState, RefusedResource, Warning,
 };
 use mesh_health::HealthView;
 use model::{ConfigRevision, HostPort, NodeId, Version};
-use proxy_dns::Names;
+use proxy_dns::DnsDiscovery;
 use proxy_server::ProxyServer;
 use proxy_server::probe::Reports;
 use store_disk::DataDir;
 use store_mvcc::Image;
 use store_raft::{Member, RaftStatus, Store};
-use store_server::{Introduction, Judgement, Liveness};
+use store_server::{Liveness, MemberState, NodeDescription};
 use tokio::sync::watch;
 
-use crate::backup::Tally;
+use crate::backup::BackupStats;
 use crate::config::admission::ConfigAdmission;
-use crate::config::cache::Committed;
+use crate::config::cache::ConfigCache;
 use crate::config::reconcile::InForce;
 use crate::discovery::dns;
 use crate::discovery::registrations::Registrations;
-use crate::last_known_good::DiskCopy;
+use crate::last_known_good::ConfigWriter;
 use crate::membership::bootstrap;
 use crate::net::certificates::Certificates;
 use crate::options::NodeOptions;
-use crate::runtime::data_plane::Traffic;
+use crate::runtime::data_plane::DataPlane;
 use crate::secrets::data_keys::DataKeys;
 use crate::state::store::StoreState;
-use crate::status::board::{Sources, StatusBoard};
+use crate::status::board::{Inputs, StatusBoard};
 
 /// So many registered endpoints are told that cannot be read; the metrics tell how many there are.
 const ENDPOINTS_TOLD_MAX: usize = 3;
@@ -59,14 +59,14 @@ pub(crate) struct Parts {
     pub(crate) data_keys: DataKeys,
     /// The store, or how far it is.
     pub(crate) store: watch::Sender<StoreState>,
-    pub(crate) mesh: Arc<Mesh>,
+    pub(crate) mesh: Arc<Gossip>,
     pub(crate) proxy: Arc<ProxyServer>,
-    pub(crate) committed: Committed,
-    pub(crate) in_force: watch::Sender<Arc<InForce>>,
+    pub(crate) committed: ConfigCache,
+    pub(crate) active: watch::Sender<Arc<InForce>>,
     /// Where that is kept for the next start.
-    pub(crate) disk_copy: DiskCopy,
+    pub(crate) disk_copy: ConfigWriter,
     pub(crate) registrations: Arc<Registrations>,
-    pub(crate) names: Arc<Names>,
+    pub(crate) names: Arc<DnsDiscovery>,
     pub(crate) health: watch::Sender<Arc<HealthView>>,
     /// What this node's own probes found.
     pub(crate) reports: watch::Receiver<Arc<Reports>>,
@@ -82,7 +82,7 @@ pub(crate) struct Parts {
     pub(crate) standing: watch::Sender<Option<String>>,
     pub(crate) board: StatusBoard,
     /// How the scheduled snapshots went.
-    pub(crate) snapshots: Tally,
+    pub(crate) snapshots: BackupStats,
     pub(crate) tasks: Tasks,
     /// Runs gossip, DNS discovery and the admin port.
     pub(crate) mesh_executor: Executor,
@@ -92,16 +92,16 @@ pub(crate) struct Parts {
 
 impl Parts {
     /// What connections hang on, for another life of this node.
-    pub(crate) fn traffic(&self) -> Traffic {
-        let in_force = self.in_force.borrow().clone();
-        let (config, known) = (&in_force.compiled.config, self.names.kept());
+    pub(crate) fn traffic(&self) -> DataPlane {
+        let active = self.active.borrow().clone();
+        let (config, known) = (&active.compiled.config, self.names.saved());
         // Questions that are under way end with this life, so the names begin anew.
         let names = dns::start(&self.options, &self.proxy, config, known);
-        Traffic {
+        DataPlane {
             proxy: Arc::clone(&self.proxy),
             gossip_keys: self.gossip_keys.clone(),
             data_keys: self.data_keys.clone(),
-            in_force,
+            active,
             registrations: Arc::clone(&self.registrations),
             names: Arc::new(names),
         }
@@ -124,13 +124,13 @@ impl Parts {
 
     /// Why the store here will apply nothing more.
     pub(crate) fn store_stopped(&self) -> Option<String> {
-        self.store.borrow().stopped()
+        self.store.borrow().stop_reason()
     }
 
     /// Whether there is a config in force, and traffic with it.
     pub(crate) fn has_config(&self) -> bool {
-        let in_force = self.in_force.borrow();
-        in_force.compiled.config.config_revision.0 > 0
+        let active = self.active.borrow();
+        active.compiled.config.config_revision.0 > 0
     }
 
     /// This node as a member of the store.
@@ -141,7 +141,7 @@ impl Parts {
             peer_addr: self.options.addresses.peer.advertise.to_string(),
             client_addr: client_address(
                 &self.options.addresses.client.advertise,
-                self.options.client_tls.are_given(),
+                self.options.client_tls.is_configured(),
             ),
         }
     }
@@ -152,26 +152,26 @@ impl Parts {
     }
 
     /// This node as a leader sees it that is asked to take it in.
-    pub(crate) fn introduction(&self) -> Introduction {
-        Introduction {
+    pub(crate) fn introduction(&self) -> NodeDescription {
+        NodeDescription {
             node: self.own_member(),
-            promised: self.data.promise().is_some(),
+            is_bootstrapping: self.data.commitment().is_some(),
         }
     }
 
     /// What this node tells about itself.
-    pub(crate) fn facts(&self) -> Facts {
+    pub(crate) fn facts(&self) -> NodeMetadata {
         let mut facts = first_facts(&self.options, &self.data);
         facts.identity.gossip_addr = Some(self.mesh.address());
-        let in_force = self.in_force.borrow().clone();
-        let refused = self.refused(&in_force);
+        let active = self.active.borrow().clone();
+        let refused = self.refused(&active);
         facts.state = NodeState {
-            config_revision: in_force.compiled.config.config_revision,
+            config_revision: active.compiled.config.config_revision,
             refused_count: refused.len(),
             refused,
             warnings: self.warnings(),
-            listeners: listener_facts(&in_force),
-            listener_count: in_force.listeners.len(),
+            listeners: listener_facts(&active),
+            listener_count: active.listeners.len(),
             store_fault: self.store_fault(),
             store_stopped: self.store_stopped().is_some(),
             workers: self.options.workers,
@@ -187,33 +187,33 @@ impl Parts {
             resource: format!("Cluster/{}", it.name),
             fault: it.error.to_string(),
         });
-        let compiled = active.compiled.refused.iter().map(refused);
+        let compiled = active.compiled.rejected.iter().map(refused);
         compiled.chain(clusters).collect()
     }
 
     /// What registered badly or is not resolved: told, and no resource that is behind.
     fn warnings(&self) -> Vec<Warning> {
-        let unread = self.registrations.faults(ENDPOINTS_TOLD_MAX);
-        let unread = unread.iter().map(|fault| Warning {
-            about: fault.resource.clone(),
-            fault: fault_text(fault),
+        let unread = self.registrations.errors(ENDPOINTS_TOLD_MAX);
+        let unread = unread.iter().map(|error| Warning {
+            about: error.resource.clone(),
+            fault: fault_text(error),
         });
         unread.chain(dns::warnings(&self.names)).collect()
     }
 
     /// Tells the others what changed here.
     pub(crate) fn publish(&self) {
-        if let Err(fault) = self.mesh.publish(|| self.facts()) {
-            tracing::warn!(%fault, "this node's state is not told to the others");
+        if let Err(error) = self.mesh.publish(|| self.facts()) {
+            tracing::warn!(fault = %error, "this node's state is not told to the others");
         }
     }
 
     /// Takes note of what is wrong with this node's membership, and tells it; answers whether that
     /// is news.
-    pub(crate) fn set_standing(&self, fault: Option<String>) -> bool {
+    pub(crate) fn set_standing(&self, error: Option<String>) -> bool {
         let news = self.standing.send_if_modified(|known| {
-            let news = *known != fault;
-            *known = fault;
+            let news = *known != error;
+            *known = error;
             news
         });
         if news {
@@ -228,8 +228,8 @@ impl Parts {
         let store = self.store();
         let empty = Image::default;
         let not_open = || RaftStatus::not_open(self.node_id, self.data.mesh());
-        self.board.status(&Sources {
-            own: &self.facts(),
+        self.board.status(&Inputs {
+            local: &self.facts(),
             raft: &store.as_ref().map_or_else(not_open, Store::status),
             peers: &peers,
             image: &store.as_ref().map_or_else(empty, Store::image),
@@ -247,25 +247,25 @@ impl Parts {
 
     /// What ended that should have run on, in words; the proxy's workers do not depend on it.
     pub(crate) fn store_fault(&self) -> Option<String> {
-        if let Some(twin) = self.mesh.peers().borrow().twin {
+        if let Some(twin) = self.mesh.peers().borrow().duplicate_id {
             return Some(format!(
                 "another process at {twin} has this node's id: a data directory was copied; stop \
                  one of the two and empty its copy"
             ));
         }
         let standing = self.standing.borrow().clone();
-        let doubt = || self.certificates.doubt();
-        let unsound = || store_server::state_fault(&self.store()?);
+        let doubt = || self.certificates.warning();
+        let unsound = || store_server::state_error(&self.store()?);
         self.store_stopped()
             .or_else(unsound)
             .or(standing)
             .or_else(doubt)
             .or_else(|| {
-                let faults = self.tasks.faults();
-                let first = faults.first()?;
+                let errors = self.tasks.failures();
+                let first = errors.first()?;
                 Some(format!(
                     "the task `{}` ended: {}; restart this node",
-                    first.task, first.fault
+                    first.task, first.error
                 ))
             })
     }
@@ -281,7 +281,7 @@ pub(crate) fn client_address(address: &HostPort, is_tls: bool) -> String {
 }
 
 /// What a node tells before anything runs.
-pub(crate) fn first_facts(options: &NodeOptions, data: &DataDir) -> Facts {
+pub(crate) fn first_facts(options: &NodeOptions, data: &DataDir) -> NodeMetadata {
     let addresses = &options.addresses;
     let [client, peer, admin] =
         [&addresses.client, &addresses.peer, &addresses.admin].map(|port| &port.advertise);
@@ -290,10 +290,10 @@ pub(crate) fn first_facts(options: &NodeOptions, data: &DataDir) -> Facts {
         node_id: data.identity().node_id,
         name: options.name.clone(),
         mesh_id: data.mesh(),
-        promise: data.promise().as_ref().map(bootstrap::to_gossip),
+        promise: data.commitment().as_ref().map(bootstrap::to_gossip),
         bootstrap_expect: u32::try_from(options.bootstrap_expect).ok(),
         client_addr: client.socket_addr(),
-        client_tls: options.client_tls.are_given(),
+        client_tls: options.client_tls.is_configured(),
         peer_addr: peer.socket_addr(),
         admin_addr: admin.socket_addr(),
         gossip_addr: None,
@@ -306,29 +306,29 @@ pub(crate) fn first_facts(options: &NodeOptions, data: &DataDir) -> Facts {
     identity.named_addrs.client = by_name(client);
     identity.named_addrs.peer = by_name(peer);
     identity.named_addrs.admin = by_name(admin);
-    Facts {
+    NodeMetadata {
         identity,
         state: NodeState::default(),
     }
 }
 
-fn refused(fault: &proxy_config::Fault) -> RefusedResource {
+fn refused(error: &proxy_config::Diagnostic) -> RefusedResource {
     RefusedResource {
-        resource: fault.resource.clone(),
-        fault: fault_text(fault),
+        resource: error.resource.clone(),
+        fault: fault_text(error),
     }
 }
 
 /// The fault without the resource, which is told beside it.
-fn fault_text(fault: &proxy_config::Fault) -> String {
-    let text = fault.to_string();
-    let prefix = format!("{}: ", fault.resource);
+fn fault_text(error: &proxy_config::Diagnostic) -> String {
+    let text = error.to_string();
+    let prefix = format!("{}: ", error.resource);
     text.strip_prefix(&prefix)
         .map_or_else(|| text.clone(), str::to_owned)
 }
 
-fn listener_facts(in_force: &InForce) -> Vec<ListenerFact> {
-    let facts = in_force.listeners.iter().map(|outcome| ListenerFact {
+fn listener_facts(active: &InForce) -> Vec<ListenerInfo> {
+    let facts = active.listeners.iter().map(|outcome| ListenerInfo {
         name: outcome.name.to_string(),
         bind: outcome.bind,
         state: if outcome.result.is_ok() {
@@ -348,21 +348,21 @@ const HEARD_ALL_AFTER: std::time::Duration = std::time::Duration::from_secs(20);
 
 /// Who lives, as the gossip of this node knows it.
 pub(crate) struct GossipLiveness {
-    mesh: Arc<Mesh>,
-    begun: Instant,
+    mesh: Arc<Gossip>,
+    start: Instant,
 }
 
 impl GossipLiveness {
-    pub(crate) fn new(mesh: Arc<Mesh>) -> Self {
+    pub(crate) fn new(mesh: Arc<Gossip>) -> Self {
         Self {
             mesh,
-            begun: Instant::now(),
+            start: Instant::now(),
         }
     }
 }
 
 impl Liveness for GossipLiveness {
-    fn judge(&self, id: NodeId) -> Judgement {
+    fn state(&self, id: NodeId) -> MemberState {
         match self
             .mesh
             .peers()
@@ -370,26 +370,26 @@ impl Liveness for GossipLiveness {
             .peer(id)
             .map(|peer| peer.liveness)
         {
-            Some(mesh_gossip::Liveness::Alive) => Judgement::Alive,
-            Some(mesh_gossip::Liveness::Down | mesh_gossip::Liveness::Left) => Judgement::Dead,
-            None if self.begun.elapsed() < HEARD_ALL_AFTER => Judgement::Unknown,
-            None => Judgement::Dead,
+            Some(mesh_gossip::Liveness::Alive) => MemberState::Alive,
+            Some(mesh_gossip::Liveness::Down | mesh_gossip::Liveness::Left) => MemberState::Dead,
+            None if self.start.elapsed() < HEARD_ALL_AFTER => MemberState::Unknown,
+            None => MemberState::Dead,
         }
     }
 
     fn version(&self, id: NodeId) -> Option<Version> {
         let peers = self.mesh.peers().borrow().clone();
-        peers.peer(id)?.facts.identity.version.parse().ok()
+        peers.peer(id)?.metadata.identity.version.parse().ok()
     }
 }
 
 /// What resources select this node by: its name, and its labels with its zone among them.
-pub(crate) fn target(options: &NodeOptions) -> proxy_config::compiled::Target {
+pub(crate) fn target(options: &NodeOptions) -> proxy_config::compiled::TargetNode {
     let mut labels = BTreeMap::clone(&options.labels);
     if let Some(zone) = &options.zone {
         labels.insert("zone".to_owned(), zone.clone());
     }
-    proxy_config::compiled::Target {
+    proxy_config::compiled::TargetNode {
         node: options.name.clone(),
         labels,
         proxy_ip: options.proxy_ip,

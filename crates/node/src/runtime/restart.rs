@@ -12,7 +12,7 @@ use super::{Assembled, RunError, assemble, drain, end_when_asked_again, gossip_k
 use crate::membership::rejoin;
 use crate::net::sockets::AddressError;
 use crate::options::NodeOptions;
-use crate::runtime::data_plane::Traffic;
+use crate::runtime::data_plane::DataPlane;
 
 /// The pause after an attempt to begin again that failed.
 const RETRY: Duration = Duration::from_secs(5);
@@ -30,7 +30,7 @@ pub(super) enum End {
 /// What an earlier life left.
 #[derive(Clone)]
 pub(super) struct Earlier {
-    pub(super) traffic: Traffic,
+    pub(super) traffic: DataPlane,
     /// Up to which entry clients may have read.
     pub(super) applied: u64,
 }
@@ -64,21 +64,21 @@ pub(super) async fn live(options: NodeOptions) -> Result<(), RunError> {
                     }
                 }
             }
-            Err(fault) => {
+            Err(error) => {
                 if earlier.is_none() {
-                    earlier = traffic_alone(&options, &fault).await;
+                    earlier = traffic_alone(&options, &error).await;
                 }
-                Err(fault)
+                Err(error)
             }
         };
-        let Err(fault) = ready else {
+        let Err(error) = ready else {
             continue;
         };
         let Some(Earlier { traffic, .. }) = &earlier else {
-            return Err(fault);
+            return Err(error);
         };
         // Connections hang on this process. It says so once, however often it tries.
-        let text = fault.to_string();
+        let text = error.to_string();
         if text != told {
             tracing::error!(
                 fault = text,
@@ -94,7 +94,7 @@ pub(super) async fn live(options: NodeOptions) -> Result<(), RunError> {
                 supervisor::stopping();
                 tokio::spawn(end_when_asked_again());
                 drain(&traffic.proxy, options.drain_time).await;
-                return Err(fault);
+                return Err(error);
             }
             () = tokio::time::sleep(RETRY) => {}
         }
@@ -107,19 +107,19 @@ pub(super) async fn begin(
     options: &NodeOptions,
     earlier: Option<&Earlier>,
 ) -> Result<Assembled, RunError> {
-    let begun = assemble(options.clone(), earlier.cloned()).await;
-    if let (Err(_), Some(earlier)) = (&begun, earlier) {
+    let start = assemble(options.clone(), earlier.cloned()).await;
+    if let (Err(_), Some(earlier)) = (&start, earlier) {
         earlier.traffic.proxy.set_health(Arc::default());
     }
-    begun
+    start
 }
 
 /// What this node ran last, if nothing but its disk, DNS, or the certificates of its own ports, keeps it from more than that:
 /// those expire, and a reboot must not cost the traffic then.
-async fn traffic_alone(options: &NodeOptions, fault: &RunError) -> Option<Earlier> {
+async fn traffic_alone(options: &NodeOptions, error: &RunError) -> Option<Earlier> {
     use store_disk::OpenError::{Io, NotWritable};
     let is_apart = matches!(
-        fault,
+        error,
         RunError::DataDir(NotWritable { .. } | Io { .. })
             | RunError::Tls(_)
             | RunError::Address(AddressError::Resolve { .. })
@@ -127,8 +127,8 @@ async fn traffic_alone(options: &NodeOptions, fault: &RunError) -> Option<Earlie
     if !is_apart {
         return None;
     }
-    let traffic = Traffic::start(options, gossip_keys(options).ok()?).await;
-    let has_config = |it: &Traffic| it.in_force.compiled.config.config_revision.0 > 0;
+    let traffic = DataPlane::start(options, gossip_keys(options).ok()?).await;
+    let has_config = |it: &DataPlane| it.active.compiled.config.config_revision.0 > 0;
     let traffic = traffic.ok().filter(has_config)?;
     Some(Earlier {
         traffic,

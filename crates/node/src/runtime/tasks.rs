@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use proxy_server::probe::Prober;
+use proxy_server::probe::HealthChecker;
 
 use crate::backup;
 use crate::config::reconcile;
@@ -16,18 +16,18 @@ use crate::secrets::data_keys;
 use crate::status::{events, load, publish};
 
 /// Starts all tasks that need no open store. Call it on the control runtime.
-pub(super) fn start(parts: &Arc<Parts>, prober: Prober) {
+pub(super) fn start(parts: &Arc<Parts>, prober: HealthChecker) {
     start_store_tasks(parts);
-    parts.mesh_executor.host(|| start_mesh_tasks(parts));
-    let health = health::share(Arc::clone(parts), prober);
+    parts.mesh_executor.enter(|| start_mesh_tasks(parts));
+    let health = health::run(Arc::clone(parts), prober);
     let start_health = || parts.tasks.spawn("health", health);
-    parts.health_executor.host(start_health);
+    parts.health_executor.enter(start_health);
 }
 
 fn start_store_tasks(parts: &Arc<Parts>) {
     let tasks = &parts.tasks;
     tasks.spawn("reconcile", reconcile::follow(Arc::clone(parts)));
-    tasks.spawn("data keys", data_keys::share(Arc::clone(parts)));
+    tasks.spawn("data keys", data_keys::replicate(Arc::clone(parts)));
     tasks.spawn("endpoints", registrations::follow(Arc::clone(parts)));
     tasks.spawn("scheduled snapshots", backup::save(Arc::clone(parts)));
     let forming = Arc::clone(parts);
@@ -44,7 +44,7 @@ fn start_mesh_tasks(parts: &Arc<Parts>) {
         mesh.tasks.record(mesh.mesh.ended().await);
         std::future::pending().await
     });
-    parts.certificates.follow(tasks);
+    parts.certificates.spawn_reloaders(tasks);
     tasks.spawn("last-known-good", reconcile::save(Arc::clone(parts)));
     tasks.spawn(
         "last-known endpoints",
@@ -55,7 +55,7 @@ fn start_mesh_tasks(parts: &Arc<Parts>) {
     tasks.spawn("last-known names", dns::save(Arc::clone(parts)));
     tasks.spawn("names that fail", dns::tell(Arc::clone(parts)));
     tasks.spawn("load", load::measure(Arc::clone(parts)));
-    tasks.spawn("known peers", known_peers::remember(Arc::clone(parts)));
+    tasks.spawn("known peers", known_peers::persist(Arc::clone(parts)));
     tasks.spawn("facts", publish::tell_facts(Arc::clone(parts)));
     tasks.spawn("revisions", publish::note_revisions(Arc::clone(parts)));
     tasks.spawn("peer log", events::log_peers(parts.mesh.peers()));

@@ -3,22 +3,22 @@
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 
-use admin::{Answers, Readiness};
+use admin::{AdminSource, Readiness};
 use mesh_health::Health;
 use model::ConfigRevision;
 use proxy_config::ConfigSet;
-use rpc::{Answer, Answering, Call};
+use rpc::{Answering, Call, Handler};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Notify;
 use tonic::body::Body;
 use tonic::codegen::http;
 
 use super::*;
-use crate::api::admin_pages::NodeAnswers;
+use crate::api::admin_pages::AdminPages;
 use crate::{Addresses, PortAddresses};
 
 /// A node on ports of the system's choice, with a listener in its last-known-good config.
-fn options(folder: &std::path::Path) -> NodeOptions {
+fn options(dir: &std::path::Path) -> NodeOptions {
     let resource = |kind: &str, fields: &str| {
         let json = format!(
             r#"{{"schema":1,"kind":"{kind}","namespace":"default","name":"web",{fields}}}"#
@@ -30,12 +30,12 @@ fn options(folder: &std::path::Path) -> NodeOptions {
     let bind = free.local_addr().unwrap();
     let (key, json) = resource("Listener", &format!(r#""bind":"{bind}","protocol":"http""#));
     let kept = ConfigSet::from_pairs([(key, json, 0)]);
-    let copy = DiskCopy::new(folder.to_owned());
+    let copy = ConfigWriter::new(dir.to_owned());
     copy.save(&kept, (None, ConfigRevision(3))).unwrap();
     drop(free);
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     NodeOptions {
-        data_dir: folder.to_owned(),
+        data_dir: dir.to_owned(),
         addresses: Addresses {
             client: PortAddresses::at(any),
             peer: PortAddresses::at(any),
@@ -52,15 +52,15 @@ fn answers(address: SocketAddr) -> bool {
     let mut stream = TcpStream::connect(address).unwrap();
     let request = b"GET / HTTP/1.1\r\nhost: any\r\nconnection: close\r\n\r\n";
     stream.write_all(request).unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer.starts_with("HTTP/1.1 404 ")
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response.starts_with("HTTP/1.1 404 ")
 }
 
 #[test]
 fn an_exchange_of_the_data_directory_that_was_interrupted_is_finished() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path();
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path();
     let old = DataDir::open(path).unwrap().identity();
     std::fs::write(path.join("REPLACING"), "out kept\n").unwrap();
     let runtime = control_runtime(1).unwrap();
@@ -71,28 +71,25 @@ fn an_exchange_of_the_data_directory_that_was_interrupted_is_finished() {
 
 #[test]
 fn a_panic_of_a_control_task_is_told_and_the_workers_outlive_the_control_runtime() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let runtime = control_runtime(1).unwrap();
     let assembled = runtime
-        .block_on(assemble(options(folder.path()), None))
+        .block_on(assemble(options(dir.path()), None))
         .unwrap();
     let parts = Arc::clone(&assembled.parts);
-    let address = *parts.in_force.borrow().listeners[0]
-        .result
-        .as_ref()
-        .unwrap();
+    let address = *parts.active.borrow().listeners[0].result.as_ref().unwrap();
     assert!(answers(address));
 
     runtime.block_on(async {
         let doomed = async { panic!("out of luck") };
         parts.tasks.spawn("doomed", doomed);
-        parts.tasks.ended().await;
+        parts.tasks.first_failure().await;
     });
     let told = "the task `doomed` ended: it panicked: out of luck; restart this node";
     assert_eq!(parts.status().nodes[0].store_fault, told);
-    let admin = NodeAnswers::new(&parts, assembled.registry);
-    let fault = Some(told.to_owned());
-    assert_eq!(admin.readiness(), Readiness::Ready { fault });
+    let admin = AdminPages::new(&parts, assembled.registry);
+    let error = Some(told.to_owned());
+    assert_eq!(admin.readiness(), Readiness::Ready { warning: error });
     assert!(admin.metrics().contains("skein_task_faults 1"));
     assert!(answers(address));
 
@@ -104,24 +101,24 @@ fn a_panic_of_a_control_task_is_told_and_the_workers_outlive_the_control_runtime
 /// The file of names may be lost, or older than the config.
 #[test]
 fn the_names_of_the_last_config_are_asked_for_before_the_store_is_open() {
-    let folder = tempfile::tempdir().unwrap();
-    let options = options(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let options = options(dir.path());
     let key = "/skein/config/default/Cluster/shop";
     let json = r#"{"schema":1,"kind":"Cluster","namespace":"default","name":"shop",
         "endpoints":["shop.test:80"]}"#;
-    let copy = DiskCopy::new(folder.path().to_owned());
+    let copy = ConfigWriter::new(dir.path().to_owned());
     let kept = ConfigSet::from_pairs([(key, json, 0)]);
     copy.save(&kept, (None, ConfigRevision(3))).unwrap();
     let runtime = control_runtime(1).unwrap();
     let assembled = runtime.block_on(assemble(options, None)).unwrap();
     let name = "shop.test:80".parse().unwrap();
-    assert!(assembled.parts.names.standing(&name).is_some());
+    assert!(assembled.parts.names.status(&name).is_some());
 }
 
 /// Waits until all endpoints of the cluster `shop` are used, because so few are healthy, or not.
 async fn panics(proxy: &ProxyServer, wanted: bool) {
     let panics = async {
-        while proxy.panics("default/shop", None) != wanted {
+        while proxy.is_in_panic_mode("default/shop", None) != wanted {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -131,12 +128,12 @@ async fn panics(proxy: &ProxyServer, wanted: bool) {
 
 #[test]
 fn what_was_found_unhealthy_no_longer_counts_when_the_next_life_cannot_begin() {
-    let folder = tempfile::tempdir().unwrap();
-    let options = options(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let options = options(dir.path());
     let key = "/skein/config/default/Cluster/shop";
     let json = r#"{"schema":1,"kind":"Cluster","namespace":"default","name":"shop",
         "endpoints":["127.0.0.1:1"],"probe":{"tcp":true}}"#;
-    let copy = DiskCopy::new(folder.path().to_owned());
+    let copy = ConfigWriter::new(dir.path().to_owned());
     let kept = ConfigSet::from_pairs([(key, json, 0)]);
     copy.save(&kept, (None, ConfigRevision(3))).unwrap();
     control_runtime(1).unwrap().block_on(async {
@@ -164,8 +161,8 @@ struct Gated {
     gate: watch::Receiver<bool>,
 }
 
-impl Answer for Gated {
-    fn answer(&self, _: Call) -> Answering {
+impl Handler for Gated {
+    fn handle(&self, _: Call) -> Answering {
         let mut gate = self.gate.clone();
         self.called.notify_one();
         Box::pin(async move {
@@ -177,9 +174,9 @@ impl Answer for Gated {
 
 #[test]
 fn a_call_from_before_the_store_was_open_is_answered_by_who_knows_the_users() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     control_runtime(1).unwrap().block_on(async {
-        let assembled = assemble(options(folder.path()), None).await.unwrap();
+        let assembled = assemble(options(dir.path()), None).await.unwrap();
         let parts = Arc::clone(&assembled.parts);
         let (_stop, shutdown) = ShutdownTrigger::new();
         let (sockets, registry) = (assembled.sockets, assembled.registry);
@@ -189,23 +186,23 @@ fn a_call_from_before_the_store_was_open_is_answered_by_who_knows_the_users() {
             let call = http::Request::post("/skein.v1.Mesh/Graph");
             ports.call(call.body(empty).unwrap())
         };
-        let told = |answer: http::Response<Body>| answer.headers().contains_key("content-type");
+        let told = |response: http::Response<Body>| response.headers().contains_key("content-type");
         assert!(told(graph().await), "nobody is asked yet");
-        let begun = graph();
+        let start = graph();
         let gated = Gated {
             called: Arc::default(),
             gate: watch::channel(true).1,
         };
-        ports.answer_clients(Arc::new(gated));
-        assert!(!told(begun.await));
+        ports.serve_clients_with(Arc::new(gated));
+        assert!(!told(start.await));
         parts.tasks.stop();
     });
 }
 
 #[test]
 fn a_call_to_a_store_that_does_not_open_is_refused_while_its_caller_still_waits() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut options = options(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = options(dir.path());
     options.limits.leader_wait = Duration::from_secs(3_600);
     control_runtime(1).unwrap().block_on(async {
         let assembled = assemble(options, None).await.unwrap();
@@ -230,10 +227,10 @@ async fn accepts(address: SocketAddr) -> bool {
 
 #[test]
 fn clients_are_answered_before_other_nodes_are_hung_up_on() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let free = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let [client, peer] = [free(), free()].map(|free| free.local_addr().unwrap());
-    let mut options = options(folder.path());
+    let mut options = options(dir.path());
     options.addresses.client = PortAddresses::at(client);
     options.addresses.peer = PortAddresses::at(peer);
     control_runtime(1).unwrap().block_on(async {
@@ -248,7 +245,7 @@ fn clients_are_answered_before_other_nodes_are_hung_up_on() {
             called: Arc::clone(&called),
             gate,
         };
-        ports.answer_clients(Arc::new(gated));
+        ports.serve_clients_with(Arc::new(gated));
         let mut call = tokio::net::TcpStream::connect(client).await.unwrap();
         let request = b"POST /gated/call HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n";
         call.write_all(request).await.unwrap();
@@ -262,9 +259,9 @@ fn clients_are_answered_before_other_nodes_are_hung_up_on() {
         }
         assert!(accepts(peer).await, "the other nodes are still needed");
         open.send_replace(true);
-        let mut answer = String::new();
-        call.read_to_string(&mut answer).await.unwrap();
-        assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
+        let mut response = String::new();
+        call.read_to_string(&mut response).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
         ending.await.unwrap();
         assert!(!accepts(peer).await);
         parts.tasks.stop();

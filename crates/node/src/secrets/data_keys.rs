@@ -17,24 +17,24 @@ use mesh_gossip::KeyRing;
 use proxy_config::PrivateKey;
 use proxy_config::compiled::ResourceName;
 use proxy_server::PrivateKeys;
-use store_server::KeyShelf;
-use tls::{Fault, Named};
+use store_server::DataKeyStore;
+use tls::{LoadError, PemSource};
 use tokio::sync::watch;
 
 #[cfg(any(test, fuzzing))]
-pub(crate) use ring::reads_again;
-use ring::{DataKey, Ring, RingFault};
-pub(crate) use rotation::renew;
-pub(crate) use sharing::share;
+pub(crate) use ring::check_round_trip;
+use ring::{DataKey, DataKeyRing, KeyRingError};
+pub(crate) use rotation::complete_rotations;
+pub(crate) use sharing::replicate;
 
 /// The file's name in the data directory.
 const FILE: &str = "data-keys";
 /// Where one goes that cannot be read.
 const DAMAGED: &str = "data-keys.damaged";
 /// What nodes send each other: keys, and nothing that passes for something else.
-const LETTER: &str = "skein data keys 1";
+const KEYS_CONTEXT: &str = "skein data keys 1";
 /// What the value of a resource is sealed as on its way to the leader, with its key behind it.
-const PARCEL: &str = "skein config 1 ";
+const FORWARDED_PREFIX: &str = "skein config 1 ";
 /// How long a change of a Secret waits for a data key: a leader has one soon after it is elected.
 const SEAL_WAIT: Duration = Duration::from_secs(5);
 
@@ -49,12 +49,12 @@ struct Inner {
     /// Told when this node may seal.
     may_seal: Condvar,
     /// How much is known of keys.
-    known: watch::Sender<usize>,
+    version: watch::Sender<usize>,
 }
 
 #[derive(Default)]
 struct State {
-    ring: Ring,
+    ring: DataKeyRing,
     /// The file was there and could not be read, so it may hold more than the ring: nothing is written
     /// before it was.
     is_unread: bool,
@@ -74,12 +74,12 @@ pub enum DataKeyError {
         source: io::Error,
     },
     /// The file is none of data keys.
-    #[error("{path}: {fault}")]
+    #[error("{path}: {error}")]
     Content {
         /// The file.
         path: PathBuf,
         /// What is wrong.
-        fault: RingFault,
+        error: KeyRingError,
     },
 }
 
@@ -91,20 +91,20 @@ impl DataKeys {
         let path = data_dir.join(FILE);
         let (ring, is_unread) = match read(&path) {
             Ok(ring) => (ring, false),
-            Err(fault @ DataKeyError::Io { .. }) => {
-                tracing::error!(%fault, "no data keys until this file can be read; it stays as it is");
-                (Ring::default(), true)
+            Err(error @ DataKeyError::Io { .. }) => {
+                tracing::error!(fault = %error, "no data keys until this file can be read; it stays as it is");
+                (DataKeyRing::default(), true)
             }
-            Err(fault @ DataKeyError::Content { .. }) => {
-                let moved = set_aside(data_dir);
-                tracing::error!(%fault, ?moved, "no data keys of before; the other nodes have them");
-                (Ring::default(), moved.is_err())
+            Err(error @ DataKeyError::Content { .. }) => {
+                let moved = quarantine(data_dir);
+                tracing::error!(fault = %error, ?moved, "no data keys of before; the other nodes have them");
+                (DataKeyRing::default(), moved.is_err())
             }
         };
         Self(Arc::new(Inner {
             path,
             gossip,
-            known: watch::Sender::new(ring.size()),
+            version: watch::Sender::new(ring.version()),
             state: Mutex::new(State {
                 ring,
                 is_unread,
@@ -118,7 +118,7 @@ impl DataKeys {
     #[cfg(test)]
     pub(crate) fn for_test() -> Self {
         let keys = Self::load(Path::new("/does/not/exist"), KeyRing::development());
-        keys.state().ring.add(DataKey::mint(1));
+        keys.state().ring.add(DataKey::generate(1));
         keys.set_sealing(keys.newest().1.as_deref());
         keys
     }
@@ -132,11 +132,11 @@ impl DataKeys {
     /// Seals the private key of a Secret that is about to be stored; waits for a data key if this node
     /// has just begun to lead. Blocks.
     pub(crate) fn seal(&self, secret: &ResourceName, pem: &str) -> Option<PrivateKey> {
-        let begun = Instant::now();
+        let start = Instant::now();
         let mut state = self.state();
         while state.sealing.is_none() {
-            let left = SEAL_WAIT.checked_sub(begun.elapsed())?;
-            let waited = self.0.may_seal.wait_timeout(state, left);
+            let remaining = SEAL_WAIT.checked_sub(start.elapsed())?;
+            let waited = self.0.may_seal.wait_timeout(state, remaining);
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
         let sealing = state.sealing.as_ref()?;
@@ -144,22 +144,28 @@ impl DataKeys {
     }
 
     /// Seals the value of a resource for the nodes of the mesh, which is how it travels to the leader.
-    pub(crate) fn parcel(&self, key: &str, value: &[u8]) -> Vec<u8> {
-        let letter = self.0.gossip.seal_letter(&format!("{PARCEL}{key}"), value);
-        [PARCEL.as_bytes(), &letter].concat()
+    pub(crate) fn seal_forwarded(&self, key: &str, value: &[u8]) -> Vec<u8> {
+        let envelope = self
+            .0
+            .gossip
+            .seal_envelope(&format!("{FORWARDED_PREFIX}{key}"), value);
+        [FORWARDED_PREFIX.as_bytes(), &envelope].concat()
     }
 
-    /// What [`parcel`](Self::parcel) sealed; `None` where the value travelled as it is.
+    /// What [`seal_forwarded`](Self::seal_forwarded) sealed; `None` where the value travelled as it is.
     ///
     /// # Errors
     /// It cannot be opened: what is wrong, and what helps.
-    pub(crate) fn open_parcel(
+    pub(crate) fn open_forwarded(
         &self,
         key: &str,
         value: &[u8],
     ) -> Option<Result<Vec<u8>, &'static str>> {
-        let letter = value.strip_prefix(PARCEL.as_bytes())?;
-        let opened = self.0.gossip.open_letter(&format!("{PARCEL}{key}"), letter);
+        let envelope = value.strip_prefix(FORWARDED_PREFIX.as_bytes())?;
+        let opened = self
+            .0
+            .gossip
+            .open_envelope(&format!("{FORWARDED_PREFIX}{key}"), envelope);
         Some(opened.ok_or(
             "the node that took this change sealed it under another gossip key; give all nodes the same \
              --gossip-key-file",
@@ -167,8 +173,8 @@ impl DataKeys {
     }
 
     /// Seals one that will never be stored, for a dry run.
-    pub(crate) fn seal_for_show(secret: &ResourceName, pem: &str) -> PrivateKey {
-        DataKey::mint(0).seal(secret, pem)
+    pub(crate) fn seal_for_dry_run(secret: &ResourceName, pem: &str) -> PrivateKey {
+        DataKey::generate(0).seal(secret, pem)
     }
 
     /// From now on this node seals with the key of this id; `None`: it does not.
@@ -183,16 +189,16 @@ impl DataKeys {
     fn newest(&self) -> (usize, Option<Box<str>>) {
         let state = self.state();
         let newest = state.ring.newest();
-        (state.ring.size(), newest.map(|key| key.id().into()))
+        (state.ring.version(), newest.map(|key| key.id().into()))
     }
 
     /// Makes a key, unless there is one: a file may have become readable just now.
-    fn mint(&self) -> Result<(), DataKeyError> {
+    fn generate_first(&self) -> Result<(), DataKeyError> {
         let since = SystemTime::now().duration_since(UNIX_EPOCH);
         let now = since.unwrap_or_default().as_millis();
-        let key = DataKey::mint(u64::try_from(now).unwrap_or(u64::MAX));
-        self.change(|ring| {
-            if ring.size() > 0 {
+        let key = DataKey::generate(u64::try_from(now).unwrap_or(u64::MAX));
+        self.update(|ring| {
+            if ring.version() > 0 {
                 return Ok(());
             }
             tracing::info!(
@@ -205,50 +211,50 @@ impl DataKeys {
     }
 
     /// All of them, for another node to read.
-    fn letter(&self) -> Vec<u8> {
+    fn export(&self) -> Vec<u8> {
         let text = self.state().ring.text();
-        self.0.gossip.seal_letter(LETTER, text.as_bytes())
+        self.0.gossip.seal_envelope(KEYS_CONTEXT, text.as_bytes())
     }
 
     /// Keeps what another node sent; how much it knew.
-    fn take(&self, letter: &[u8]) -> Result<usize, String> {
-        let text = self.0.gossip.open_letter(LETTER, letter);
+    fn import(&self, envelope: &[u8]) -> Result<usize, String> {
+        let text = self.0.gossip.open_envelope(KEYS_CONTEXT, envelope);
         let text = text.and_then(|text| String::from_utf8(text).ok());
         let text = text.ok_or(
             "data keys came that were not sealed under this mesh's gossip key; give all nodes the same \
              --gossip-key-file",
         )?;
-        let told = Ring::parse(&text).map_err(|fault| fault.to_string())?;
-        let known = told.size();
-        let kept = self.change(|ring| {
-            ring.merge(told);
+        let received = DataKeyRing::parse(&text).map_err(|error| error.to_string())?;
+        let version = received.version();
+        let merged = self.update(|ring| {
+            ring.merge(received);
             Ok(())
         });
-        kept.map(|()| known).map_err(|fault| fault.to_string())
+        merged.map(|()| version).map_err(|error| error.to_string())
     }
 
     /// Changes the ring, on disk first.
-    fn change(
+    fn update(
         &self,
-        change: impl FnOnce(&mut Ring) -> Result<(), RingFault>,
+        change: impl FnOnce(&mut DataKeyRing) -> Result<(), KeyRingError>,
     ) -> Result<(), DataKeyError> {
         let mut state = self.state();
         let path = &self.0.path;
         if state.is_unread {
             state.ring = read(path)?;
             state.is_unread = false;
-            self.0.known.send_replace(state.ring.size());
+            self.0.version.send_replace(state.ring.version());
         }
         let mut ring = state.ring.clone();
-        change(&mut ring).map_err(|fault| DataKeyError::Content {
+        change(&mut ring).map_err(|error| DataKeyError::Content {
             path: path.clone(),
-            fault,
+            error,
         })?;
         if ring.text() == state.ring.text() {
             return Ok(());
         }
         write(path, &ring)?;
-        let known = ring.size();
+        let version = ring.version();
         // What seals no more does not even finish what it began.
         state.sealing = state
             .sealing
@@ -256,17 +262,17 @@ impl DataKeys {
             .filter(|key| !ring.is_retired(key.id()));
         state.ring = ring;
         drop(state);
-        self.0.known.send_replace(known);
+        self.0.version.send_replace(version);
         Ok(())
     }
 
     /// Changes whenever this node learns of a key.
     pub(crate) fn changes(&self) -> watch::Receiver<usize> {
-        self.0.known.subscribe()
+        self.0.version.subscribe()
     }
 
-    fn known(&self) -> usize {
-        self.state().ring.size()
+    fn version(&self) -> usize {
+        self.state().ring.version()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -280,70 +286,70 @@ impl fmt::Debug for DataKeys {
     }
 }
 
-impl KeyShelf for DataKeys {
+impl DataKeyStore for DataKeys {
     fn share(&self, sealed: &[u8]) -> Result<Vec<u8>, String> {
-        self.take(sealed)?;
-        Ok(self.letter())
+        self.import(sealed)?;
+        Ok(self.export())
     }
 }
 
 impl PrivateKeys for DataKeys {
-    fn open(&self, secret: &ResourceName, key: &PrivateKey) -> Result<Arc<str>, Fault> {
-        const AGAIN: &str = "apply the Secret again, with its private key in PEM";
-        let named = Named::held("private_key", &format!("Secret/{secret}"), "");
+    fn open(&self, secret: &ResourceName, key: &PrivateKey) -> Result<Arc<str>, LoadError> {
+        const REAPPLY: &str = "apply the Secret again, with its private key in PEM";
+        let named = PemSource::inline("private_key", &format!("Secret/{secret}"), "");
         let Some((id, text)) = key.sealed() else {
             return key
                 .pem()
                 .cloned()
-                .ok_or_else(|| named.fault("there is none", AGAIN));
+                .ok_or_else(|| named.error("there is none", REAPPLY));
         };
         let Some(data_key) = self.state().ring.find(id).cloned() else {
-            let what =
+            let cause =
                 format!("it is sealed under the data key {id}, which this node does not have");
-            return Err(named.fault(
-                what,
+            return Err(named.error(
+                cause,
                 "it comes from the other nodes if one has it; else apply the Secret again, with its \
                  private key in PEM",
             ));
         };
         data_key.open(secret, text).ok_or_else(|| {
-            named.fault(
+            named.error(
                 "it is damaged, or was sealed for a Secret of another name",
-                AGAIN,
+                REAPPLY,
             )
         })
     }
 }
 
-fn read(path: &Path) -> Result<Ring, DataKeyError> {
+fn read(path: &Path) -> Result<DataKeyRing, DataKeyError> {
     let bytes = match std::fs::read(path) {
         Ok(bytes) => bytes,
-        Err(fault) if fault.kind() == io::ErrorKind::NotFound => return Ok(Ring::default()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DataKeyRing::default()),
         Err(source) => {
             let path = path.to_owned();
             return Err(DataKeyError::Io { path, source });
         }
     };
-    Ring::parse(&String::from_utf8_lossy(&bytes)).map_err(|fault| DataKeyError::Content {
+    DataKeyRing::parse(&String::from_utf8_lossy(&bytes)).map_err(|error| DataKeyError::Content {
         path: path.to_owned(),
-        fault,
+        error,
     })
 }
 
 /// Gives the file a name that no other one has: each may be the last copy of a key. Which one that is.
-fn set_aside(data_dir: &Path) -> io::Result<PathBuf> {
+fn quarantine(data_dir: &Path) -> io::Result<PathBuf> {
     let further = (2..).map(|number| format!("{DAMAGED}.{number}"));
     let mut names = std::iter::once(DAMAGED.to_owned()).chain(further);
     let free = names.find_map(|name| {
-        let aside = data_dir.join(name);
-        (!aside.exists()).then_some(aside)
+        let path = data_dir.join(name);
+        (!path.exists()).then_some(path)
     });
-    let aside = free.ok_or(io::ErrorKind::AlreadyExists)?;
-    std::fs::rename(data_dir.join(FILE), &aside)?;
-    Ok(aside)
+    let path = free.ok_or(io::ErrorKind::AlreadyExists)?;
+    std::fs::rename(data_dir.join(FILE), &path)?;
+    Ok(path)
 }
 
-fn write(path: &Path, ring: &Ring) -> Result<(), DataKeyError> {
+fn write(path: &Path, ring: &DataKeyRing) -> Result<(), DataKeyError> {
     let written = store_disk::replace_file(path, ring.text().as_bytes());
     written.map_err(|source| DataKeyError::Io {
         path: path.to_owned(),
@@ -353,7 +359,7 @@ fn write(path: &Path, ring: &Ring) -> Result<(), DataKeyError> {
 
 /// The data keys of a mesh, as each of its nodes keeps them in the file `data-keys`.
 #[derive(Debug)]
-pub struct DataKeyFile(Ring);
+pub struct DataKeyFile(DataKeyRing);
 
 impl DataKeyFile {
     /// Reads a copy of such a file.
@@ -396,38 +402,41 @@ mod tests {
     #[test]
     fn two_nodes_of_a_mesh_have_the_same_keys_once_they_spoke() {
         let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
-        let [one, two, stranger] = [("a", 0), ("a", 1), ("b", 2)].map(|(gossip, at)| {
+        let [first, second, outsider] = [("a", 0), ("a", 1), ("b", 2)].map(|(gossip, at)| {
             let node = node(dirs[at].path(), gossip);
-            node.mint().unwrap();
+            node.generate_first().unwrap();
             node
         });
-        let answer = two.share(&one.letter()).unwrap();
-        assert_eq!(one.take(&answer), Ok(2));
-        assert_eq!(one.state().ring.text(), two.state().ring.text());
+        let response = second.share(&first.export()).unwrap();
+        assert_eq!(first.import(&response), Ok(2));
+        assert_eq!(first.state().ring.text(), second.state().ring.text());
         assert!(
-            stranger
-                .share(&one.letter())
+            outsider
+                .share(&first.export())
                 .unwrap_err()
                 .contains("--gossip-key-file")
         );
-        assert_eq!((stranger.known(), one.take(b"garbage").is_err()), (1, true));
+        assert_eq!(
+            (outsider.version(), first.import(b"garbage").is_err()),
+            (1, true)
+        );
         // On disk, too.
-        let again = node(dirs[0].path(), "a");
-        assert_eq!(again.state().ring.text(), two.state().ring.text());
+        let reloaded = node(dirs[0].path(), "a");
+        assert_eq!(reloaded.state().ring.text(), second.state().ring.text());
 
         let name = ResourceName {
             namespace: "default".into(),
             name: "shop".into(),
         };
         // The one that the others were seen to have, whatever came since.
-        let (_, held) = one.newest();
-        let newer = DataKey::mint(u64::MAX);
-        one.state().ring.add(newer);
-        one.set_sealing(held.as_deref());
-        let sealed = one.seal(&name, "the key").unwrap();
-        assert_eq!(two.open(&name, &sealed).as_deref(), Ok("the key"));
-        let fault = stranger.open(&name, &sealed).unwrap_err().to_string();
-        assert!(fault.starts_with("Secret/shop: private_key: it is sealed under the data key "));
+        let (_, held) = first.newest();
+        let newer = DataKey::generate(u64::MAX);
+        first.state().ring.add(newer);
+        first.set_sealing(held.as_deref());
+        let sealed = first.seal(&name, "the key").unwrap();
+        assert_eq!(second.open(&name, &sealed).as_deref(), Ok("the key"));
+        let error = outsider.open(&name, &sealed).unwrap_err().to_string();
+        assert!(error.starts_with("Secret/shop: private_key: it is sealed under the data key "));
     }
 
     #[test]
@@ -437,38 +446,38 @@ mod tests {
         std::fs::write(&path, "nonsense").unwrap();
         assert!(DataKeyFile::read(&path).is_err() && DataKeyFile::read(dir.path()).is_err());
         let keys = node(dir.path(), "a");
-        assert_eq!(keys.known(), 0);
-        keys.mint().unwrap();
+        assert_eq!(keys.version(), 0);
+        keys.generate_first().unwrap();
         let good = std::fs::read(&path).unwrap();
         std::fs::write(&path, [0xff]).unwrap();
-        assert_eq!(node(dir.path(), "a").known(), 0);
+        assert_eq!(node(dir.path(), "a").version(), 0);
         let kept = |name: &str| std::fs::read(dir.path().join(name)).unwrap();
         assert_eq!(kept(DAMAGED), b"nonsense");
         assert_eq!(kept("data-keys.damaged.2"), [0xff]);
         std::fs::write(&path, good).unwrap();
         // A copy of a good one brings its keys along.
         let other = tempfile::tempdir().unwrap();
-        node(other.path(), "b").mint().unwrap();
+        node(other.path(), "b").generate_first().unwrap();
         DataKeyFile::read(&path)
             .unwrap()
             .add_to(other.path())
             .unwrap();
-        assert_eq!(node(other.path(), "b").known(), 2);
+        assert_eq!(node(other.path(), "b").version(), 2);
     }
     #[test]
     fn a_file_that_the_system_does_not_give_is_left_and_read_later() {
         let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let (path, other) = (dirs[0].path().join(FILE), node(dirs[1].path(), "a"));
-        other.mint().unwrap();
+        other.generate_first().unwrap();
         // Whoever runs the tests may read every file, but nobody reads a folder as one.
         std::fs::create_dir(&path).unwrap();
         let keys = node(dirs[0].path(), "a");
-        assert!(keys.mint().is_err() && keys.take(&other.letter()).is_err());
-        assert!(path.is_dir() && keys.known() == 0);
+        assert!(keys.generate_first().is_err() && keys.import(&other.export()).is_err());
+        assert!(path.is_dir() && keys.version() == 0);
         std::fs::remove_dir(&path).unwrap();
         let before = node(dirs[0].path(), "a");
-        before.mint().unwrap();
-        assert_eq!(keys.take(&other.letter()), Ok(1));
-        assert_eq!(keys.known(), 2);
+        before.generate_first().unwrap();
+        assert_eq!(keys.import(&other.export()), Ok(1));
+        assert_eq!(keys.version(), 2);
     }
 }

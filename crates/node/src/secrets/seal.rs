@@ -11,8 +11,8 @@ use proxy_config::resource::{SecretSpec, Spec};
 use proxy_config::{Kind, PrivateKey, Resource, ResourceId, parse_value};
 use proxy_server::PrivateKeys;
 use store_mvcc::{Command, Image, Op, PutOp, TxnOp};
-use store_server::Refusal;
-use tls::Named;
+use store_server::AdmissionError;
+use tls::PemSource;
 
 use crate::secrets::data_keys::DataKeys;
 
@@ -30,12 +30,12 @@ pub(crate) enum Purpose {
 ///
 /// # Errors
 /// The reason why a Secret is no good; nothing of a key is in it.
-pub(crate) fn sealed(
+pub(crate) fn seal_secrets(
     keys: &DataKeys,
     image: &Image,
     mut command: Command,
     purpose: Purpose,
-) -> Result<Command, Refusal> {
+) -> Result<Command, AdmissionError> {
     match &mut command {
         Command::Put(put) => seal_put(keys, image, put, purpose)?,
         Command::Txn(txn) => {
@@ -52,29 +52,29 @@ pub(crate) fn sealed(
 
 /// The command as it travels to the leader: all config in it is sealed, for a private key may stand anywhere
 /// in what nobody has read yet.
-pub(crate) fn concealed(keys: &DataKeys, mut command: Command) -> Command {
+pub(crate) fn seal_for_forwarding(keys: &DataKeys, mut command: Command) -> Command {
     match &mut command {
-        Command::Put(put) => conceal_put(keys, put),
-        Command::Txn(txn) => conceal_txn(keys, txn),
+        Command::Put(put) => seal_put_for_forwarding(keys, put),
+        Command::Txn(txn) => seal_txn_for_forwarding(keys, txn),
         _ => {}
     }
     command
 }
 
-fn conceal_txn(keys: &DataKeys, txn: &mut TxnOp) {
+fn seal_txn_for_forwarding(keys: &DataKeys, txn: &mut TxnOp) {
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
         match op {
-            Op::Put(put) => conceal_put(keys, put),
-            Op::Txn(nested) => conceal_txn(keys, nested),
+            Op::Put(put) => seal_put_for_forwarding(keys, put),
+            Op::Txn(nested) => seal_txn_for_forwarding(keys, nested),
             Op::Range(_) | Op::Delete(_) => {}
         }
     }
 }
 
-fn conceal_put(keys: &DataKeys, put: &mut PutOp) {
+fn seal_put_for_forwarding(keys: &DataKeys, put: &mut PutOp) {
     if put.key.starts_with(CONFIG_PREFIX.as_bytes()) && !put.ignore_value {
         let key = String::from_utf8_lossy(&put.key);
-        put.value = keys.parcel(&key, &put.value).into();
+        put.value = keys.seal_forwarded(&key, &put.value).into();
     }
 }
 
@@ -83,14 +83,14 @@ fn seal_put(
     image: &Image,
     put: &mut PutOp,
     purpose: Purpose,
-) -> Result<(), Refusal> {
+) -> Result<(), AdmissionError> {
     if !put.key.starts_with(CONFIG_PREFIX.as_bytes()) || put.ignore_value {
         return Ok(());
     }
     let key = String::from_utf8_lossy(&put.key);
-    if let Some(value) = keys.open_parcel(&key, &put.value) {
-        let refused = |why| Refusal {
-            message: format!("{key}: {why}"),
+    if let Some(value) = keys.open_forwarded(&key, &put.value) {
+        let refused = |reason| AdmissionError {
+            message: format!("{key}: {reason}"),
         };
         put.value = value.map_err(refused)?.into();
     }
@@ -100,20 +100,20 @@ fn seal_put(
     let Ok(secret) = parse_value(&key, &put.value) else {
         return Ok(());
     };
-    let mut secret = settled(keys, secret, image.get(&put.key).map(|row| &row.value))?;
+    let mut secret = prepare_secret(keys, secret, image.get(&put.key).map(|row| &row.value))?;
     let name = secret.name();
     if let Spec::Secret(spec) = &mut secret.spec
         && let Some(key) = &mut spec.private_key
-        && let Some(pem) = &keys.to_be_sealed(&name, key)
+        && let Some(pem) = &keys.plaintext_to_seal(&name, key)
     {
         *key = match purpose {
-            Purpose::Store => keys.seal(&name, pem).ok_or_else(|| Refusal {
+            Purpose::Store => keys.seal(&name, pem).ok_or_else(|| AdmissionError {
                 message: format!(
                     "Secret/{name}: private_key: it cannot be sealed, as fewer than most members have \
                      the mesh's data key; see that they run, and try again"
                 ),
             })?,
-            Purpose::DryRun => DataKeys::seal_for_show(&name, pem),
+            Purpose::DryRun => DataKeys::seal_for_dry_run(&name, pem),
         };
     }
     // The canonical form alone: a value as it was sent may hold more than was understood.
@@ -126,11 +126,11 @@ fn seal_put(
 ///
 /// # Errors
 /// The reason why it is no good.
-pub(crate) fn settled(
+pub(crate) fn prepare_secret(
     keys: &DataKeys,
     secret: Resource,
     before: Option<&Bytes>,
-) -> Result<Resource, Refusal> {
+) -> Result<Resource, AdmissionError> {
     let Spec::Secret(spec) = &secret.spec else {
         return Ok(secret);
     };
@@ -140,8 +140,8 @@ pub(crate) fn settled(
     if before.as_ref().is_some_and(unchanged) {
         return Ok(secret);
     }
-    let refused = |fault: tls::Fault| Refusal {
-        message: fault.to_string(),
+    let refused = |error: tls::LoadError| AdmissionError {
+        message: error.to_string(),
     };
     let can_open = |secret: &Resource| match &secret.spec {
         Spec::Secret(secret) => secret
@@ -162,7 +162,7 @@ pub(crate) fn settled(
     };
     if let Spec::Secret(spec) = &secret.spec {
         let open = |key: &PrivateKey| keys.open(&secret.name(), key).map(Some);
-        check(&secret, spec, open).map_err(refused)?;
+        validate(&secret, spec, open).map_err(refused)?;
     }
     Ok(match before {
         Some(before) => secret.with_key_of(&before),
@@ -175,40 +175,40 @@ pub(crate) fn settled(
 ///
 /// # Errors
 /// What is wrong; nothing of a key is in it.
-pub fn check_secret(resource: &Resource) -> Result<(), tls::Fault> {
+pub fn validate_secret(resource: &Resource) -> Result<(), tls::LoadError> {
     match &resource.spec {
-        Spec::Secret(spec) => check(resource, spec, |key| Ok(key.pem().cloned())),
+        Spec::Secret(spec) => validate(resource, spec, |key| Ok(key.pem().cloned())),
         _ => Ok(()),
     }
 }
 
 /// What is odd about a Secret and keeps nobody from storing it: its certificate is not valid at `now`, in
 /// seconds since the Unix epoch.
-pub fn doubt_secret(resource: &Resource, now: u64) -> Option<tls::Fault> {
+pub fn secret_warning(resource: &Resource, now: u64) -> Option<tls::LoadError> {
     let Spec::Secret(spec) = &resource.spec else {
         return None;
     };
     let chain = spec.certificate_chain.as_ref()?.text().clone();
-    let chain = Named::held("certificate_chain", &resource.id().to_string(), chain);
+    let chain = PemSource::inline("certificate_chain", &resource.id().to_string(), chain);
     tls::check_valid_at(now, &chain).err()
 }
 
 /// `open` gives the private key in PEM, or nothing where it is not to be looked at.
-fn check(
+fn validate(
     secret: &Resource,
     spec: &SecretSpec,
-    open: impl FnOnce(&PrivateKey) -> Result<Option<Arc<str>>, tls::Fault>,
-) -> Result<(), tls::Fault> {
+    open: impl FnOnce(&PrivateKey) -> Result<Option<Arc<str>>, tls::LoadError>,
+) -> Result<(), tls::LoadError> {
     let resource = secret.id().to_string();
     if let (Some(chain), Some(key)) = (&spec.certificate_chain, &spec.private_key)
         && let Some(pem) = open(key)?
     {
-        let chain = Named::held("certificate_chain", &resource, chain.text().clone());
-        let key = Named::held("private_key", &resource, pem);
+        let chain = PemSource::inline("certificate_chain", &resource, chain.text().clone());
+        let key = PemSource::inline("private_key", &resource, pem);
         tls::check_pair(&chain, &key)?;
     }
     if let Some(ca) = &spec.trusted_ca {
-        let ca = Named::held("trusted_ca", &resource, ca.text().clone());
+        let ca = PemSource::inline("trusted_ca", &resource, ca.text().clone());
         tls::check_ca(&ca)?;
     }
     Ok(())
@@ -254,7 +254,8 @@ mod tests {
         let (keys, mut machine) = (DataKeys::for_test(), Machine::new());
         let (chain, key) = pair();
         let line = key.lines().nth(1).unwrap().to_owned();
-        let seal = |image: &Image, command| sealed(&keys, image, command, Purpose::Store).unwrap();
+        let seal =
+            |image: &Image, command| seal_secrets(&keys, image, command, Purpose::Store).unwrap();
         let txn = Command::Txn(TxnOp {
             success: vec![Op::Put(put(&chain, &key))],
             failure: vec![
@@ -286,11 +287,11 @@ mod tests {
         let back = PutOp::new(KEY, stored.clone());
         assert_eq!(value(&seal(&image, Command::Put(back.clone()))), stored);
         // Another node without the key can say no more than that nothing changed.
-        let stranger = DataKeys::for_test();
-        let same = sealed(&stranger, &image, Command::Put(back), Purpose::Store).unwrap();
+        let other_keys = DataKeys::for_test();
+        let same = seal_secrets(&other_keys, &image, Command::Put(back), Purpose::Store).unwrap();
         assert_eq!(value(&same), stored);
-        let renewed = sealed(
-            &stranger,
+        let renewed = seal_secrets(
+            &other_keys,
             &image,
             Command::Put(put(&chain, &key)),
             Purpose::Store,
@@ -316,16 +317,17 @@ mod tests {
             success: vec![Op::Put(PutOp::new(KEY, key.clone()))],
             ..TxnOp::default()
         };
-        let travelling = concealed(&keys, Command::Txn(txn));
-        assert!(!format!("{travelling:?}").contains(&line));
+        let forwarded = seal_for_forwarding(&keys, Command::Txn(txn));
+        assert!(!format!("{forwarded:?}").contains(&line));
 
-        let arrives = |keys: &DataKeys, command| sealed(keys, &image, command, Purpose::Store);
-        let travelling = concealed(&keys, Command::Put(put(&chain, &key)));
-        assert!(!format!("{travelling:?}").contains(&line));
-        let stored = text(&value(&arrives(&keys, travelling.clone()).unwrap()));
+        let arrives =
+            |keys: &DataKeys, command| seal_secrets(keys, &image, command, Purpose::Store);
+        let forwarded = seal_for_forwarding(&keys, Command::Put(put(&chain, &key)));
+        assert!(!format!("{forwarded:?}").contains(&line));
+        let stored = text(&value(&arrives(&keys, forwarded.clone()).unwrap()));
         assert!(stored.contains("\"private_key\":\"sealed:"), "{stored}");
         // Under another name it is worth nothing.
-        let Command::Put(mut moved) = travelling else {
+        let Command::Put(mut moved) = forwarded else {
             unreachable!("it was a put")
         };
         moved.key = KEY.replace("shop", "blog").into();
@@ -338,7 +340,7 @@ mod tests {
         let (keys, image) = (DataKeys::for_test(), Machine::new().image());
         let ((chain, key), (other, _)) = (pair(), pair());
         let refused = |put: PutOp| {
-            let refused = sealed(&keys, &image, Command::Put(put), Purpose::DryRun);
+            let refused = seal_secrets(&keys, &image, Command::Put(put), Purpose::DryRun);
             refused.unwrap_err().message
         };
         let message = refused(put(&other, &key));
@@ -347,7 +349,7 @@ mod tests {
             "{message}"
         );
         // Sealed for another Secret, or elsewhere.
-        let good = sealed(
+        let good = seal_secrets(
             &keys,
             &image,
             Command::Put(put(&chain, &key)),
@@ -360,8 +362,8 @@ mod tests {
             message.contains("sealed for a Secret of another name"),
             "{message}"
         );
-        let strange = sealed(&DataKeys::for_test(), &image, good, Purpose::Store);
-        let message = strange.unwrap_err().message;
+        let foreign = seal_secrets(&DataKeys::for_test(), &image, good, Purpose::Store);
+        let message = foreign.unwrap_err().message;
         assert!(
             message.contains("which this node does not have"),
             "{message}"

@@ -7,47 +7,47 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use store_mvcc::Image;
-use store_raft::{Soundness, Store};
+use store_raft::{Integrity, Store};
 use tokio::sync::watch;
 
 use crate::runtime::parts::Parts;
 
 /// One follower's way from image to image.
-pub(crate) struct Images {
+pub(crate) struct ImageStream {
     images: watch::Receiver<Image>,
-    soundness: watch::Receiver<Soundness>,
+    integrity: watch::Receiver<Integrity>,
     /// How often the state had healed when the last image was given.
-    heals: u64,
+    repairs: u64,
     /// There may be something that was not given yet.
     is_due: bool,
 }
 
 /// An image that counts.
-pub(crate) struct Sound {
+pub(crate) struct VerifiedImage {
     pub(crate) image: Image,
     /// Those before came of a damaged state: what was made of them is to be made anew.
-    pub(crate) healed: bool,
+    pub(crate) repaired: bool,
 }
 
-impl Images {
+impl ImageStream {
     /// From the newest one on.
     pub(crate) fn of(store: &Store) -> Self {
-        Self::new(store.images(), store.soundness())
+        Self::new(store.images(), store.integrity())
     }
 
-    fn new(images: watch::Receiver<Image>, soundness: watch::Receiver<Soundness>) -> Self {
-        let heals = soundness.borrow().heals;
+    fn new(images: watch::Receiver<Image>, integrity: watch::Receiver<Integrity>) -> Self {
+        let repairs = integrity.borrow().repairs;
         Self {
             images,
-            soundness,
-            heals,
+            integrity,
+            repairs,
             is_due: true,
         }
     }
 
     /// The newest image, when there may be news. While the state is damaged, what is in force stands, as
     /// without a store; and for ever once the node stops. Nothing is lost where this is dropped.
-    pub(crate) async fn next(&mut self, parts: &Arc<Parts>) -> Sound {
+    pub(crate) async fn next(&mut self, parts: &Arc<Parts>) -> VerifiedImage {
         let sound = self.newest().await;
         match sound.filter(|_| !parts.stopping.load(Ordering::Relaxed)) {
             Some(sound) => sound,
@@ -56,22 +56,22 @@ impl Images {
     }
 
     /// `None`: the store has ended.
-    async fn newest(&mut self) -> Option<Sound> {
+    async fn newest(&mut self) -> Option<VerifiedImage> {
         loop {
-            let (is_sound, heals) = {
-                let known = self.soundness.borrow_and_update();
-                (known.damage.is_none(), known.heals)
+            let (is_intact, repairs) = {
+                let state = self.integrity.borrow_and_update();
+                (state.corruption.is_none(), state.repairs)
             };
-            let healed = heals != self.heals;
-            if is_sound && (self.is_due || healed) {
-                (self.is_due, self.heals) = (false, heals);
-                return Some(Sound {
+            let repaired = repairs != self.repairs;
+            if is_intact && (self.is_due || repaired) {
+                (self.is_due, self.repairs) = (false, repairs);
+                return Some(VerifiedImage {
                     image: self.images.borrow_and_update().clone(),
-                    healed,
+                    repaired,
                 });
             }
             let changed = tokio::select! {
-                changed = self.soundness.changed() => changed,
+                changed = self.integrity.changed() => changed,
                 changed = self.images.changed() => changed,
             };
             changed.ok()?;
@@ -90,13 +90,13 @@ mod tests {
     #[test]
     fn a_damaged_state_gives_nothing_and_a_healed_one_says_so() {
         let (mut machine, images) = (Machine::new(), watch::Sender::new(Image::default()));
-        let soundness = watch::Sender::new(Soundness::default());
-        let mut followed = Images::new(images.subscribe(), soundness.subscribe());
+        let integrity = watch::Sender::new(Integrity::default());
+        let mut stream = ImageStream::new(images.subscribe(), integrity.subscribe());
         let mut next = || {
-            let given = followed.newest().now_or_never();
-            given.map(|sound| {
-                sound
-                    .map(|sound| (sound.image.revision(), sound.healed))
+            let item = stream.newest().now_or_never();
+            item.map(|verified| {
+                verified
+                    .map(|verified| (verified.image.revision(), verified.repaired))
                     .unwrap()
             })
         };
@@ -111,14 +111,14 @@ mod tests {
         let second = write();
         assert_eq!((next(), next()), (Some((second, false)), None));
 
-        soundness.send_modify(|known| known.damage = Some("it differs".into()));
+        integrity.send_modify(|known| known.corruption = Some("it differs".into()));
         write();
         assert_eq!(next(), None);
         let third = write();
-        soundness.send_modify(|known| (known.damage, known.heals) = (None, 1));
+        integrity.send_modify(|known| (known.corruption, known.repairs) = (None, 1));
         assert_eq!((next(), next()), (Some((third, true)), None));
         // Also where the image is the same as before.
-        soundness.send_modify(|known| known.heals = 2);
+        integrity.send_modify(|known| known.repairs = 2);
         assert_eq!((next(), next()), (Some((third, true)), None));
     }
 }

@@ -32,23 +32,23 @@ impl StoreState {
     }
 
     /// Why nothing more will be applied here; `None` for a store that works or still opens.
-    pub(crate) fn stopped(&self) -> Option<String> {
+    pub(crate) fn stop_reason(&self) -> Option<String> {
         match self {
             Self::Opening => None,
             Self::Open(store) => {
                 let status = store.status();
                 let stopped = status.role == Role::Stopped;
-                let why = status
+                let reason = status
                     .fatal
                     .or_else(|| stopped.then(|| SEE_LOG.to_owned()))?;
-                Some(format!("the store stopped: {why}"))
+                Some(format!("the store stopped: {reason}"))
             }
-            Self::Failed(fault) => Some(format!("the store cannot be opened: {fault}")),
+            Self::Failed(error) => Some(format!("the store cannot be opened: {error}")),
         }
     }
 
     /// Why a store that works is not served yet.
-    fn opening(&self) -> &'static str {
+    fn not_ready_reason(&self) -> &'static str {
         match self {
             Self::Open(_) => "this node has not caught up with its mesh yet",
             Self::Opening | Self::Failed(_) => "the store of this node is opening",
@@ -57,9 +57,9 @@ impl StoreState {
 
     /// The answer to a call that needs the store while it is not there. Nothing was proposed, so
     /// the caller may ask another node at once.
-    pub(crate) fn refusal(&self) -> Status {
-        let why = self.stopped();
-        let why = why.unwrap_or_else(|| self.opening().to_owned());
-        Proposed::No.mark(Status::unavailable(format!("skein: {why}")))
+    pub(crate) fn unavailable(&self) -> Status {
+        let reason = self.stop_reason();
+        let reason = reason.unwrap_or_else(|| self.not_ready_reason().to_owned());
+        Proposed::No.mark(Status::unavailable(format!("skein: {reason}")))
     }
 }

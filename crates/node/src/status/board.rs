@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime};
 
 use control_api::v1;
-use mesh_gossip::{Facts, Liveness, Peers};
+use mesh_gossip::{Liveness, NodeMetadata, Peers};
 use model::{ConfigRevision, HostPort, NodeId};
 use store_mvcc::Image;
 use store_raft::{RaftStatus, Role};
@@ -23,9 +23,9 @@ pub(crate) struct StatusBoard {
 }
 
 /// Everything a status is made of.
-pub(crate) struct Sources<'a> {
+pub(crate) struct Inputs<'a> {
     /// This node's own facts.
-    pub(crate) own: &'a Facts,
+    pub(crate) local: &'a NodeMetadata,
     /// The store here.
     pub(crate) raft: &'a RaftStatus,
     /// The others.
@@ -42,60 +42,60 @@ pub(crate) struct Sources<'a> {
 
 impl StatusBoard {
     /// The status of the mesh.
-    pub(crate) fn status(&self, from: &Sources<'_>) -> v1::StatusResponse {
-        let leader = from.raft.leader.as_ref().map(|leader| leader.id);
-        self.note(from.image.config_revision(), from.peers, from.now);
+    pub(crate) fn status(&self, inputs: &Inputs<'_>) -> v1::StatusResponse {
+        let leader = inputs.raft.leader.as_ref().map(|leader| leader.id);
+        self.record_revisions(inputs.image.config_revision(), inputs.peers, inputs.now);
         let revisions = self.clock();
         let mut nodes: BTreeMap<NodeId, v1::NodeStatus> = BTreeMap::new();
-        let own_id = from.own.identity.node_id;
-        let mut own = describe(from.own, from.started);
-        own.set_state(judge(from.own, &revisions, from.now));
-        nodes.insert(own_id, own);
-        for peer in from.peers.iter().filter(|peer| !peer.foreign) {
-            let id = peer.facts.identity.node_id;
-            let mut node = describe(&peer.facts, peer.since);
+        let local_id = inputs.local.identity.node_id;
+        let mut local = describe(inputs.local, inputs.started);
+        local.set_state(config_state(inputs.local, &revisions, inputs.now));
+        nodes.insert(local_id, local);
+        for peer in inputs.peers.iter().filter(|peer| !peer.foreign) {
+            let id = peer.metadata.identity.node_id;
+            let mut node = describe(&peer.metadata, peer.since);
             node.set_state(match peer.liveness {
-                Liveness::Alive => judge(&peer.facts, &revisions, from.now),
+                Liveness::Alive => config_state(&peer.metadata, &revisions, inputs.now),
                 Liveness::Down | Liveness::Left => v1::ConfigState::Down,
             });
             nodes.insert(id, node);
         }
-        add_silent_members(from.raft, &mut nodes);
-        forget_removed(from.raft, &mut nodes);
-        let stopped = without_store(from);
+        add_members_without_gossip(inputs.raft, &mut nodes);
+        forget_removed(inputs.raft, &mut nodes);
+        let stopped = without_store(inputs);
         for (id, node) in &mut nodes {
             node.set_role(match stopped.contains(id) {
                 true => v1::Role::None,
-                false => role(from.raft, *id, leader),
+                false => role(inputs.raft, *id, leader),
             });
         }
-        let agreed = from.image.meta().version;
+        let agreed = inputs.image.meta().version;
         let leader_name = leader
             .and_then(|id| nodes.get(&id))
             .map(|node| node.name.clone());
         let mut nodes: Vec<v1::NodeStatus> = nodes.into_values().collect();
         nodes.sort_by(|a, b| a.name.cmp(&b.name).then(a.id.cmp(&b.id)));
         v1::StatusResponse {
-            mesh_id: from.raft.mesh_id.map_or(0, |id| id.0),
+            mesh_id: inputs.raft.mesh_id.map_or(0, |id| id.0),
             leader: leader_name.unwrap_or_default(),
-            has_quorum: from.raft.quorum,
+            has_quorum: inputs.raft.quorum,
             config_revision: revisions.newest().0,
             nodes,
-            answered_by: from.own.identity.name.to_string(),
+            answered_by: inputs.local.identity.name.to_string(),
             cluster_version: agreed.map_or_else(String::new, |agreed| agreed.version.to_string()),
             downgrade: agreed.is_some_and(|agreed| agreed.downgrade),
-            live_bytes: from.image.live_bytes(),
-            history_bytes: from.image.history_bytes(),
-            quota_bytes: from.quota_bytes,
+            live_bytes: inputs.image.live_bytes(),
+            history_bytes: inputs.image.history_bytes(),
+            quota_bytes: inputs.quota_bytes,
         }
     }
 
     /// Takes note of every revision that anybody runs: whatever a node applied was committed.
-    pub(crate) fn note(&self, image: ConfigRevision, peers: &Peers, now: Instant) {
-        let told = peers.iter().filter(|peer| !peer.foreign);
-        let told = told.map(|peer| peer.facts.state.config_revision);
-        let newest = told.fold(image, ConfigRevision::max);
-        self.clock().note(newest, now);
+    pub(crate) fn record_revisions(&self, image: ConfigRevision, peers: &Peers, now: Instant) {
+        let revisions = peers.iter().filter(|peer| !peer.foreign);
+        let revisions = revisions.map(|peer| peer.metadata.state.config_revision);
+        let newest = revisions.fold(image, ConfigRevision::max);
+        self.clock().record(newest, now);
     }
 
     /// The newest config revision that the store or any peer is known to have.
@@ -111,12 +111,12 @@ impl StatusBoard {
 }
 
 /// What a living node's own words amount to.
-fn judge(facts: &Facts, revisions: &RevisionClock, now: Instant) -> v1::ConfigState {
+fn config_state(facts: &NodeMetadata, revisions: &RevisionClock, now: Instant) -> v1::ConfigState {
     let state = &facts.state;
     // A node without a store is cut off from what will be accepted, whatever it runs now.
     if state.store_stopped || revisions.is_stale(state.config_revision, now) {
         v1::ConfigState::Stale
-    } else if state.refused_count > 0 || state.listeners.iter().any(|one| one.fault.is_some()) {
+    } else if state.refused_count > 0 || state.listeners.iter().any(|item| item.fault.is_some()) {
         v1::ConfigState::Refused
     } else {
         v1::ConfigState::Synced
@@ -124,16 +124,16 @@ fn judge(facts: &Facts, revisions: &RevisionClock, now: Instant) -> v1::ConfigSt
 }
 
 /// The living nodes whose stores have stopped: they are members still, and take no part.
-fn without_store(from: &Sources<'_>) -> BTreeSet<NodeId> {
-    let others = from.peers.alive().map(|peer| &peer.facts);
-    std::iter::once(from.own)
+fn without_store(inputs: &Inputs<'_>) -> BTreeSet<NodeId> {
+    let others = inputs.peers.alive().map(|peer| &peer.metadata);
+    std::iter::once(inputs.local)
         .chain(others)
         .filter(|facts| facts.state.store_stopped)
         .map(|facts| facts.identity.node_id)
         .collect()
 }
 
-fn describe(facts: &Facts, since: SystemTime) -> v1::NodeStatus {
+fn describe(facts: &NodeMetadata, since: SystemTime) -> v1::NodeStatus {
     let (identity, state) = (&facts.identity, &facts.state);
     v1::NodeStatus {
         name: identity.name.to_string(),
@@ -154,7 +154,7 @@ fn describe(facts: &Facts, since: SystemTime) -> v1::NodeStatus {
 }
 
 /// The addresses that a node told, empty where it told none.
-pub(crate) fn addresses(facts: &Facts) -> v1::Addresses {
+pub(crate) fn addresses(facts: &NodeMetadata) -> v1::Addresses {
     let text = |address: Option<HostPort>| address.map(|it| it.to_string()).unwrap_or_default();
     let identity = &facts.identity;
     v1::Addresses {
@@ -168,7 +168,7 @@ pub(crate) fn addresses(facts: &Facts) -> v1::Addresses {
     }
 }
 
-fn listener(fact: &mesh_gossip::ListenerFact) -> v1::ListenerStatus {
+fn listener(fact: &mesh_gossip::ListenerInfo) -> v1::ListenerStatus {
     let mut status = v1::ListenerStatus {
         name: fact.name.clone(),
         bind: fact.bind.to_string(),
@@ -198,7 +198,7 @@ fn warning(warning: &mesh_gossip::Warning) -> v1::Warning {
 }
 
 /// Members of the store that gossip has not heard of: they count for quorum, so they are shown.
-fn add_silent_members(raft: &RaftStatus, nodes: &mut BTreeMap<NodeId, v1::NodeStatus>) {
+fn add_members_without_gossip(raft: &RaftStatus, nodes: &mut BTreeMap<NodeId, v1::NodeStatus>) {
     for member in raft.voters.iter().chain(raft.learners.iter()) {
         nodes.entry(member.id).or_insert_with(|| {
             let mut node = v1::NodeStatus {
@@ -220,7 +220,7 @@ fn add_silent_members(raft: &RaftStatus, nodes: &mut BTreeMap<NodeId, v1::NodeSt
 /// A dead node that is not a member was removed or replaced, and is no failure to show. While the
 /// members are not known, only one whose name a living node has taken is left out.
 fn forget_removed(raft: &RaftStatus, nodes: &mut BTreeMap<NodeId, v1::NodeStatus>) {
-    let living: Vec<String> = nodes
+    let live: Vec<String> = nodes
         .values()
         .filter(|node| node.state() != v1::ConfigState::Down)
         .map(|node| node.name.clone())
@@ -228,7 +228,7 @@ fn forget_removed(raft: &RaftStatus, nodes: &mut BTreeMap<NodeId, v1::NodeStatus
     nodes.retain(|id, node| {
         node.state() != v1::ConfigState::Down
             || raft.member(*id).is_some()
-            || (raft.voters.is_empty() && !living.contains(&node.name))
+            || (raft.voters.is_empty() && !live.contains(&node.name))
     });
 }
 

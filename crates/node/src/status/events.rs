@@ -12,7 +12,7 @@ use store_raft::RaftStatus;
 use tokio::sync::watch;
 
 /// The Raft status changes with every write, and is read at most this often.
-const READ_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Logs each peer that comes up, goes down or leaves.
 pub(crate) async fn log_peers(mut peers: watch::Receiver<std::sync::Arc<Peers>>) {
@@ -21,7 +21,7 @@ pub(crate) async fn log_peers(mut peers: watch::Receiver<std::sync::Arc<Peers>>)
         let current = peers.borrow_and_update().clone();
         known.retain(|id, _| current.peer(*id).is_some());
         for peer in current.iter().filter(|peer| !peer.foreign) {
-            let (name, id) = (&peer.facts.identity.name, peer.facts.identity.node_id);
+            let (name, id) = (&peer.metadata.identity.name, peer.metadata.identity.node_id);
             let state = (peer.liveness, peer.generation);
             match (known.insert(id, state), peer.liveness) {
                 (Some(before), _) if before == state => {}
@@ -50,7 +50,7 @@ pub(crate) async fn log_raft(mut statuses: watch::Receiver<RaftStatus>) {
         if statuses.changed().await.is_err() {
             return std::future::pending().await;
         }
-        tokio::time::sleep(READ_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

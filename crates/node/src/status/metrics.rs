@@ -33,7 +33,7 @@ impl fmt::Debug for NodeCollector {
 }
 
 /// A metric's name, help and value.
-type Figure = (&'static str, &'static str, i64);
+type Gauge = (&'static str, &'static str, i64);
 
 impl Collector for NodeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
@@ -64,22 +64,22 @@ impl Collector for NodeCollector {
     }
 }
 
-fn tolerance(parts: &Parts, store: &Store) -> Option<Figure> {
+fn tolerance(parts: &Parts, store: &Store) -> Option<Gauge> {
     let spare = crate::status::board::failure_tolerance(&store.status(), &parts.status())?;
     let help = "How many more voters may fail before the store loses its quorum";
     Some(("skein_raft_failure_tolerance", help, count(spare)))
 }
 
-fn config(parts: &Parts) -> [Figure; 4] {
-    let in_force = parts.in_force.borrow().clone();
-    let refused = parts.refused(&in_force).len();
-    let (revision, faults) = ("skein_config_revision", parts.tasks.faults().len());
+fn config(parts: &Parts) -> [Gauge; 4] {
+    let active = parts.active.borrow().clone();
+    let refused = parts.refused(&active).len();
+    let (revision, errors) = ("skein_config_revision", parts.tasks.failures().len());
     let help = "The config revision in force on this node";
     [
         (
             revision,
             help,
-            number(in_force.compiled.config.config_revision.0),
+            number(active.compiled.config.config_revision.0),
         ),
         (
             "skein_config_refused",
@@ -89,7 +89,7 @@ fn config(parts: &Parts) -> [Figure; 4] {
         (
             "skein_task_faults",
             "Tasks that ended and should not have",
-            count(faults),
+            count(errors),
         ),
         (
             "skein_store_fault",
@@ -99,13 +99,13 @@ fn config(parts: &Parts) -> [Figure; 4] {
     ]
 }
 
-fn load(parts: &Parts) -> Figure {
+fn load(parts: &Parts) -> Gauge {
     let help = "The share of the proxy workers' time that was used in the last second";
     let percent = parts.load_percent.load(Ordering::Relaxed);
     ("skein_load_percent", help, i64::from(percent))
 }
 
-fn registrations(parts: &Parts) -> [Figure; 2] {
+fn registrations(parts: &Parts) -> [Gauge; 2] {
     let (good, bad) = parts.registrations.count();
     [
         (
@@ -121,7 +121,7 @@ fn registrations(parts: &Parts) -> [Figure; 2] {
     ]
 }
 
-fn names(parts: &Parts) -> [Figure; 3] {
+fn names(parts: &Parts) -> [Gauge; 3] {
     let (all, failing, seconds) = crate::discovery::dns::count(&parts.names);
     [
         (
@@ -142,7 +142,7 @@ fn names(parts: &Parts) -> [Figure; 3] {
     ]
 }
 
-fn snapshots(parts: &Parts) -> [Figure; 2] {
+fn snapshots(parts: &Parts) -> [Gauge; 2] {
     let tally = &parts.snapshots;
     [
         (
@@ -158,7 +158,7 @@ fn snapshots(parts: &Parts) -> [Figure; 2] {
     ]
 }
 
-fn store(store: &Store) -> [Figure; 4] {
+fn store(store: &Store) -> [Gauge; 4] {
     let image = store.image();
     let resident = number(image.resident_bytes());
     [
@@ -181,7 +181,7 @@ fn store(store: &Store) -> [Figure; 4] {
     ]
 }
 
-fn raft(store: &Store) -> [Figure; 6] {
+fn raft(store: &Store) -> [Gauge; 6] {
     let raft = store.status();
     let leads = i64::from(raft.role == Role::Leader);
     let members = raft.voters.len() + raft.learners.len();
@@ -207,29 +207,29 @@ fn raft(store: &Store) -> [Figure; 6] {
     ]
 }
 
-fn soundness(store: &Store) -> [Figure; 4] {
-    let known = store.soundness();
+fn soundness(store: &Store) -> [Gauge; 4] {
+    let known = store.integrity();
     let known = known.borrow();
     [
         (
             "skein_store_damaged",
             "1 while this node's state differs from the one that a majority has, and answers nothing",
-            i64::from(known.damage.is_some()),
+            i64::from(known.corruption.is_some()),
         ),
         (
             "skein_store_undecided",
             "1 while members' states differ and no majority agrees",
-            i64::from(known.undecided.is_some()),
+            i64::from(known.no_majority.is_some()),
         ),
         (
             "skein_store_heals",
             "How often this node got another's state in place of its own, since the start",
-            number(known.heals),
+            number(known.repairs),
         ),
         (
             "skein_store_agreed_unix_seconds",
             "When this node's state was last found to be that of a majority; 0 for never yet",
-            number(known.agreed_unix),
+            number(known.verified_unix),
         ),
     ]
 }

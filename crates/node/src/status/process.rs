@@ -14,7 +14,7 @@ use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Descriptors that clients of the proxy leave to store, mesh and admin port.
-const OWN_FILES: u64 = 512;
+const RESERVED_FDS: u64 = 512;
 
 /// A proxy needs two descriptors per request under way; the usual soft limit of 1024 is for `select`.
 pub(crate) fn raise_file_limit() {
@@ -32,12 +32,12 @@ pub(crate) fn raise_file_limit() {
 /// So many clients may be connected to the proxy that descriptors are left for all else.
 pub(crate) fn clients_max() -> usize {
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    usize::try_from(clients_of(files)).unwrap_or(usize::MAX)
+    usize::try_from(clients_for(files)).unwrap_or(usize::MAX)
 }
 
 /// One descriptor for a client and one for its upstream. With very few of them, half is left to all else.
-fn clients_of(files: u64) -> u64 {
-    files.saturating_sub(OWN_FILES).max(files / 2) / 2
+fn clients_for(files: u64) -> u64 {
+    files.saturating_sub(RESERVED_FDS).max(files / 2) / 2
 }
 
 /// The metrics of this process, which began at `started`.
@@ -65,14 +65,14 @@ impl Collector for ProcessCollector {
             let open = open.count().saturating_sub(1);
             put("process_open_fds", help, &gauge(open as u64))?;
         }
-        if let Some(most) = getrlimit(Resource::Nofile).current {
+        if let Some(limit) = getrlimit(Resource::Nofile).current {
             let help = "File descriptors that the process may have open";
-            put("process_max_fds", help, &gauge(most))?;
+            put("process_max_fds", help, &gauge(limit))?;
         }
         if let Ok(since) = self.started.duration_since(UNIX_EPOCH) {
             let help = "When the process began, in seconds since 1970";
-            let began = ConstGauge::new(since.as_secs_f64());
-            put("process_start_time_seconds", help, &began)?;
+            let start = ConstGauge::new(since.as_secs_f64());
+            put("process_start_time_seconds", help, &start)?;
         }
         Ok(())
     }
@@ -121,7 +121,7 @@ mod tests {
     fn clients_leave_descriptors_to_the_rest() {
         let files = [64, 1024, 4096, 1 << 20, u64::MAX];
         let clients = [16, 256, 1792, 524_032, (u64::MAX - 512) / 2];
-        assert_eq!(files.map(clients_of), clients);
+        assert_eq!(files.map(clients_for), clients);
     }
 
     #[test]

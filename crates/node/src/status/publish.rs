@@ -20,19 +20,19 @@ pub(crate) async fn tell_facts(parts: Arc<Parts>) {
     let mut store = parts.store.subscribe();
     let (mut status, mut soundness) = (None, None);
     let mut peers = parts.mesh.peers();
-    let mut faults = parts.tasks.faults_watch();
+    let mut errors = parts.tasks.watch_failures();
     let mut cluster_errors = parts.proxy.cluster_errors();
-    let mut strangers = BTreeSet::new();
+    let mut protocol_mismatches = BTreeSet::new();
     loop {
         if status.is_none() {
             let open = store.borrow_and_update().store();
-            soundness = open.as_ref().map(Store::soundness);
+            soundness = open.as_ref().map(Store::integrity);
             status = open.map(|store| store.status_watch());
         }
         parts.publish();
         for peer in peers.borrow_and_update().iter().filter(|peer| peer.foreign) {
-            let identity = &peer.facts.identity;
-            if strangers.insert(identity.node_id) {
+            let identity = &peer.metadata.identity;
+            if protocol_mismatches.insert(identity.node_id) {
                 tracing::warn!(
                     name = %identity.name,
                     mesh = ?identity.mesh_id,
@@ -46,7 +46,7 @@ pub(crate) async fn tell_facts(parts: Arc<Parts>) {
             Ok(()) = changed(&mut soundness) => {}
             Ok(()) = store.changed(), if status.is_none() => {}
             Ok(()) = peers.changed() => {}
-            Ok(()) = faults.changed() => {}
+            Ok(()) = errors.changed() => {}
             Ok(()) = cluster_errors.changed() => {}
             else => return std::future::pending().await,
         }
@@ -75,7 +75,7 @@ pub(crate) async fn note_revisions(parts: Arc<Parts>) {
             .as_ref()
             .is_none_or(|(i, p)| *i != image || !Arc::ptr_eq(p, &known))
         {
-            parts.board.note(image, &known, Instant::now());
+            parts.board.record_revisions(image, &known, Instant::now());
             noted = Some((image, known));
         }
         tokio::select! {

@@ -16,20 +16,20 @@ const REVISIONS_MAX: usize = 1024;
 #[derive(Debug, Default)]
 pub(crate) struct RevisionClock {
     /// Ascending in both; the last one is the newest.
-    known: VecDeque<(ConfigRevision, Instant)>,
+    first_seen: VecDeque<(ConfigRevision, Instant)>,
     /// Up to here all revisions are long known.
     forgotten: ConfigRevision,
 }
 
 impl RevisionClock {
     /// Takes note that `revision` is accepted. Older ones than the newest change nothing.
-    pub(crate) fn note(&mut self, revision: ConfigRevision, now: Instant) {
+    pub(crate) fn record(&mut self, revision: ConfigRevision, now: Instant) {
         if revision <= self.newest() {
             return;
         }
-        self.known.push_back((revision, now));
-        if self.known.len() > REVISIONS_MAX
-            && let Some((oldest, _)) = self.known.pop_front()
+        self.first_seen.push_back((revision, now));
+        if self.first_seen.len() > REVISIONS_MAX
+            && let Some((oldest, _)) = self.first_seen.pop_front()
         {
             self.forgotten = oldest;
         }
@@ -37,7 +37,7 @@ impl RevisionClock {
 
     /// The newest revision noted.
     pub(crate) fn newest(&self) -> ConfigRevision {
-        self.known
+        self.first_seen
             .back()
             .map_or(self.forgotten, |(revision, _)| *revision)
     }
@@ -47,9 +47,11 @@ impl RevisionClock {
         if revision < self.forgotten {
             return true;
         }
-        let at = self.known.partition_point(|(known, _)| *known <= revision);
-        let lacked = self.known.get(at);
-        lacked.is_some_and(|(_, since)| now.saturating_duration_since(*since) > STALE_AFTER)
+        let at = self
+            .first_seen
+            .partition_point(|(known, _)| *known <= revision);
+        let missing = self.first_seen.get(at);
+        missing.is_some_and(|(_, since)| now.saturating_duration_since(*since) > STALE_AFTER)
     }
 }
 
@@ -57,30 +59,30 @@ impl RevisionClock {
 mod tests {
     use super::*;
 
-    fn after(begun: Instant, ms: u64) -> Instant {
-        begun + Duration::from_millis(ms)
+    fn after(start: Instant, ms: u64) -> Instant {
+        start + Duration::from_millis(ms)
     }
 
     #[test]
     fn a_node_is_stale_by_the_oldest_revision_that_it_lacks() {
-        let (begun, mut clock) = (Instant::now(), RevisionClock::default());
+        let (start, mut clock) = (Instant::now(), RevisionClock::default());
         for n in 1..=10u64 {
-            clock.note(ConfigRevision(n), after(begun, n * 1000));
+            clock.record(ConfigRevision(n), after(start, n * 1000));
         }
         assert_eq!(clock.newest(), ConfigRevision(10));
         // Revision 8 is known for 2.5 s, revision 9 for 1.5 s.
-        let now = after(begun, 10_500);
+        let now = after(start, 10_500);
         assert!(clock.is_stale(ConfigRevision(7), now));
         assert!(!clock.is_stale(ConfigRevision(8), now));
-        assert!(!clock.is_stale(ConfigRevision(10), after(begun, 60_000)));
+        assert!(!clock.is_stale(ConfigRevision(10), after(start, 60_000)));
     }
 
     #[test]
     fn under_steady_change_a_node_that_keeps_up_is_never_stale() {
-        let (begun, mut clock) = (Instant::now(), RevisionClock::default());
+        let (start, mut clock) = (Instant::now(), RevisionClock::default());
         for n in 1..=5000u64 {
-            let now = after(begun, n * 10);
-            clock.note(ConfigRevision(n), now);
+            let now = after(start, n * 10);
+            clock.record(ConfigRevision(n), now);
             // It is always a hundred revisions, one second, behind.
             assert!(
                 !clock.is_stale(ConfigRevision(n.saturating_sub(100)), now),
@@ -88,7 +90,7 @@ mod tests {
             );
         }
         assert!(
-            clock.is_stale(ConfigRevision(3), after(begun, 50_000)),
+            clock.is_stale(ConfigRevision(3), after(start, 50_000)),
             "long forgotten"
         );
     }

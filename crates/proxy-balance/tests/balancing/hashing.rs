@@ -11,11 +11,11 @@ fn key(number: usize) -> u64 {
 }
 
 /// Where each of the keys goes.
-fn homes(cluster: &Cluster, view: &HealthView) -> Vec<usize> {
-    let eligible = among(cluster, view, None);
+fn assignments(cluster: &Cluster, view: &HealthView) -> Vec<usize> {
+    let eligible = eligible_in(cluster, view, None);
     let (mut balancer, mut rng) = (Balancer::new(cluster, 0), StdRng::seed_from_u64(0));
     let home = |number| {
-        let ask = Ask {
+        let ask = PickContext {
             key: Some(key(number)),
             avoid: &[],
         };
@@ -26,7 +26,7 @@ fn homes(cluster: &Cluster, view: &HealthView) -> Vec<usize> {
 }
 
 fn healthy(cluster: &Cluster) -> Vec<usize> {
-    homes(cluster, &HealthView::default())
+    assignments(cluster, &HealthView::default())
 }
 
 /// The share of each endpoint, relative to what its weight promises.
@@ -87,7 +87,7 @@ fn only_the_keys_of_an_unhealthy_endpoint_move() {
         let cluster = cluster(balance, &[1, 2, 1, 1, 3, 1, 1, 1]);
         let before = healthy(&cluster);
         for down in 0..8 {
-            let after = homes(&cluster, &view(&[down], 8));
+            let after = assignments(&cluster, &view(&[down], 8));
             let mut spread = [0; 8];
             for (before, after) in before.iter().zip(&after) {
                 if *before == down {
@@ -131,11 +131,11 @@ fn few_keys_move_when_the_config_takes_an_endpoint_away_or_adds_one() {
 #[test]
 fn the_order_of_the_config_does_not_matter() {
     for balance in [Balance::RingHash, Balance::Maglev] {
-        let one = cluster(balance, &[1, 2, 3, 4, 5]);
+        let item = cluster(balance, &[1, 2, 3, 4, 5]);
         let mut other = cluster(balance, &[1, 2, 3, 4, 5]);
         other.endpoints.reverse();
-        let homes = (healthy(&one), healthy(&other));
-        assert_eq!(moved((&one, &homes.0), (&other, &homes.1)), 0.0);
+        let homes = (healthy(&item), healthy(&other));
+        assert_eq!(moved((&item, &homes.0), (&other, &homes.1)), 0.0);
     }
 }
 
@@ -145,7 +145,7 @@ fn workers_and_nodes_agree_on_a_key() {
         let cluster = cluster(balance, &[1, 2, 3]);
         let eligible = eligible(&cluster);
         let pick = |seed: u64, number| {
-            let ask = Ask {
+            let ask = PickContext {
                 key: Some(key(number)),
                 avoid: &[],
             };
@@ -181,7 +181,7 @@ fn retries_of_a_key_go_elsewhere_and_agree_on_where() {
         for number in 0..600 {
             let mut pick = |avoid: &[usize]| {
                 let key = Some(key(number));
-                let pick = balancer.pick(&eligible, &|_| 0, &mut rng, Ask { key, avoid });
+                let pick = balancer.pick(&eligible, &|_| 0, &mut rng, PickContext { key, avoid });
                 pick.expect("six are eligible")
             };
             let first = pick(&[]);
@@ -215,7 +215,7 @@ fn busy(cluster: &Cluster, keys: impl Iterator<Item = usize>) -> Vec<u32> {
     let (mut balancer, mut rng) = (Balancer::new(cluster, 0), StdRng::seed_from_u64(0));
     let mut active = vec![0_u32; cluster.endpoints.len()];
     for number in keys {
-        let ask = Ask {
+        let ask = PickContext {
             key: Some(key(number)),
             avoid: &[],
         };

@@ -13,8 +13,10 @@ use std::time::Duration;
 
 use mesh_health::{Health, HealthView};
 use proptest::prelude::*;
-use proxy_balance::{Ask, Balancer, Eligible, Fitness};
-use proxy_config::compiled::{Balance, Cluster, Endpoint, Labels, Limits, ResourceName, Source};
+use proxy_balance::{Availability, Balancer, Eligible, PickContext};
+use proxy_config::compiled::{
+    Balance, Cluster, Endpoint, EndpointSource, Labels, Limits, ResourceName,
+};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -28,8 +30,8 @@ const ALL: [Balance; 7] = [
     Balance::IpHash,
 ];
 
-fn avoiding(avoid: &[usize]) -> Ask<'_> {
-    Ask { key: None, avoid }
+fn avoiding(avoid: &[usize]) -> PickContext<'_> {
+    PickContext { key: None, avoid }
 }
 
 fn address(index: usize) -> SocketAddr {
@@ -48,7 +50,7 @@ fn cluster(balance: Balance, weights: &[u32]) -> Cluster {
         priority: 0,
         labels: Labels::default(),
         hostname: None,
-        source: Source::Config,
+        source: EndpointSource::Config,
     };
     Cluster {
         name: ResourceName {
@@ -103,12 +105,12 @@ fn view(unhealthy: &[usize], known: usize) -> HealthView {
     }
 }
 
-fn among(cluster: &Cluster, view: &HealthView, zone: Option<&str>) -> Eligible {
-    Eligible::new(cluster, &Fitness::new(cluster, view, |_| false), zone)
+fn eligible_in(cluster: &Cluster, view: &HealthView, zone: Option<&str>) -> Eligible {
+    Eligible::new(cluster, &Availability::new(cluster, view, |_| false), zone)
 }
 
 fn eligible(cluster: &Cluster) -> Eligible {
-    among(cluster, &HealthView::default(), None)
+    eligible_in(cluster, &HealthView::default(), None)
 }
 
 /// How often each endpoint is picked of an idle cluster.
@@ -119,7 +121,7 @@ fn shares(balance: Balance, weights: &[u32], picks: usize) -> Vec<usize> {
     let mut counts = vec![0; weights.len()];
     for _ in 0..picks {
         let index = balancer
-            .pick(&eligible, &|_| 0, &mut rng, Ask::default())
+            .pick(&eligible, &|_| 0, &mut rng, PickContext::default())
             .expect("all are eligible");
         counts[index] += 1;
     }
@@ -148,7 +150,7 @@ fn load(balance: Balance, weights: &[u32], stay: usize, requests: usize) -> Vec<
     for _ in 0..requests {
         let busy = |index: usize| active[index];
         let index = balancer
-            .pick(&eligible, &busy, &mut rng, Ask::default())
+            .pick(&eligible, &busy, &mut rng, PickContext::default())
             .expect("all are eligible");
         active[index] += 1;
         open.push_back(index);
@@ -183,7 +185,7 @@ fn of_two_equal_endpoints_the_less_busy_one_is_always_taken() {
         // The two that are drawn are distinct, so the idle one is among them.
         let busy = |index| if index == 0 { 9 } else { 8 };
         assert_eq!(
-            balancer.pick(&eligible, &busy, &mut rng, Ask::default()),
+            balancer.pick(&eligible, &busy, &mut rng, PickContext::default()),
             Some(1)
         );
     }
@@ -215,7 +217,8 @@ fn a_busy_endpoint_waits_longer_for_its_turn() {
     let (mut balancer, mut rng) = (Balancer::new(&cluster, 0), StdRng::seed_from_u64(0));
     let eligible = eligible(&cluster);
     let busy = |index| if index == 0 { 19 } else { 0 };
-    let picks = (0..1100).map(|_| balancer.pick(&eligible, &busy, &mut rng, Ask::default()));
+    let picks =
+        (0..1100).map(|_| balancer.pick(&eligible, &busy, &mut rng, PickContext::default()));
     let to_busy = picks.filter(|pick| *pick == Some(0)).count();
     assert!((90..=110).contains(&to_busy), "2/20 against 1/1: {to_busy}");
 }
@@ -227,7 +230,7 @@ fn round_robin_of_equals_visits_all_before_any_again() {
     let eligible = eligible(&cluster);
     let mut pick = || {
         balancer
-            .pick(&eligible, &|_| 0, &mut rng, Ask::default())
+            .pick(&eligible, &|_| 0, &mut rng, PickContext::default())
             .expect("all are eligible")
     };
     let first: Vec<usize> = (0..6).map(|_| pick()).collect();
@@ -242,7 +245,12 @@ fn workers_with_different_seeds_do_not_move_in_step() {
     let cluster = cluster(Balance::RoundRobin, &[1; 8]);
     let first = |seed| {
         let mut rng = StdRng::seed_from_u64(0);
-        Balancer::new(&cluster, seed).pick(&eligible(&cluster), &|_| 0, &mut rng, Ask::default())
+        Balancer::new(&cluster, seed).pick(
+            &eligible(&cluster),
+            &|_| 0,
+            &mut rng,
+            PickContext::default(),
+        )
     };
     let mut firsts: Vec<_> = (0..64).map(first).collect();
     assert_eq!(first(5), firsts[5], "the same seed chooses alike");
@@ -257,10 +265,10 @@ fn round_robin_is_smooth() {
     for seed in 0..200 {
         let (mut balancer, mut rng) = (Balancer::new(&cluster, seed), StdRng::seed_from_u64(0));
         let eligible = eligible(&cluster);
-        let mut pick = || balancer.pick(&eligible, &|_| 0, &mut rng, Ask::default());
+        let mut pick = || balancer.pick(&eligible, &|_| 0, &mut rng, PickContext::default());
         let picks: Vec<bool> = (0..80).map(|_| pick() == Some(2)).collect();
         let longest = picks
-            .chunk_by(|one, next| one == next)
+            .chunk_by(|item, next| item == next)
             .map(<[_]>::len)
             .max();
         assert!(
@@ -278,9 +286,9 @@ fn flapping_health_does_not_favour_anybody() {
     for round in 0..5000 {
         // Endpoint 4 comes and goes with every request.
         let unhealthy: &[usize] = if round % 2 == 0 { &[4] } else { &[] };
-        let eligible = among(&cluster, &view(unhealthy, 5), None);
+        let eligible = eligible_in(&cluster, &view(unhealthy, 5), None);
         let pick = balancer
-            .pick(&eligible, &|_| 0, &mut rng, Ask::default())
+            .pick(&eligible, &|_| 0, &mut rng, PickContext::default())
             .expect("some are eligible");
         counts[pick] += 1;
     }
@@ -296,15 +304,16 @@ fn flapping_health_does_not_favour_anybody() {
 fn an_endpoint_that_returns_gets_its_share_and_no_burst() {
     let cluster = cluster(Balance::RoundRobin, &[1, 1]);
     let (mut balancer, mut rng) = (Balancer::new(&cluster, 1), StdRng::seed_from_u64(1));
-    let alone = among(&cluster, &view(&[1], 2), None);
+    let alone = eligible_in(&cluster, &view(&[1], 2), None);
     for _ in 0..1000 {
         assert_eq!(
-            balancer.pick(&alone, &|_| 0, &mut rng, Ask::default()),
+            balancer.pick(&alone, &|_| 0, &mut rng, PickContext::default()),
             Some(0)
         );
     }
     let both = eligible(&cluster);
-    let picks = (0..10).filter_map(|_| balancer.pick(&both, &|_| 0, &mut rng, Ask::default()));
+    let picks =
+        (0..10).filter_map(|_| balancer.pick(&both, &|_| 0, &mut rng, PickContext::default()));
     assert_eq!(picks.sum::<usize>(), 5);
 }
 
@@ -312,7 +321,7 @@ fn an_endpoint_that_returns_gets_its_share_and_no_burst() {
 fn below_the_threshold_all_are_used() {
     let mut cluster = cluster(Balance::Random, &[1; 4]);
     let chosen = |cluster: &Cluster, unhealthy: &[usize]| {
-        let eligible = among(cluster, &view(unhealthy, 4), None);
+        let eligible = eligible_in(cluster, &view(unhealthy, 4), None);
         (eligible.indices().collect::<Vec<_>>(), eligible.is_panic())
     };
     assert_eq!(chosen(&cluster, &[]), (vec![0, 1, 2, 3], false));
@@ -337,7 +346,7 @@ fn of_nothing_nothing_is_picked() {
         let mut cluster = cluster(balance, &[1, 2]);
         cluster.panic_threshold = 0;
         let mut rng = StdRng::seed_from_u64(0);
-        let none = among(&cluster, &view(&[0, 1], 2), None);
+        let none = eligible_in(&cluster, &view(&[0, 1], 2), None);
         assert!(none.is_empty());
         assert_eq!(
             Balancer::new(&cluster, 0).pick(&none, &|_| 0, &mut rng, avoiding(&[0])),
@@ -375,7 +384,7 @@ proptest! {
         let cluster = cluster(Balance::RoundRobin, &weights);
         let (mut balancer, mut rng) = (Balancer::new(&cluster, seed), StdRng::seed_from_u64(0));
         let eligible = eligible(&cluster);
-        let mut pick = || balancer.pick(&eligible, &|_| 0, &mut rng, Ask::default()).expect("not empty");
+        let mut pick = || balancer.pick(&eligible, &|_| 0, &mut rng, PickContext::default()).expect("not empty");
         for _ in 0..skipped {
             pick();
         }
@@ -404,7 +413,7 @@ fn endpoints() -> impl Strategy<Value = Vec<(u32, u32, usize)>> {
     prop::collection::vec((weight(), 0..3_u32, 0..2_usize), 1..12)
 }
 
-fn described(balance: Balance, endpoints: &[(u32, u32, usize)], threshold: u8) -> Cluster {
+fn cluster_of(balance: Balance, endpoints: &[(u32, u32, usize)], threshold: u8) -> Cluster {
     let weights: Vec<u32> = endpoints.iter().map(|(weight, ..)| *weight).collect();
     let mut cluster = cluster(balance, &weights);
     cluster.panic_threshold = threshold;
@@ -421,14 +430,14 @@ fn check(cluster: &Cluster, rounds: &[Round], seed: u64) -> Result<(), TestCaseE
     let count = cluster.endpoints.len();
     for (unhealthy, avoid, active, key) in rounds {
         let view = view(unhealthy, count);
-        let eligible = among(cluster, &view, Some("a"));
+        let eligible = eligible_in(cluster, &view, Some("a"));
         let allowed: Vec<usize> = eligible.indices().collect();
         prop_assert_eq!(allowed.len(), eligible.len());
         let fit = (0..count).filter(|index| !unhealthy.contains(index));
         prop_assert!(fit.clone().all(|index| allowed.contains(&index)));
         prop_assert!(eligible.is_panic() || fit.count() == allowed.len());
         for _ in 0..5 {
-            let ask = Ask { key: *key, avoid };
+            let ask = PickContext { key: *key, avoid };
             let pick = balancer.pick(&eligible, &|index: usize| active[index], &mut rng, ask);
             prop_assert_eq!(pick.is_none(), allowed.is_empty());
             let Some(pick) = pick else { continue };
@@ -455,7 +464,7 @@ proptest! {
         rounds in prop::collection::vec(round(), 1..20),
         seed: u64,
     ) {
-        let mut cluster = described(balance, &endpoints, threshold);
+        let mut cluster = cluster_of(balance, &endpoints, threshold);
         cluster.prefer_zone = prefer_zone;
         check(&cluster, &rounds, seed)?;
     }
@@ -474,7 +483,7 @@ proptest! {
         rounds in prop::collection::vec(round(), 1..4),
         seed: u64,
     ) {
-        let mut cluster = described(balance, &endpoints, threshold);
+        let mut cluster = cluster_of(balance, &endpoints, threshold);
         cluster.prefer_zone = prefer_zone;
         check(&cluster, &rounds, seed)?;
     }

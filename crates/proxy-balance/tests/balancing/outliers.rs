@@ -2,15 +2,15 @@
 
 use std::time::Instant;
 
-use proxy_balance::{OutlierKind, Outliers, Tally};
-use proxy_config::compiled::{FailurePercentage, Outlier, SuccessRate};
+use proxy_balance::{OutlierKind, Outliers, RequestCounts};
+use proxy_config::compiled::{FailurePercentage, OutlierDetection, SuccessRate};
 
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn policy() -> Outlier {
-    Outlier {
+fn policy() -> OutlierDetection {
+    OutlierDetection {
         consecutive_5xx: 5,
         consecutive_gateway_failure: 0,
         split_local_origin: false,
@@ -27,7 +27,7 @@ fn policy() -> Outlier {
 
 fn outliers(count: usize) -> Outliers {
     let mut outliers = Outliers::default();
-    outliers.follow((0..count).map(address));
+    outliers.set_endpoints((0..count).map(address));
     outliers
 }
 
@@ -35,22 +35,22 @@ fn rng() -> StdRng {
     StdRng::seed_from_u64(1)
 }
 
-const IN_A_ROW: OutlierKind = OutlierKind::Consecutive5xx;
+const CONSECUTIVE: OutlierKind = OutlierKind::Consecutive5xx;
 
 fn ejected(outliers: &Outliers) -> Vec<SocketAddr> {
     outliers.ejections().map(|(address, _)| address).collect()
 }
 
 /// The share of successes of each endpoint, of 100 requests.
-fn tallies(percents: &[u64]) -> Vec<(SocketAddr, Tally)> {
-    let tally = |(index, successes): (usize, &u64)| {
-        let tally = Tally {
+fn request_counts(percents: &[u64]) -> Vec<(SocketAddr, RequestCounts)> {
+    let counts = |(index, successes): (usize, &u64)| {
+        let counts = RequestCounts {
             requests: 100,
             successes: *successes,
         };
-        (address(index), tally)
+        (address(index), counts)
     };
-    percents.iter().enumerate().map(tally).collect()
+    percents.iter().enumerate().map(counts).collect()
 }
 
 #[test]
@@ -65,12 +65,12 @@ fn one_may_always_be_ejected_and_more_only_up_to_the_percentage() {
         (4, 100, 4),
     ] {
         let (mut outliers, now) = (outliers(count), Instant::now());
-        let policy = Outlier {
+        let policy = OutlierDetection {
             max_ejection_percent: percent,
             ..policy()
         };
         for index in 0..count {
-            let found = (address(index), IN_A_ROW);
+            let found = (address(index), CONSECUTIVE);
             assert_eq!(
                 outliers.eject(&policy, found, now, &mut rng()),
                 index < most
@@ -78,7 +78,7 @@ fn one_may_always_be_ejected_and_more_only_up_to_the_percentage() {
         }
         assert_eq!(ejected(&outliers).len(), most, "{count} {percent}");
         assert_eq!(outliers.overflows(), (count - most) as u64);
-        assert_eq!(outliers.enforced()[IN_A_ROW.index()], most as u64);
+        assert_eq!(outliers.enforced()[CONSECUTIVE.index()], most as u64);
     }
 }
 
@@ -86,7 +86,7 @@ fn one_may_always_be_ejected_and_more_only_up_to_the_percentage() {
 fn each_ejection_in_short_order_lasts_longer_up_to_the_longest() {
     let (mut outliers, mut now, policy) = (outliers(5), Instant::now(), policy());
     let mut last = |outliers: &mut Outliers| {
-        assert!(outliers.eject(&policy, (address(0), IN_A_ROW), now, &mut rng()));
+        assert!(outliers.eject(&policy, (address(0), CONSECUTIVE), now, &mut rng()));
         let until = outliers.ejection(address(0)).unwrap().until;
         let lasts = until - now;
         let short_before = until.checked_sub(SECOND).unwrap();
@@ -112,14 +112,14 @@ fn each_ejection_in_short_order_lasts_longer_up_to_the_longest() {
 
 #[test]
 fn returns_are_spread_by_the_jitter() {
-    let policy = Outlier {
+    let policy = OutlierDetection {
         max_ejection_time_jitter: 10 * SECOND,
         max_ejection_percent: 100,
         ..policy()
     };
     let (mut outliers, now, mut rng) = (outliers(50), Instant::now(), rng());
     for index in 0..50 {
-        assert!(outliers.eject(&policy, (address(index), IN_A_ROW), now, &mut rng));
+        assert!(outliers.eject(&policy, (address(index), CONSECUTIVE), now, &mut rng));
     }
     let lasts: Vec<Duration> = outliers.ejections().map(|(_, e)| e.until - now).collect();
     let (least, most) = (lasts.iter().min().unwrap(), lasts.iter().max().unwrap());
@@ -132,7 +132,7 @@ fn returns_are_spread_by_the_jitter() {
 
 #[test]
 fn who_succeeds_much_less_often_than_the_others_is_ejected() {
-    let policy = Outlier {
+    let policy = OutlierDetection {
         success_rate: Some(SuccessRate {
             minimum_hosts: 5,
             request_volume: 100,
@@ -141,15 +141,20 @@ fn who_succeeds_much_less_often_than_the_others_is_ejected() {
         max_ejection_percent: 100,
         ..policy()
     };
-    let judged = |percents: &[u64]| {
+    let ejected_for = |percents: &[u64]| {
         let mut outliers = outliers(percents.len());
-        outliers.sweep(&policy, &tallies(percents), Instant::now(), &mut rng());
+        outliers.sweep(
+            &policy,
+            &request_counts(percents),
+            Instant::now(),
+            &mut rng(),
+        );
         ejected(&outliers)
     };
-    assert_eq!(judged(&[100, 100, 100, 100, 100, 60]), [address(5)]);
-    assert_eq!(judged(&[60, 60, 60, 60, 60, 60]), [], "all are alike");
-    assert_eq!(judged(&[100, 100, 100, 60]), [], "too few of them");
-    let mut few_requests = tallies(&[100, 100, 100, 100, 60]);
+    assert_eq!(ejected_for(&[100, 100, 100, 100, 100, 60]), [address(5)]);
+    assert_eq!(ejected_for(&[60, 60, 60, 60, 60, 60]), [], "all are alike");
+    assert_eq!(ejected_for(&[100, 100, 100, 60]), [], "too few of them");
+    let mut few_requests = request_counts(&[100, 100, 100, 100, 60]);
     few_requests[0].1.requests = 99;
     let mut outliers = outliers(5);
     assert!(!outliers.sweep(&policy, &few_requests, Instant::now(), &mut rng()));
@@ -157,7 +162,7 @@ fn who_succeeds_much_less_often_than_the_others_is_ejected() {
 
 #[test]
 fn who_fails_too_often_is_ejected_whatever_the_others_do() {
-    let policy = Outlier {
+    let policy = OutlierDetection {
         failure_percentage: Some(FailurePercentage {
             threshold: 85,
             minimum_hosts: 2,
@@ -168,7 +173,7 @@ fn who_fails_too_often_is_ejected_whatever_the_others_do() {
     };
     let mut outliers = outliers(4);
     let now = Instant::now();
-    assert!(outliers.sweep(&policy, &tallies(&[15, 16, 0, 100]), now, &mut rng()));
+    assert!(outliers.sweep(&policy, &request_counts(&[15, 16, 0, 100]), now, &mut rng()));
     assert_eq!(ejected(&outliers), [address(0), address(2)]);
     assert!(outliers.release(address(0)) && !outliers.release(address(0)));
     assert_eq!(ejected(&outliers), [address(2)]);
@@ -177,16 +182,16 @@ fn who_fails_too_often_is_ejected_whatever_the_others_do() {
 #[test]
 fn what_is_known_stays_with_the_endpoints_that_stay() {
     let (mut outliers, now) = (outliers(3), Instant::now());
-    assert!(outliers.eject(&policy(), (address(1), IN_A_ROW), now, &mut rng()));
-    outliers.follow((1..5).map(address));
+    assert!(outliers.eject(&policy(), (address(1), CONSECUTIVE), now, &mut rng()));
+    outliers.set_endpoints((1..5).map(address));
     assert_eq!(ejected(&outliers), [address(1)]);
-    outliers.follow((2..5).map(address));
+    outliers.set_endpoints((2..5).map(address));
     assert_eq!(ejected(&outliers), []);
     assert!(
-        !outliers.eject(&policy(), (address(0), IN_A_ROW), now, &mut rng()),
+        !outliers.eject(&policy(), (address(0), CONSECUTIVE), now, &mut rng()),
         "not there"
     );
-    assert!(outliers.eject(&policy(), (address(2), IN_A_ROW), now, &mut rng()));
+    assert!(outliers.eject(&policy(), (address(2), CONSECUTIVE), now, &mut rng()));
 }
 
 proptest! {
@@ -198,7 +203,7 @@ proptest! {
         events in prop::collection::vec((0..30_usize, 0..5_usize, 0..40_u64, any::<bool>()), 1..60),
         seed in any::<u64>(),
     ) {
-        let policy = Outlier { max_ejection_percent: percent, max_ejection_time_jitter: SECOND, ..policy() };
+        let policy = OutlierDetection { max_ejection_percent: percent, max_ejection_time_jitter: SECOND, ..policy() };
         let (mut outliers, mut now) = (outliers(count), Instant::now());
         let mut rng = StdRng::seed_from_u64(seed);
         let most = (count * usize::from(percent) / 100).max(1);

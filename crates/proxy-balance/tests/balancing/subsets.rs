@@ -1,12 +1,12 @@
 //! Subsets by label: who is in which, and where requests go whose subset is empty.
 
-use proxy_balance::Groups;
+use proxy_balance::EndpointGroups;
 use proxy_config::compiled::{SubsetFallback, Subsets};
 
 use super::*;
 
 /// Endpoints of these versions and stages, divided by version, and by both.
-fn divided(balance: Balance, labels: &[(&str, &str)], fallback: SubsetFallback) -> Cluster {
+fn with_subsets(balance: Balance, labels: &[(&str, &str)], fallback: SubsetFallback) -> Cluster {
     let mut cluster = cluster(balance, &vec![1; labels.len()]);
     for (endpoint, (version, stage)) in cluster.endpoints.iter_mut().zip(labels) {
         endpoint.labels = Labels::new([("version", *version), ("stage", *stage)]);
@@ -30,15 +30,15 @@ const FIVE: &[(&str, &str)] = &[
     ("v2", "test"),
 ];
 
-fn groups(cluster: &Cluster, unhealthy: &[usize]) -> Groups {
+fn groups(cluster: &Cluster, unhealthy: &[usize]) -> EndpointGroups {
     let view = view(unhealthy, cluster.endpoints.len());
-    Groups::new(cluster, &Fitness::new(cluster, &view, |_| false), None)
+    EndpointGroups::new(cluster, &Availability::new(cluster, &view, |_| false), None)
 }
 
 /// Who gets requests that want these labels.
-fn used(groups: &Groups, labels: &[(&str, &str)]) -> Vec<usize> {
+fn used(groups: &EndpointGroups, labels: &[(&str, &str)]) -> Vec<usize> {
     let wanted = Labels::new(labels.iter().copied());
-    let Some(number) = groups.number(Some(&wanted)) else {
+    let Some(number) = groups.index_of(Some(&wanted)) else {
         return Vec::new();
     };
     groups
@@ -50,7 +50,7 @@ fn used(groups: &Groups, labels: &[(&str, &str)]) -> Vec<usize> {
 
 #[test]
 fn each_combination_of_values_is_a_subset() {
-    let cluster = divided(Balance::Random, FIVE, SubsetFallback::None);
+    let cluster = with_subsets(Balance::Random, FIVE, SubsetFallback::None);
     let groups = groups(&cluster, &[]);
     for (labels, expected) in [
         (&[("version", "v1")][..], &[0, 1, 2][..]),
@@ -63,13 +63,13 @@ fn each_combination_of_values_is_a_subset() {
     ] {
         assert_eq!(used(&groups, labels), expected, "{labels:?}");
     }
-    assert_eq!(groups.number(None), Some(Groups::WHOLE));
-    assert_eq!(groups.group(Groups::WHOLE).unwrap().len(), 5);
+    assert_eq!(groups.index_of(None), Some(EndpointGroups::ALL));
+    assert_eq!(groups.group(EndpointGroups::ALL).unwrap().len(), 5);
 }
 
 #[test]
 fn who_has_not_all_labels_is_in_no_subset_of_them() {
-    let mut cluster = divided(Balance::Random, FIVE, SubsetFallback::None);
+    let mut cluster = with_subsets(Balance::Random, FIVE, SubsetFallback::None);
     cluster.endpoints[0].labels = Labels::new([("version", "v1")]);
     cluster.endpoints[1].labels = Labels::default();
     let groups = groups(&cluster, &[]);
@@ -86,7 +86,7 @@ fn an_empty_subset_falls_back_as_it_is_said() {
         (SubsetFallback::Default(v1), &[2]),
         (SubsetFallback::Default(Labels::new([("x", "y")])), &[]),
     ] {
-        let cluster = divided(Balance::Random, FIVE, fallback.clone());
+        let cluster = with_subsets(Balance::Random, FIVE, fallback.clone());
         let groups = groups(&cluster, &[]);
         assert_eq!(
             used(&groups, &[("version", "v3")]),
@@ -103,33 +103,36 @@ fn an_empty_subset_falls_back_as_it_is_said() {
 
 #[test]
 fn health_and_panic_are_each_subsets_own_and_numbers_stay() {
-    let cluster = divided(Balance::Random, FIVE, SubsetFallback::Any);
+    let cluster = with_subsets(Balance::Random, FIVE, SubsetFallback::Any);
     let (healthy, sick) = (groups(&cluster, &[]), groups(&cluster, &[0, 3, 4]));
     // One of three is not healthy; of the two others nobody is, so both are used.
     assert_eq!(used(&sick, &[("version", "v1")]), [1, 2]);
     assert_eq!(used(&sick, &[("version", "v2")]), [3, 4]);
     for labels in [[("version", "v1")], [("version", "v2")]] {
         let labels = Labels::new(labels);
-        assert_eq!(sick.number(Some(&labels)), healthy.number(Some(&labels)));
+        assert_eq!(
+            sick.index_of(Some(&labels)),
+            healthy.index_of(Some(&labels))
+        );
     }
     let view = view(&[0, 3, 4], 5);
-    let fitness = Fitness::new(&cluster, &view, |_| false);
-    assert!(sick.hold(&fitness) && !healthy.hold(&fitness));
+    let availability = Availability::new(&cluster, &view, |_| false);
+    assert!(sick.is_current(&availability) && !healthy.is_current(&availability));
 }
 
 #[test]
 fn within_a_subset_the_balancer_is_the_clusters() {
     for balance in ALL {
-        let cluster = divided(balance, FIVE, SubsetFallback::None);
+        let cluster = with_subsets(balance, FIVE, SubsetFallback::None);
         let groups = groups(&cluster, &[]);
         let number = groups
-            .number(Some(&Labels::new([("version", "v1")])))
+            .index_of(Some(&Labels::new([("version", "v1")])))
             .unwrap();
         let (mut balancer, mut rng) = (Balancer::new(&cluster, 3), StdRng::seed_from_u64(4));
         let mut counts = [0_usize; 5];
         for _ in 0..3000 {
             let group = groups.group(number).unwrap();
-            let pick = balancer.pick(group, &|_| 0, &mut rng, Ask::default());
+            let pick = balancer.pick(group, &|_| 0, &mut rng, PickContext::default());
             counts[pick.expect("three are eligible")] += 1;
         }
         assert_eq!(counts[3..], [0, 0], "{balance:?}");
@@ -144,7 +147,7 @@ fn so_many_subsets_as_a_cluster_bears_and_no_more() {
     for (balance, most) in [(Balance::Random, 1024), (Balance::Maglev, 64)] {
         let names: Vec<String> = (0..most + 3).map(|n| format!("v{n}")).collect();
         let labels: Vec<(&str, &str)> = names.iter().map(|name| (&**name, "prod")).collect();
-        let mut cluster = divided(balance, &labels, SubsetFallback::Any);
+        let mut cluster = with_subsets(balance, &labels, SubsetFallback::Any);
         cluster.subsets.as_mut().unwrap().keys = [["version".into()].into()].into();
         let groups = groups(&cluster, &[]);
         // The whole, and the subsets.

@@ -9,13 +9,13 @@ use super::*;
 
 /// Endpoints as told.
 #[derive(Default)]
-struct Told {
+struct FixedLoad {
     active: Vec<u32>,
     seconds: Vec<f64>,
     ages: Vec<u64>,
 }
 
-impl Load for Told {
+impl Load for FixedLoad {
     fn active(&self, index: usize) -> u32 {
         self.active.get(index).copied().unwrap_or_default()
     }
@@ -35,12 +35,12 @@ impl Load for Told {
     }
 }
 
-fn counts(cluster: &Cluster, load: &Told, picks: usize) -> Vec<usize> {
+fn counts(cluster: &Cluster, load: &FixedLoad, picks: usize) -> Vec<usize> {
     let (mut balancer, mut rng) = (Balancer::new(cluster, 4), StdRng::seed_from_u64(4));
     let eligible = eligible(cluster);
     let mut counts = vec![0; cluster.endpoints.len()];
     for _ in 0..picks {
-        let pick = balancer.pick(&eligible, load, &mut rng, Ask::default());
+        let pick = balancer.pick(&eligible, load, &mut rng, PickContext::default());
         counts[pick.expect("all are eligible")] += 1;
     }
     counts
@@ -56,9 +56,9 @@ fn a_young_endpoint_gets_the_share_of_its_age() {
             (0, [1, 10], [500, 500]),
         ] {
             let mut cluster = cluster(balance, &weights);
-            let load = Told {
+            let load = FixedLoad {
                 ages: vec![1000, age],
-                ..Told::default()
+                ..FixedLoad::default()
             };
             cluster.slow_start = Some(SlowStart {
                 window: Duration::from_secs(100),
@@ -81,9 +81,9 @@ fn a_young_endpoint_gets_the_share_of_its_age() {
 #[test]
 fn without_slow_start_the_young_get_all() {
     let cluster = cluster(Balance::RoundRobin, &[1, 1]);
-    let load = Told {
+    let load = FixedLoad {
         ages: vec![1000, 0],
-        ..Told::default()
+        ..FixedLoad::default()
     };
     assert_eq!(counts(&cluster, &load, 1000), [500, 500]);
 }
@@ -91,9 +91,9 @@ fn without_slow_start_the_young_get_all() {
 #[test]
 fn the_endpoint_that_answers_sooner_is_taken() {
     let cluster = cluster(Balance::PeakEwma, &[1, 1]);
-    let mut load = Told {
+    let mut load = FixedLoad {
         seconds: vec![0.020, 0.010],
-        ..Told::default()
+        ..FixedLoad::default()
     };
     assert_eq!(counts(&cluster, &load, 100), [0, 100]);
     // With three requests in flight it costs 40 ms; with one, 20.
@@ -105,7 +105,7 @@ fn the_endpoint_that_answers_sooner_is_taken() {
 fn alike_and_idle_endpoints_share_by_weight_under_peak_ewma() {
     for weights in [&[1, 1, 1, 1][..], &[1, 2, 3, 4], &[9, 1]] {
         let cluster = cluster(Balance::PeakEwma, weights);
-        let counts = counts(&cluster, &Told::default(), 20_000);
+        let counts = counts(&cluster, &FixedLoad::default(), 20_000);
         assert!(in_proportion(&counts, weights), "{weights:?} {counts:?}");
     }
 }
@@ -139,13 +139,13 @@ impl Simulated {
     }
 
     /// Lets time pass. `take` takes each answer in that comes meanwhile.
-    fn pass(&mut self, time: Duration, take: impl Fn(&mut Ewma, usize, Instant)) {
+    fn advance(&mut self, time: Duration, on_response: impl Fn(&mut Ewma, usize, Instant)) {
         self.now += time;
         let now = self.now;
         self.open.retain(|(end, index)| {
             if *end <= now {
                 self.active[*index] -= 1;
-                take(&mut self.ewma[*index], *index, now);
+                on_response(&mut self.ewma[*index], *index, now);
             }
             *end > now
         });
@@ -179,13 +179,13 @@ fn a_slow_endpoint_gets_a_small_share_and_no_herd_follows_a_new_one() {
     let mut state = Simulated::new(5);
     let (mut counts, mut busiest) = ([0; 5], 0);
     for step in 0..20_000 {
-        state.pass(PAUSE, |ewma, index, now| ewma.observe(took(index), now));
+        state.advance(PAUSE, |ewma, index, now| ewma.observe(took(index), now));
         if step == 10_000 {
             // The last one is replaced by a new one.
             let others: Vec<Ewma> = state.ewma[..4].to_vec();
             state.ewma[4] = Ewma::new(&others, state.now);
         }
-        let pick = balancer.pick(&eligible, &state, &mut rng, Ask::default());
+        let pick = balancer.pick(&eligible, &state, &mut rng, PickContext::default());
         let pick = pick.expect("five are eligible");
         state.send(pick, took(pick));
         counts[pick] += 1;
@@ -212,11 +212,11 @@ fn an_endpoint_that_is_quick_to_fail_gets_a_small_share() {
         let mut counts = [0; 3];
         for _ in 0..20_000 {
             let pause = Duration::from_millis(pause);
-            state.pass(pause, |ewma, index, now| match index {
+            state.advance(pause, |ewma, index, now| match index {
                 0 => ewma.observe_error(took(index), now),
                 _ => ewma.observe(took(index), now),
             });
-            let pick = balancer.pick(&eligible, &state, &mut rng, Ask::default());
+            let pick = balancer.pick(&eligible, &state, &mut rng, PickContext::default());
             let pick = pick.expect("three are eligible");
             state.send(pick, took(pick));
             counts[pick] += 1;

@@ -14,29 +14,29 @@ pub(crate) mod upgrades;
 use serde::{Deserialize, Serialize};
 
 use crate::compiled::{
-    Asked, Cluster, CompiledConfig, Endpoint, HashOn, HeaderChanges, HostChange, HttpListener,
-    Listener, Protocol, Rewrite, Route, UrlRules,
+    Cluster, CompiledConfig, Endpoint, HashOn, HeaderChanges, HostChange, HttpListener, Listener,
+    Protocol, RequestUrl, Rewrite, Route, UrlRules,
 };
 use crate::kind::virtual_host::router::{
     HeaderList, Headers as _, RequestView, VirtualHost, first_scheme,
 };
 use crate::value::host::normalize_host;
-use crate::value::path::{PathFault, RequestPath};
+use crate::value::path::{PathError, RequestPath};
 use crate::value::units::Time;
 
 pub use crate::policy::headers::explain::ExplainedHeaders;
 pub use crate::policy::retry::explain::ExplainedRetry;
 pub use crate::policy::tls::explain::ExplainedTls;
 pub use listener::{ExplainedClients, ExplainedListener};
-pub use live::{Hashable, Live};
-pub use request::{Ask, AskFault};
+pub use live::{HashInput, LiveState};
+pub use request::{ExplainRequest, ExplainRequestError};
 use target::targets;
 pub use target::{
-    EndpointHealth, ExplainedEjection, ExplainedEndpoint, ExplainedTarget, HashedTo, Verdict,
+    EndpointHealth, ExplainedEjection, ExplainedEndpoint, ExplainedTarget, HashedEndpoint, Verdict,
 };
 
 /// The most routes that are told one by one; the rest are counted.
-const ROUTES_TOLD_MAX: usize = 200;
+const ROUTES_LISTED_MAX: usize = 200;
 
 /// What became of a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,9 +56,9 @@ pub struct Explanation {
     /// The routes in their order, up to the one that takes it.
     pub tried: Vec<TriedRoute>,
     /// The number of routes that were tried beyond those told.
-    pub untold: usize,
+    pub omitted_routes: usize,
     /// Where it goes.
-    pub chosen: Option<Chosen>,
+    pub chosen: Option<ExplainedRoute>,
     /// The end of it in a sentence.
     pub outcome: String,
 }
@@ -85,7 +85,7 @@ pub struct TriedRoute {
 
 /// Where a request or connection goes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Chosen {
+pub struct ExplainedRoute {
     /// The route's place in the list of its virtual host or listener; `None`: there is none.
     pub route: Option<usize>,
     /// The route's timeout, or the connection's idle timeout; `None`: no limit.
@@ -126,60 +126,69 @@ pub struct Chosen {
 /// Explains what becomes of a request; `health` tells what is known of an endpoint.
 pub fn explain(
     config: &CompiledConfig,
-    ask: &Ask,
+    request: &ExplainRequest,
     health: &dyn Fn(&Cluster, &Endpoint) -> EndpointHealth,
 ) -> Explanation {
-    explain_live(config, ask, &live::HealthAlone(health))
+    explain_live(config, request, &live::HealthOnly(health))
 }
 
 /// As [`explain`], with all that is known while the proxy runs.
-pub fn explain_live(config: &CompiledConfig, ask: &Ask, live: &dyn Live) -> Explanation {
+pub fn explain_live(
+    config: &CompiledConfig,
+    request: &ExplainRequest,
+    live: &dyn LiveState,
+) -> Explanation {
     let mut explanation = Explanation {
         config_revision: config.config_revision.0,
-        method: ask.method.clone(),
-        host: ask.host.clone(),
-        path: ask.path.clone(),
+        method: request.method.clone(),
+        host: request.host.clone(),
+        path: request.path.clone(),
         listener: None,
         virtual_host: None,
         tried: Vec::new(),
-        untold: 0,
+        omitted_routes: 0,
         chosen: None,
         outcome: String::new(),
     };
-    explanation.outcome = match listener(config, ask) {
+    explanation.outcome = match find_listener(config, request) {
         Err(outcome) => outcome,
         Ok(listener) => {
             explanation.listener = Some(ExplainedListener::new(listener, &config.defaults));
             match &listener.protocol {
-                Protocol::Tcp(tcp) => explanation.pass(&tcp.to, tcp.idle_timeout, live),
-                Protocol::Udp(udp) => explanation.pass(&udp.to, udp.idle_timeout, live),
-                Protocol::TlsPassthrough(tls) => explanation.pass_tls(tls, ask, live),
-                Protocol::Http(http) => speaks_alike(listener, ask)
-                    .and_then(|()| explanation.walk(config, http, ask, live))
+                Protocol::Tcp(tcp) => explanation.proxy_connection(&tcp.to, tcp.idle_timeout, live),
+                Protocol::Udp(udp) => explanation.proxy_connection(&udp.to, udp.idle_timeout, live),
+                Protocol::TlsPassthrough(tls) => {
+                    explanation.proxy_tls_connection(tls, request, live)
+                }
+                Protocol::Http(http) => check_scheme(listener, request)
+                    .and_then(|()| explanation.walk(config, http, request, live))
                     .unwrap_or_else(|end| end),
             }
         }
     };
-    explanation.tell_dead_ends();
+    explanation.report_unavailable_clusters();
     explanation
 }
 
 /// The listener that is named, or has the port, or is the only http one.
-fn listener<'a>(config: &'a CompiledConfig, ask: &Ask) -> Result<&'a Listener, String> {
+fn find_listener<'a>(
+    config: &'a CompiledConfig,
+    request: &ExplainRequest,
+) -> Result<&'a Listener, String> {
     let all = || config.listeners.values().map(|listener| &**listener);
-    let found = match (&ask.listener, ask.port) {
+    let found = match (&request.listener, request.port) {
         (Some(name), _) => all()
             .find(|listener| listener.name.to_string() == *name || *listener.name.name == **name),
         (None, Some(port)) => {
-            all().find(|listener| listener.bind.port() == port && listener.is_udp() == ask.udp)
+            all().find(|listener| listener.bind.port() == port && listener.is_udp() == request.udp)
         }
         (None, None) => all().find(|listener| listener.router().is_some()),
     };
     found.ok_or_else(|| {
         let known: Vec<_> = all().map(|l| format!("{} ({})", l.name, l.bind)).collect();
-        let wanted = match (&ask.listener, ask.port) {
+        let wanted = match (&request.listener, request.port) {
             (Some(name), _) => format!("is called {name}"),
-            (None, Some(port)) if ask.udp => format!("has port {port} of UDP"),
+            (None, Some(port)) if request.udp => format!("has port {port} of UDP"),
             (None, Some(port)) => format!("has port {port}"),
             (None, None) => "speaks http".to_owned(),
         };
@@ -193,10 +202,10 @@ fn listener<'a>(config: &'a CompiledConfig, ask: &Ask) -> Result<&'a Listener, S
 }
 
 /// Checks that a listener of HTTP can read what comes by the URL's scheme, if the URL has one.
-fn speaks_alike(listener: &Listener, ask: &Ask) -> Result<(), String> {
+fn check_scheme(listener: &Listener, request: &ExplainRequest) -> Result<(), String> {
     match &listener.tls {
-        None if ask.https => Err("closed: the listener speaks no TLS; ask with http://".into()),
-        Some(tls) if ask.plain && !tls.is_optional => {
+        None if request.https => Err("closed: the listener speaks no TLS; ask with http://".into()),
+        Some(tls) if request.plain && !tls.is_optional => {
             Err("closed: the listener speaks TLS only; ask with https://".into())
         }
         _ => Ok(()),
@@ -204,11 +213,15 @@ fn speaks_alike(listener: &Listener, ask: &Ask) -> Result<(), String> {
 }
 
 /// The path of `ask` as a listener with these rules reads it, or its refusal.
-fn read_path<'a>(path: &'a str, ask: &Ask, rules: UrlRules) -> Result<RequestPath<'a>, String> {
-    let read = (rules.check_characters(&ask.path)).and_then(|()| RequestPath::new(path, rules));
+fn read_path<'a>(
+    path: &'a str,
+    request: &ExplainRequest,
+    rules: UrlRules,
+) -> Result<RequestPath<'a>, String> {
+    let read = (rules.check_characters(&request.path)).and_then(|()| RequestPath::new(path, rules));
     read.map_err(|error| match error {
-        PathFault::EscapedSlash => format!("400: the path: {error}; see `escaped_slashes`"),
-        PathFault::BadEscape | PathFault::RawUtf8 => {
+        PathError::EscapedSlash => format!("400: the path: {error}; see `escaped_slashes`"),
+        PathError::BadEscape | PathError::RawUtf8 => {
             format!("400: the path: {error}; see `lenient_urls`")
         }
         _ => format!("400: the path: {error}"),
@@ -216,9 +229,9 @@ fn read_path<'a>(path: &'a str, ask: &Ask, rules: UrlRules) -> Result<RequestPat
 }
 
 /// Whether this header of a request is changed on its way along this route.
-fn is_changed(http: &HttpListener, route: &Route, name: &str) -> bool {
+fn is_header_mutated(http: &HttpListener, route: &Route, name: &str) -> bool {
     let [host, own] = &route.headers;
-    let targets = route.action.to().into_iter().flat_map(|to| &to.targets);
+    let targets = route.action.split().into_iter().flat_map(|to| &to.targets);
     let levels: [&HeaderChanges; 3] = [&http.headers, host, own];
     let levels = levels
         .into_iter()
@@ -228,9 +241,9 @@ fn is_changed(http: &HttpListener, route: &Route, name: &str) -> bool {
 }
 
 /// Whether a route hashes a header that is changed on its way.
-fn hashes_what_is_changed(http: &HttpListener, route: &Route) -> bool {
+fn hashes_mutated_header(http: &HttpListener, route: &Route) -> bool {
     let mut hashed = route.hash.iter().map(|policy| &policy.on);
-    hashed.any(|on| matches!(on, HashOn::Header(name) if is_changed(http, route, name)))
+    hashed.any(|on| matches!(on, HashOn::Header(name) if is_header_mutated(http, route, name)))
 }
 
 impl Explanation {
@@ -239,14 +252,14 @@ impl Explanation {
         &mut self,
         config: &CompiledConfig,
         http: &HttpListener,
-        ask: &Ask,
-        live: &dyn Live,
+        ask: &ExplainRequest,
+        live: &dyn LiveState,
     ) -> Result<String, String> {
-        let host = normalize_host(&ask.host).map_err(|fault| format!("400: the host: {fault}"))?;
+        let host = normalize_host(&ask.host).map_err(|error| format!("400: the host: {error}"))?;
         self.host = host.to_string();
         let (path, query) = ask.path.split_once('?').unwrap_or((&ask.path, ""));
         let path = read_path(path, ask, http.clients.url_rules(&config.defaults))?;
-        self.path = path.normal.to_string();
+        self.path = path.normalized.to_string();
         // A Host header leaves out the usual port.
         let (scheme, usual_port) = if ask.https {
             ("https", 443)
@@ -259,10 +272,10 @@ impl Explanation {
         };
         let headers: HeaderList = ask.headers.iter().cloned().collect();
         let is_trusted = http.clients.trusted_hops(&config.defaults) > 0;
-        let headers = headers.arrived(&host_header, scheme, is_trusted);
+        let headers = headers.with_implicit_headers(&host_header, scheme, is_trusted);
         let request = RequestView {
             host: &host,
-            path: &path.normal,
+            path: &path.normalized,
             query,
             method: &ask.method,
             headers: &headers,
@@ -275,54 +288,58 @@ impl Explanation {
         let chosen = virtual_host.route(&request);
         self.try_routes(virtual_host, &request, chosen.map(|route| route.index));
         let route = chosen.ok_or("404: none of the routes takes it")?;
-        let hashable = Hashable {
+        let hashable = HashInput {
             policies: &route.hash,
-            is_changed: hashes_what_is_changed(http, route),
+            hashes_mutated_header: hashes_mutated_header(http, route),
             host: &host_header,
             headers: &ask.headers,
             query,
             trusted_hops: http.clients.trusted_hops(&config.defaults),
         };
-        self.chosen = Some(Chosen::new(http, route, &hashable, live));
-        let said = headers.value("x-forwarded-proto").unwrap_or_default();
-        let scheme = first_scheme(&said);
-        let asked = Asked {
+        self.chosen = Some(ExplainedRoute::new(http, route, &hashable, live));
+        let forwarded = headers.value("x-forwarded-proto").unwrap_or_default();
+        let scheme = first_scheme(&forwarded);
+        let requested = RequestUrl {
             scheme,
             host: &host_header,
             path: &path,
             query,
         };
-        let mut told = route.action.told(&asked);
+        let mut text = route.action.describe(&requested);
         if *route.rewrite != Rewrite::default() {
             let change = &route.rewrite.host;
             let host = match change {
-                HostChange::FromHeader(name) if is_changed(http, route, name.as_str()) => {
+                HostChange::FromHeader(name) if is_header_mutated(http, route, name.as_str()) => {
                     &format!("{name} as its changes leave it")
                 }
                 _ => change.apply(&host_header, |name| ask.header(name.as_str())),
             };
             match route.rewrite.path.apply(&path) {
-                Ok(path) => told.push_str(&format!(", as {path} for host {host}{change}")),
-                Err(fault) => told = format!("but answers 500: {fault}"),
+                Ok(path) => text.push_str(&format!(", as {path} for host {host}{change}")),
+                Err(error) => text = format!("but answers 500: {error}"),
             }
         }
-        if let Some(refusal) = upgrades::refused_upgrade(route, ask) {
-            told = format!("but answers {refusal}");
+        if let Some(refusal) = upgrades::upgrade_rejection(route, ask) {
+            text = format!("but answers {refusal}");
         }
-        Ok(format!("routes[{}] takes it, {told}", route.index))
+        Ok(format!("routes[{}] takes it, {text}", route.index))
     }
 
     /// Adds the clusters to the outcome that have their share and nobody to give it to.
-    fn tell_dead_ends(&mut self) {
+    fn report_unavailable_clusters(&mut self) {
         let Some(chosen) = &self.chosen else {
             return;
         };
-        let end = if chosen.is_of_connection() {
+        let end = if chosen.is_connection() {
             "closed"
         } else {
             "503"
         };
-        for target in chosen.targets.iter().filter(|target| target.is_dead_end()) {
+        for target in chosen
+            .targets
+            .iter()
+            .filter(|target| target.is_unavailable())
+        {
             let cluster = &target.cluster;
             self.outcome += &format!("; {end}: no endpoint of {cluster} can be used");
         }
@@ -331,18 +348,18 @@ impl Explanation {
     fn try_routes(&mut self, host: &VirtualHost, request: &RequestView<'_>, chosen: Option<usize>) {
         let count = chosen.map_or_else(|| host.routes().len(), |index| index + 1);
         for (index, (conditions, _)) in host.routes().enumerate().take(count) {
-            if index < ROUTES_TOLD_MAX || Some(index) == chosen {
+            if index < ROUTES_LISTED_MAX || Some(index) == chosen {
                 self.tried.push(TriedRoute {
                     index,
                     conditions: conditions.to_string(),
                     mismatch: conditions
                         .check(request)
                         .err()
-                        .map(|fault| fault.to_string()),
+                        .map(|error| error.to_string()),
                 });
             }
         }
-        self.untold = count - self.tried.len();
+        self.omitted_routes = count - self.tried.len();
     }
 }
 
@@ -355,20 +372,25 @@ impl ExplainedHost {
     }
 }
 
-impl Chosen {
+impl ExplainedRoute {
     /// Whether it is the way of a connection or session, not of a request.
-    fn is_of_connection(&self) -> bool {
+    fn is_connection(&self) -> bool {
         self.retry.is_none()
     }
 
-    fn new(http: &HttpListener, route: &Route, request: &Hashable<'_>, live: &dyn Live) -> Self {
+    fn new(
+        http: &HttpListener,
+        route: &Route,
+        request: &HashInput<'_>,
+        live: &dyn LiveState,
+    ) -> Self {
         let [host, own] = &route.headers;
         let levels = [
             ("listener", &http.headers),
             ("virtual host", &**host),
             ("route", &**own),
         ];
-        let to = route.action.to();
+        let to = route.action.split();
         Self {
             route: Some(route.index),
             timeout: to.and(route.limits.timeout).map(Time),

@@ -71,11 +71,14 @@ pub fn graph(config: &CompiledConfig) -> Graph {
 
 /// As [`graph`], with clusters as `found` makes them of those of the config: with the endpoints that
 /// were found since.
-pub fn graph_with(config: &CompiledConfig, found: &dyn Fn(&Arc<Cluster>) -> Arc<Cluster>) -> Graph {
+pub fn graph_with(
+    config: &CompiledConfig,
+    with_discovered: &dyn Fn(&Arc<Cluster>) -> Arc<Cluster>,
+) -> Graph {
     let mut builder = Builder {
         graph: Graph::default(),
         known: BTreeSet::new(),
-        found,
+        with_discovered,
     };
     for listener in config.listeners.values() {
         builder.listener(listener);
@@ -89,7 +92,7 @@ pub fn graph_with(config: &CompiledConfig, found: &dyn Fn(&Arc<Cluster>) -> Arc<
 struct Builder<'a> {
     graph: Graph,
     known: BTreeSet<String>,
-    found: &'a dyn Fn(&Arc<Cluster>) -> Arc<Cluster>,
+    with_discovered: &'a dyn Fn(&Arc<Cluster>) -> Arc<Cluster>,
 }
 
 impl Builder<'_> {
@@ -119,7 +122,12 @@ impl Builder<'_> {
             "listener:{}/{}",
             listener.name.namespace, listener.name.name
         );
-        let label = format!("{} {} {}", listener.name, listener.spoken(), listener.bind);
+        let label = format!(
+            "{} {} {}",
+            listener.name,
+            listener.protocol_description(),
+            listener.bind
+        );
         self.node(&id, GraphNodeKind::Listener, label);
         if let Some(tls) = &listener.tls {
             let client = tls.client.iter().map(|client| &client.trusted_ca);
@@ -181,13 +189,13 @@ impl Builder<'_> {
             for (conditions, route) in host.routes() {
                 let route_id = format!("route:{}/{}/{}", name.namespace, name.name, route.index);
                 let mut label = format!("routes[{}] {conditions}", route.index);
-                if route.action.word().is_some() {
+                if route.action.local_reply_kind().is_some() {
                     // The request ends there: there is no node behind it.
                     label = format!("{label}: {}", route.action);
                 }
                 self.node(&route_id, GraphNodeKind::Route, label);
                 self.edge(&id, &route_id, String::new());
-                if let Some(to) = route.action.to() {
+                if let Some(to) = route.action.split() {
                     self.split(&route_id, to);
                 }
                 for mirror in &route.mirror {
@@ -221,7 +229,7 @@ impl Builder<'_> {
             if let Some(tls) = &cluster.tls {
                 self.secrets(&id, tls.certificate.iter(), tls.trusted_ca.iter());
             }
-            for endpoint in &(self.found)(cluster).endpoints {
+            for endpoint in &(self.with_discovered)(cluster).endpoints {
                 let endpoint_id = format!("endpoint:{}/{}", cluster.key, endpoint.label());
                 self.node(&endpoint_id, GraphNodeKind::Endpoint, endpoint.label());
                 self.edge(&id, &endpoint_id, String::new());

@@ -13,7 +13,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::compiled::{Balance, ProxyProtocolVersion, UpstreamHttp};
 use crate::resource::{
-    ClusterTlsSpec, ConnectionsSpec, HeadersSpec, OutlierSpec, ProbeSpec, SubsetsSpec, is_default,
+    ClusterTlsSpec, ConnectionsSpec, HeadersSpec, HealthCheckSpec, OutlierSpec, SubsetsSpec,
+    is_default,
 };
 use crate::value::units::{Size, Time};
 use crate::value::{Address, Name, Reference};
@@ -42,7 +43,7 @@ pub struct ClusterSpec {
     /// case. Left out: all names are sent in lower case.
     #[serde(default, skip_serializing_if = "is_default")]
     pub preserve_header_case: bool,
-    /// `true`: the `Expect` header is forwarded, and the client gets the endpoint's `100 Continue` or its refusal,
+    /// `true`: the `BootstrapExpect` header is forwarded, and the client gets the endpoint's `100 Continue` or its refusal,
     /// so that a rejected body is never uploaded. Left out: Skein sends `100 Continue` itself once it is connected.
     #[serde(default, skip_serializing_if = "is_default")]
     pub forward_expect: bool,
@@ -58,7 +59,7 @@ pub struct ClusterSpec {
     pub balance: Balance,
     /// The active health check: by three nodes for all, or with `nodes` by each of those for itself. Left out: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub probe: Option<Box<ProbeSpec>>,
+    pub probe: Option<Box<HealthCheckSpec>>,
     /// Whether, and how, TLS is spoken with the endpoints, by probes too; left out: it is not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Box<ClusterTlsSpec>>,
@@ -227,9 +228,9 @@ impl Serialize for EndpointSpec {
 
 impl<'de> Deserialize<'de> for EndpointSpec {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        struct Either;
+        struct ShortOrLong;
 
-        impl<'de> Visitor<'de> for Either {
+        impl<'de> Visitor<'de> for ShortOrLong {
             type Value = EndpointSpec;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -256,7 +257,7 @@ impl<'de> Deserialize<'de> for EndpointSpec {
             }
         }
 
-        input.deserialize_any(Either)
+        input.deserialize_any(ShortOrLong)
     }
 }
 

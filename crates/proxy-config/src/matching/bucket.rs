@@ -18,28 +18,28 @@ const DEPTH_MAX: usize = 8;
 
 /// Which routes are candidates, of those whose condition only a match can tell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Which {
+pub(crate) enum Candidates {
     /// Those that may match the request.
     Matching,
     /// All in the right place.
-    Placed,
+    All,
 }
 
 /// One look-up of the first route that takes a request.
 pub(crate) struct Search<'a> {
     pub(crate) request: &'a RequestView<'a>,
-    pub(crate) which: Which,
+    pub(crate) candidates: Candidates,
     /// Whether the candidate of this number does.
-    pub(crate) takes: &'a mut dyn FnMut(u32) -> bool,
+    pub(crate) matches: &'a mut dyn FnMut(u32) -> bool,
     /// The best one so far: from here on none is looked at.
     pub(crate) before: u32,
 }
 
 impl Search<'_> {
     /// Tries these routes, which ascend.
-    fn among(&mut self, routes: &[u32]) {
+    fn try_routes(&mut self, routes: &[u32]) {
         let mut earlier = routes.iter().take_while(|route| **route < self.before);
-        if let Some(found) = earlier.find(|route| (self.takes)(**route)) {
+        if let Some(found) = earlier.find(|route| (self.matches)(**route)) {
             self.before = *found;
         }
     }
@@ -47,11 +47,11 @@ impl Search<'_> {
 
 /// What a bucket is completed by.
 #[derive(Clone, Copy)]
-pub(crate) struct Within<'a> {
+pub(crate) struct BuildContext<'a> {
     /// By the number of the route.
     pub(crate) conditions: &'a [Conditions],
     /// What its routes were found by on the way to it.
-    pub(crate) known: &'a [Demand<'a>],
+    pub(crate) known: &'a [Requirement<'a>],
 }
 
 /// Some routes of one table.
@@ -77,7 +77,7 @@ struct Index {
 
 /// What the value of this name must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Demand<'a> {
+pub(crate) enum Requirement<'a> {
     Header(&'a str, &'a ValueCondition),
     Query(&'a str, &'a ValueCondition),
 }
@@ -95,24 +95,26 @@ impl Bucket {
     }
 
     /// Makes the index, when all routes are there.
-    pub(crate) fn complete(&mut self, within: Within<'_>) {
-        let conditions = |route: &u32| &within.conditions[*route as usize];
+    pub(crate) fn build_index(&mut self, context: BuildContext<'_>) {
+        let conditions = |route: &u32| &context.conditions[*route as usize];
         // Nothing after a route that takes all requests of its path can be reached.
-        let takes_all = |route: &u32| conditions(route).is_path_only();
-        if let Some(last) = self.plain.iter().position(takes_all) {
+        let matches_all = |route: &u32| conditions(route).is_path_only();
+        if let Some(last) = self.plain.iter().position(matches_all) {
             self.plain.truncate(last + 1);
         }
-        if self.plain.len() < INDEXED_FROM || within.known.len() == DEPTH_MAX {
+        if self.plain.len() < INDEXED_FROM || context.known.len() == DEPTH_MAX {
             return;
         }
-        let of = |route: &u32| demands(conditions(route), within.known);
+        let requirements_of = |route: &u32| requirements(conditions(route), context.known);
         let mut sharing = HashMap::default();
-        for one in self.plain.iter().flat_map(of) {
-            *sharing.entry(one).or_insert(0) += 1;
+        for requirement in self.plain.iter().flat_map(requirements_of) {
+            *sharing.entry(requirement).or_insert(0) += 1;
         }
         let (mut index, mut buckets) = (Index::default(), HashMap::<_, Self>::default());
         self.plain.retain(|route| {
-            if let Some(rarest) = of(route).min_by_key(|one| sharing[one] + one.effort()) {
+            if let Some(rarest) = requirements_of(route)
+                .min_by_key(|requirement| sharing[requirement] + requirement.search_cost())
+            {
                 buckets.entry(rarest).or_default().push(*route);
                 return false;
             }
@@ -123,7 +125,7 @@ impl Bucket {
             methods.is_empty()
         });
         self.plain.shrink_to_fit();
-        index.fill(buckets, within);
+        index.fill(buckets, context);
         self.index = Some(Box::new(index));
     }
 
@@ -132,7 +134,7 @@ impl Bucket {
         if !self.is_before(search) {
             return;
         }
-        search.among(&self.plain);
+        search.try_routes(&self.plain);
         if let Some(index) = &self.index {
             index.search_method(search);
             index.search_headers(search);
@@ -141,9 +143,9 @@ impl Bucket {
     }
 }
 
-impl Demand<'_> {
+impl Requirement<'_> {
     /// What it costs to search a value for it, in routes that are looked at.
-    fn effort(self) -> usize {
+    fn search_cost(self) -> usize {
         let (Self::Header(_, value) | Self::Query(_, value)) = self;
         match value {
             ValueCondition::Contains(_) | ValueCondition::Regex(_) => 16,
@@ -153,32 +155,34 @@ impl Demand<'_> {
 }
 
 /// What a route demands beyond what is known.
-fn demands<'a>(
+fn requirements<'a>(
     conditions: &'a Conditions,
-    known: &[Demand<'a>],
-) -> impl Iterator<Item = Demand<'a>> {
-    let headers = conditions.headers.iter().filter_map(|one| {
-        let value = match (one.invert, &one.value) {
+    known: &[Requirement<'a>],
+) -> impl Iterator<Item = Requirement<'a>> {
+    let headers = conditions.headers.iter().filter_map(|header| {
+        let value = match (header.invert, &header.value) {
             (false, value) => value,
             (true, ValueCondition::Present) => return None,
             (true, _) => &ValueCondition::Present,
         };
-        Some(Demand::Header(&one.name, value))
+        Some(Requirement::Header(&header.name, value))
     });
     let query = conditions.query.iter();
-    let query = query.map(|one| Demand::Query(&one.name, &one.value));
-    headers.chain(query).filter(|one| !known.contains(one))
+    let query = query.map(|parameter| Requirement::Query(&parameter.name, &parameter.value));
+    headers
+        .chain(query)
+        .filter(|requirement| !known.contains(requirement))
 }
 
 impl Index {
     /// Takes the routes that are found by each demand.
-    fn fill(&mut self, buckets: HashMap<Demand<'_>, Bucket>, within: Within<'_>) {
-        for (one, mut bucket) in buckets {
-            let known = &[within.known, &[one]].concat();
-            bucket.complete(Within { known, ..within });
-            let (by_name, name, value) = match one {
-                Demand::Header(name, value) => (&mut self.header, name, value),
-                Demand::Query(name, value) => (&mut self.query, name, value),
+    fn fill(&mut self, buckets: HashMap<Requirement<'_>, Bucket>, context: BuildContext<'_>) {
+        for (requirement, mut bucket) in buckets {
+            let known = &[context.known, &[requirement]].concat();
+            bucket.build_index(BuildContext { known, ..context });
+            let (by_name, name, value) = match requirement {
+                Requirement::Header(name, value) => (&mut self.header, name, value),
+                Requirement::Query(name, value) => (&mut self.query, name, value),
             };
             by_name
                 .entry(name.into())
@@ -186,12 +190,12 @@ impl Index {
                 .insert(value, bucket);
         }
         let by_name = self.header.values_mut().chain(self.query.values_mut());
-        by_name.for_each(ByValue::complete);
+        by_name.for_each(ByValue::build_index);
     }
 
     fn search_method(&self, search: &mut Search<'_>) {
         if let Some(routes) = self.method.get(search.request.method) {
-            search.among(routes);
+            search.try_routes(routes);
         }
     }
 

@@ -79,12 +79,16 @@ impl Conditions {
             return Err(Mismatch::Grpc);
         }
         let fails = |header: &&HeaderCondition| {
-            !header.holds(request.headers.value(&header.name).as_deref())
+            !header.matches(request.headers.value(&header.name).as_deref())
         };
         if let Some(header) = self.headers.iter().find(fails) {
             return Err(Mismatch::Header(header));
         }
-        match self.query.iter().find(|one| !one.holds(request.query)) {
+        match self
+            .query
+            .iter()
+            .find(|parameter| !parameter.matches(request.query))
+        {
             Some(query) => Err(Mismatch::Query(query)),
             None => Ok(()),
         }
@@ -101,11 +105,11 @@ impl Conditions {
         let headers = self
             .headers
             .iter()
-            .all(|mine| other.headers.iter().any(|theirs| mine.covers(theirs)));
+            .all(|ours| other.headers.iter().any(|theirs| ours.covers(theirs)));
         let query = self
             .query
             .iter()
-            .all(|mine| other.query.iter().any(|theirs| mine.covers(theirs)));
+            .all(|ours| other.query.iter().any(|theirs| ours.covers(theirs)));
         self.path.covers(&other.path) && methods && headers && query && (other.grpc || !self.grpc)
     }
 
@@ -148,8 +152,8 @@ impl PathCondition {
             (Self::Prefix(_), Self::Regex(theirs)) => theirs
                 .head()
                 .is_some_and(|head| self.matches(&format!("{head}/"))),
-            (Self::Template(mine), Self::Template(theirs)) => mine.is_as(theirs),
-            (Self::Regex(mine), Self::Regex(theirs)) => mine == theirs,
+            (Self::Template(ours), Self::Template(theirs)) => ours.is_equivalent(theirs),
+            (Self::Regex(ours), Self::Regex(theirs)) => ours == theirs,
             (Self::Exact(_) | Self::Template(_) | Self::Regex(_), _) => false,
         }
     }
@@ -190,8 +194,8 @@ impl fmt::Display for Mismatch<'_> {
         match self {
             Self::Path(path) => write!(f, "the path is not {path}"),
             Self::Method(methods) => write!(f, "the method is not {}", methods.join(" or ")),
-            Self::Header(header) => header.missed(f),
-            Self::Query(query) => query.missed(f),
+            Self::Header(header) => header.fmt_mismatch(f),
+            Self::Query(query) => query.fmt_mismatch(f),
             Self::Grpc => f.write_str("the content type is not application/grpc"),
         }
     }

@@ -18,8 +18,8 @@ pub trait Headers {
 }
 
 /// The scheme by which a client came to the first of the proxies that made this `x-forwarded-proto`.
-pub fn first_scheme(said: &str) -> &'static str {
-    let first = said.split(',').next().unwrap_or_default();
+pub fn first_scheme(header: &str) -> &'static str {
+    let first = header.split(',').next().unwrap_or_default();
     match first.trim().eq_ignore_ascii_case("https") {
         true => "https",
         false => "http",
@@ -33,11 +33,18 @@ pub struct HeaderList(BTreeMap<String, String>);
 impl HeaderList {
     /// With what every request has, whatever came: the host of its target, and how it came, unless a proxy that
     /// `is_trusted` says that.
-    pub(crate) fn arrived(mut self, host: &str, scheme: &str, is_trusted: bool) -> Self {
+    pub(crate) fn with_implicit_headers(
+        mut self,
+        host: &str,
+        scheme: &str,
+        is_trusted: bool,
+    ) -> Self {
         self.0.insert("host".to_owned(), host.to_owned());
-        let said = self.0.remove(PROTO).filter(|_| is_trusted);
-        self.0
-            .insert(PROTO.to_owned(), said.unwrap_or_else(|| scheme.to_owned()));
+        let forwarded = self.0.remove(PROTO).filter(|_| is_trusted);
+        self.0.insert(
+            PROTO.to_owned(),
+            forwarded.unwrap_or_else(|| scheme.to_owned()),
+        );
         self
     }
 }

@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use regex::bytes::{RegexSet, RegexSetBuilder};
 
-use super::bucket::{Bucket, Search, Which};
+use super::bucket::{Bucket, Candidates, Search};
 use super::value::ValueCondition;
 use crate::kind::virtual_host::router::HashMap;
 use crate::value::pattern::{PATTERN_SIZE_MAX, literals};
 
 /// Fewer expressions are all candidates.
-const MANY: usize = 4;
+const INDEXED_FROM: usize = 4;
 /// Of a longer literal a piece is looked for: so many literals at most then end at one byte of a text.
 const LITERAL_BYTES_MAX: usize = 16;
 /// The most memory of a set. More expressions than have room in it are several sets.
@@ -56,27 +56,27 @@ impl Patterns {
     pub(crate) fn push(
         &mut self,
         text: impl Into<Box<str>>,
-        demand: ValueCondition,
+        condition: ValueCondition,
         bucket: Bucket,
     ) {
-        self.buckets.push((demand, bucket));
+        self.buckets.push((condition, bucket));
         self.texts.push(text.into());
     }
 
     /// Makes the index, when all are there.
-    pub(crate) fn complete(&mut self) {
+    pub(crate) fn build_index(&mut self) {
         let texts = std::mem::take(&mut self.texts);
-        if texts.len() >= MANY {
+        if texts.len() >= INDEXED_FROM {
             self.index = Index::new(&texts, SET_SIZE_MAX).map(Box::new);
         }
     }
 
     /// Tries the routes whose expression matches.
     pub(crate) fn search(&self, text: &str, search: &mut Search<'_>) {
-        let is_any = search.which == Which::Placed;
+        let is_any = search.candidates == Candidates::All;
         let mut visit = |at: usize| {
-            let (demand, bucket) = &self.buckets[at];
-            if bucket.is_before(search) && (is_any || demand.holds(text)) {
+            let (condition, bucket) = &self.buckets[at];
+            if bucket.is_before(search) && (is_any || condition.matches(text)) {
                 bucket.search(search);
             }
         };
@@ -91,16 +91,19 @@ impl Index {
     /// `None` if the literals are more than can be numbered.
     fn new(texts: &[Box<str>], set_size_max: usize) -> Option<Self> {
         let literals: Vec<_> = texts.iter().map(|text| literals(text)).collect();
-        let literals: Vec<_> = literals.iter().map(|own| pieces(own)).collect();
+        let literals: Vec<_> = literals
+            .iter()
+            .map(|of_pattern| pieces(of_pattern))
+            .collect();
         let mut sharing = HashMap::default();
         for literal in literals.iter().flatten() {
             *sharing.entry(literal).or_insert(0) += 1;
         }
         let mut members = BTreeMap::<_, Vec<_>>::new();
-        for (at, own) in literals.iter().enumerate() {
+        for (at, pieces_of_pattern) in literals.iter().enumerate() {
             // A longer one is less often there by chance.
-            let cost = |one: &&&[u8]| (sharing[one], std::cmp::Reverse(one.len()));
-            let rarest = own.iter().min_by_key(cost);
+            let cost = |piece: &&&[u8]| (sharing[piece], std::cmp::Reverse(piece.len()));
+            let rarest = pieces_of_pattern.iter().min_by_key(cost);
             members.entry(rarest).or_default().push(at);
         }
         let group = |members| Group::new(members, texts, set_size_max);
@@ -132,15 +135,15 @@ impl Index {
 /// All that could be looked for of these literals.
 fn pieces(literals: &[Vec<u8>]) -> BTreeSet<&[u8]> {
     let all = literals.iter();
-    all.flat_map(|one| one.windows(one.len().min(LITERAL_BYTES_MAX)))
+    all.flat_map(|literal| literal.windows(literal.len().min(LITERAL_BYTES_MAX)))
         .collect()
 }
 
 impl Group {
     fn new(members: Vec<usize>, texts: &[Box<str>], size_max: usize) -> Self {
-        let own: Vec<_> = members.iter().map(|at| &*texts[*at]).collect();
-        let size = size_max.min(own.len() * PATTERN_SIZE_MAX);
-        let sets = (own.len() >= MANY).then(|| sets(&own, size));
+        let patterns: Vec<_> = members.iter().map(|at| &*texts[*at]).collect();
+        let size = size_max.min(patterns.len() * PATTERN_SIZE_MAX);
+        let sets = (patterns.len() >= INDEXED_FROM).then(|| sets(&patterns, size));
         Self {
             members,
             sets: sets.flatten().unwrap_or_default(),
@@ -260,7 +263,7 @@ mod tests {
             patterns in prop::collection::vec(expression(), 1..16),
             texts in prop::collection::vec("[abABéÉ]{0,4}", 64),
         ) {
-            let wholes: Vec<_> = patterns.iter().map(|one| one.whole().into()).collect();
+            let wholes: Vec<_> = patterns.iter().map(|pattern| pattern.whole().into()).collect();
             let index = Index::new(&wholes, SET_SIZE_MAX).unwrap();
             for text in texts {
                 let matches = |at: &usize| patterns[*at].matches(&text);

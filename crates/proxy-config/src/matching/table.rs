@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use super::bucket::{Bucket, Search, Which, Within};
+use super::bucket::{Bucket, BuildContext, Candidates, Search};
 use super::patterns::Patterns;
 use super::value::{ValueCondition, encoded};
 use crate::kind::virtual_host::router::{
@@ -25,7 +25,7 @@ pub(crate) struct RouteTable {
     /// The candidates for every path.
     any: Bucket,
     /// Regular expressions of which no segment is sure.
-    loose: Patterns,
+    unanchored: Patterns,
     /// The tree; the first node is `/`.
     nodes: Vec<Node>,
 }
@@ -51,7 +51,7 @@ impl RouteTable {
         let mut table = Self {
             conditions: conditions.into(),
             any: Bucket::default(),
-            loose: Patterns::default(),
+            unanchored: Patterns::default(),
             nodes: vec![Node::default()],
         };
         let mut expressions = BTreeMap::new();
@@ -84,27 +84,27 @@ impl RouteTable {
                 }
             }
         }
-        let within = Within {
+        let context = BuildContext {
             conditions: &table.conditions,
             known: &[],
         };
         for (text, (pattern, mut bucket)) in expressions {
-            bucket.complete(within);
-            let place = match pattern.head() {
+            bucket.build_index(context);
+            let patterns = match pattern.head() {
                 Some(head) => grow(&mut table.nodes, head).regexes.get_or_insert_default(),
-                None => &mut table.loose,
+                None => &mut table.unanchored,
             };
-            place.push(text, ValueCondition::Regex(Pattern::clone(pattern)), bucket);
+            patterns.push(text, ValueCondition::Regex(Pattern::clone(pattern)), bucket);
         }
-        table.loose.complete();
-        table.any.complete(within);
+        table.unanchored.build_index();
+        table.any.build_index(context);
         for node in &mut table.nodes {
             let buckets = [&mut node.prefix, &mut node.exact, &mut node.rest];
             for bucket in buckets.into_iter().flatten() {
-                bucket.complete(within);
+                bucket.build_index(context);
             }
             if let Some(regexes) = &mut node.regexes {
-                regexes.complete();
+                regexes.build_index();
             }
         }
         // An allocator may leave a block that shrinks as it is.
@@ -120,8 +120,13 @@ impl RouteTable {
 
     /// The index of the first route whose conditions hold.
     pub(crate) fn find(&self, request: &RequestView<'_>) -> Option<usize> {
-        let takes = |route: &Conditions| route.check_beyond_path(request).is_ok();
-        self.first(request, Which::Matching, self.conditions.len(), takes)
+        let matches = |route: &Conditions| route.check_beyond_path(request).is_ok();
+        self.first(
+            request,
+            Candidates::Matching,
+            self.conditions.len(),
+            matches,
+        )
     }
 
     /// See [`crate::kind::virtual_host::router::VirtualHost::unreachable`]. A route that covers another one matches the plainest
@@ -148,7 +153,7 @@ impl RouteTable {
             let (exact, loose): (Vec<_>, _) = conditions
                 .query
                 .iter()
-                .map(|one| (&one.name, one.value.exact()))
+                .map(|parameter| (&parameter.name, parameter.value.exact()))
                 .partition(|(_, exact)| exact.is_some());
             let query = exact.into_iter().chain::<Vec<_>>(loose);
             let query = query.map(|(name, exact)| encoded(name, exact.unwrap_or_default()));
@@ -161,7 +166,7 @@ impl RouteTable {
                 method,
                 headers: &headers,
             };
-            let by = self.first(&request, Which::Placed, index, |by| by.covers(conditions));
+            let by = self.first(&request, Candidates::All, index, |by| by.covers(conditions));
             found.extend(by.map(|by| (index, by)));
         }
         found
@@ -171,18 +176,18 @@ impl RouteTable {
     fn first(
         &self,
         request: &RequestView<'_>,
-        which: Which,
+        candidates: Candidates,
         end: usize,
-        mut takes: impl FnMut(&Conditions) -> bool,
+        mut matches: impl FnMut(&Conditions) -> bool,
     ) -> Option<usize> {
         let search = &mut Search {
             request,
-            which,
-            takes: &mut |route| takes(&self.conditions[route as usize]),
+            candidates,
+            matches: &mut |route| matches(&self.conditions[route as usize]),
             before: u32::try_from(end).expect("a document cannot hold 2^32 routes"),
         };
         self.any.search(search);
-        self.loose.search(request.path, search);
+        self.unanchored.search(request.path, search);
         if let Some(rest) = request.path.strip_prefix('/') {
             self.descend(0, Some(rest), search);
         }
@@ -225,12 +230,17 @@ impl RouteTable {
 
     /// How many routes a look-up takes a look at.
     #[cfg(test)]
-    pub(crate) fn looked_at(&self, request: &RequestView<'_>) -> usize {
+    pub(crate) fn routes_evaluated(&self, request: &RequestView<'_>) -> usize {
         let mut count = 0;
-        self.first(request, Which::Matching, self.conditions.len(), |route| {
-            count += 1;
-            route.check_beyond_path(request).is_ok()
-        });
+        self.first(
+            request,
+            Candidates::Matching,
+            self.conditions.len(),
+            |route| {
+                count += 1;
+                route.check_beyond_path(request).is_ok()
+            },
+        );
         count
     }
 }
@@ -250,7 +260,7 @@ fn grow_template<'a>(nodes: &'a mut Vec<Node>, segments: &[Segment]) -> (&'a mut
     for segment in segments {
         at = match segment {
             Segment::Literal(literal) => child(nodes, at, literal),
-            Segment::One => variable(nodes, at),
+            Segment::Variable => variable(nodes, at),
             Segment::Rest => return (&mut nodes[at], true),
         };
     }

@@ -46,10 +46,10 @@ pub(crate) fn check_header(header: &HeaderSpec, path: &str, findings: &mut Findi
         ("suffix", &header.suffix),
         ("contains", &header.contains),
     ];
-    let said = texts.iter().filter(|(_, text)| text.is_some()).count()
+    let forwarded = texts.iter().filter(|(_, text)| text.is_some()).count()
         + usize::from(header.regex.is_some())
         + usize::from(header.present == Some(true));
-    findings.refuse_if(said != 1 || header.present == Some(false), path, || {
+    findings.refuse_if(forwarded != 1 || header.present == Some(false), path, || {
         "a header condition says one thing; give `exact: value`, `prefix`, `suffix`, `contains`, \
          `regex` or `present: true` (`invert: true` for the opposite)"
             .into()
@@ -57,15 +57,17 @@ pub(crate) fn check_header(header: &HeaderSpec, path: &str, findings: &mut Findi
     let has_control = |text: &str| text.chars().any(char::is_control);
     for (field, text) in texts {
         let Some(text) = text else { continue };
-        let odd = match field {
+        let invalid = match field {
             "exact" => text.trim() != text,
             "prefix" => text.trim_start() != text,
             "suffix" => text.trim_end() != text,
             _ => false,
         };
-        findings.refuse_if(odd || has_control(text), format!("{path}.{field}"), || {
-            "no header has such a value; leave out control characters and outer spaces".into()
-        });
+        findings.refuse_if(
+            invalid || has_control(text),
+            format!("{path}.{field}"),
+            || "no header has such a value; leave out control characters and outer spaces".into(),
+        );
         check_text(text, &format!("{path}.{field}"), findings);
         let empty = text.is_empty() && field != "exact";
         findings.refuse_if(empty, format!("{path}.{field}"), || {
@@ -75,11 +77,11 @@ pub(crate) fn check_header(header: &HeaderSpec, path: &str, findings: &mut Findi
 }
 
 fn check_query(query: &QuerySpec, path: &str, findings: &mut Findings) {
-    let said = usize::from(query.exact.is_some())
+    let forwarded = usize::from(query.exact.is_some())
         + usize::from(query.prefix.is_some())
         + usize::from(query.regex.is_some())
         + usize::from(query.present == Some(true));
-    findings.refuse_if(said != 1 || query.present == Some(false), path, || {
+    findings.refuse_if(forwarded != 1 || query.present == Some(false), path, || {
         "a query condition says one thing; give `exact: value`, `prefix`, `regex` or \
          `present: true`"
             .into()

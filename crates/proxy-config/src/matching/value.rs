@@ -49,7 +49,7 @@ pub struct QueryCondition {
 
 impl ValueCondition {
     /// Whether a value that is there fulfils it.
-    pub(crate) fn holds(&self, value: &str) -> bool {
+    pub(crate) fn matches(&self, value: &str) -> bool {
         match self {
             Self::Present => true,
             Self::Exact(exact) => **exact == *value,
@@ -64,7 +64,7 @@ impl ValueCondition {
     fn covers(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Present, _) => true,
-            (_, Self::Exact(value)) => self.holds(value),
+            (_, Self::Exact(value)) => self.matches(value),
             _ => self == other,
         }
     }
@@ -80,11 +80,11 @@ impl ValueCondition {
 
 impl HeaderCondition {
     /// Whether a header with this value, or without any, fulfils it.
-    pub fn holds(&self, value: Option<&str>) -> bool {
+    pub fn matches(&self, value: Option<&str>) -> bool {
         match (value, &self.value) {
             (None, ValueCondition::Present) => self.invert,
             (None, _) => false,
-            (Some(value), condition) => condition.holds(value) != self.invert,
+            (Some(value), condition) => condition.matches(value) != self.invert,
         }
     }
 
@@ -93,12 +93,12 @@ impl HeaderCondition {
         if self.name != other.name {
             return false;
         }
-        let theirs_is_there = other.value != ValueCondition::Present || !other.invert;
+        let other_requires_presence = other.value != ValueCondition::Present || !other.invert;
         match (self.invert, other.invert) {
             (false, false) => self.value.covers(&other.value),
             _ if self == other => true,
-            (false, true) => self.value == ValueCondition::Present && theirs_is_there,
-            (true, _) => other.exact().is_some_and(|value| self.holds(Some(value))),
+            (false, true) => self.value == ValueCondition::Present && other_requires_presence,
+            (true, _) => other.exact().is_some_and(|value| self.matches(Some(value))),
         }
     }
 
@@ -109,8 +109,8 @@ impl HeaderCondition {
 }
 
 impl QueryCondition {
-    pub(crate) fn holds(&self, query: &str) -> bool {
-        query_value(query, &self.name).is_some_and(|value| self.value.holds(&value))
+    pub(crate) fn matches(&self, query: &str) -> bool {
+        query_value(query, &self.name).is_some_and(|value| self.value.matches(&value))
     }
 
     pub(crate) fn covers(&self, other: &Self) -> bool {
@@ -161,7 +161,7 @@ impl fmt::Display for ValueCondition {
 
 impl ValueCondition {
     /// What a value is not, for people.
-    fn missed(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt_mismatch(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Present => f.write_str("is missing"),
             Self::Exact(value) => write!(f, "is not {value}"),
@@ -187,11 +187,11 @@ impl fmt::Display for QueryCondition {
 }
 
 impl HeaderCondition {
-    pub(crate) fn missed(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    pub(crate) fn fmt_mismatch(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.invert, &self.value) {
             (false, value) => {
                 write!(f, "header {} ", self.name)?;
-                value.missed(f)
+                value.fmt_mismatch(f)
             }
             (true, ValueCondition::Present) => write!(f, "header {} is there", self.name),
             (true, value) => write!(
@@ -204,9 +204,9 @@ impl HeaderCondition {
 }
 
 impl QueryCondition {
-    pub(crate) fn missed(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    pub(crate) fn fmt_mismatch(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "query parameter {} ", self.name)?;
-        self.value.missed(f)
+        self.value.fmt_mismatch(f)
     }
 }
 
@@ -229,8 +229,8 @@ mod tests {
             assert_eq!(query_value(query, name).as_deref(), value, "{name}");
         }
         assert_eq!(query_value("", ""), None);
-        let odd = encoded("a &=", "%+é");
-        assert_eq!(query_value(&odd, "a &=").as_deref(), Some("%+é"));
+        let invalid = encoded("a &=", "%+é");
+        assert_eq!(query_value(&invalid, "a &=").as_deref(), Some("%+é"));
     }
 
     #[test]
@@ -271,7 +271,7 @@ mod tests {
                 true,
             ),
         ] {
-            let found = [None, Some("blue"), Some("red")].map(|value| condition.holds(value));
+            let found = [None, Some("blue"), Some("red")].map(|value| condition.matches(value));
             assert_eq!(found, [missing, is_blue, red], "{condition}");
         }
     }

@@ -3,7 +3,7 @@
 //! Owns that a value finds them at a cost that follows its own length. Never decides what a condition
 //! means.
 
-use super::bucket::{Bucket, Search, Which};
+use super::bucket::{Bucket, Candidates, Search};
 use super::patterns::Patterns;
 use super::value::ValueCondition;
 use crate::kind::virtual_host::router::HashMap;
@@ -48,25 +48,26 @@ impl ByPart {
 
 impl ByValue {
     /// Takes all routes that are found by this demand.
-    pub(crate) fn insert(&mut self, demand: &ValueCondition, bucket: Bucket) {
-        match demand {
+    pub(crate) fn insert(&mut self, condition: &ValueCondition, bucket: Bucket) {
+        match condition {
             ValueCondition::Exact(text) => drop(self.exact.insert(text.clone(), bucket)),
             ValueCondition::Present => self.present = bucket,
             ValueCondition::Prefix(text) => self.prefix.insert(text, bucket),
             ValueCondition::Suffix(text) => self.suffix.insert(text, bucket),
             ValueCondition::Contains(text) => {
                 self.patterns
-                    .push(regex::escape(text), demand.clone(), bucket)
+                    .push(regex::escape(text), condition.clone(), bucket)
             }
             ValueCondition::Regex(pattern) => {
-                self.patterns.push(pattern.whole(), demand.clone(), bucket)
+                self.patterns
+                    .push(pattern.whole(), condition.clone(), bucket)
             }
         }
     }
 
     /// Must be called when all routes are there.
-    pub(crate) fn complete(&mut self) {
-        self.patterns.complete();
+    pub(crate) fn build_index(&mut self) {
+        self.patterns.build_index();
     }
 
     /// Tries the routes that may take a request with this value.
@@ -76,7 +77,7 @@ impl ByValue {
         }
         self.present.search(search);
         self.patterns.search(value, search);
-        if search.which == Which::Placed {
+        if search.candidates == Candidates::All {
             let parts = [&self.prefix, &self.suffix].map(|part| part.routes.values());
             return parts
                 .into_iter()
@@ -84,7 +85,7 @@ impl ByValue {
                 .for_each(|bucket| bucket.search(search));
         }
         self.prefix.search(|length| value.get(..length), search);
-        let behind = |length| value.get(value.len().checked_sub(length)?..);
-        self.suffix.search(behind, search);
+        let suffix = |length| value.get(value.len().checked_sub(length)?..);
+        self.suffix.search(suffix, search);
     }
 }

@@ -9,9 +9,10 @@ use std::time::Duration;
 use imbl::OrdMap;
 
 use crate::compiled::{
-    Cluster, Defaults, Endpoint, GivenBy, HashOn, HashPolicy, HeaderChanges, Introductions, Limits,
-    Lookup, NewCookie, Origin, Probe, ResourceName, RetryPolicy, Rewrite, Route, RouteLimits,
-    SlowStart, Source, Split, SplitTarget, Upgrades,
+    Cluster, Defaults, DiscoveryTarget, Endpoint, EndpointLookup, EndpointSource, HashOn,
+    HashPolicy, HeaderChanges, HealthCheck, Limits, NewCookie, PolicySource, ProxyProtocolPolicy,
+    ResourceName, RetryPolicy, Rewrite, Route, RouteLimits, SlowStart, Split, SplitTarget,
+    Upgrades,
 };
 use crate::kind::virtual_host::router::VirtualHost;
 use crate::pipeline::link::Shared;
@@ -69,9 +70,9 @@ impl Base {
                 .and_then(|spec| spec.max_request_body)
                 .map(|size| size.0)
                 .filter(|most| *most > 0),
-            retry: Arc::new(
-                given.map_or(RetryPolicy::BUILT_IN, |spec| retry(spec, GivenBy::Defaults)),
-            ),
+            retry: Arc::new(given.map_or(RetryPolicy::BUILT_IN, |spec| {
+                retry(spec, PolicySource::Defaults)
+            })),
             connect_timeout: time(connect_timeout, CONNECT_TIMEOUT),
         }
     }
@@ -123,10 +124,15 @@ pub(crate) fn cluster(
         None => None,
     };
     let name = resource.name();
-    let service = |service: &Reference| Origin::Service(service.resolve(resource.namespace()));
-    let services = spec.service.iter().map(service).map(Lookup::plain);
+    let service =
+        |service: &Reference| DiscoveryTarget::Service(service.resolve(resource.namespace()));
+    let services = spec
+        .service
+        .iter()
+        .map(service)
+        .map(EndpointLookup::unmodified);
     let probe = match &spec.probe {
-        Some(given) => Some(Probe {
+        Some(given) => Some(HealthCheck {
             is_shared: resource.metadata.nodes.is_none(),
             ..crate::policy::health_check::compile::probe_of(given, spec, tls.as_ref(), secrets)?
         }),
@@ -178,14 +184,14 @@ fn endpoint(spec: &EndpointSpec) -> Option<Endpoint> {
         priority: spec.priority(),
         labels: spec.labels().map(labels).unwrap_or_default(),
         hostname: None,
-        source: Source::Config,
+        source: EndpointSource::Config,
     })
 }
 
 /// Where endpoints are found by a name, if it is one.
-fn lookup(spec: &EndpointSpec) -> Option<Lookup> {
-    Some(Lookup {
-        origin: Origin::Name(spec.address().name()?.clone()),
+fn lookup(spec: &EndpointSpec) -> Option<EndpointLookup> {
+    Some(EndpointLookup {
+        origin: DiscoveryTarget::Name(spec.address().name()?.clone()),
         weight: spec.weight(),
         priority: spec.priority(),
         zone: spec.zone().map(|zone| zone.shared().clone()),
@@ -216,8 +222,8 @@ pub(crate) fn tcp_idle_timeout(given: Option<Time>) -> Option<Duration> {
     limit(given, IDLE_TIMEOUT)
 }
 
-pub(crate) fn introductions(spec: &ProxyProtocolSpec) -> Introductions {
-    Introductions {
+pub(crate) fn introductions(spec: &ProxyProtocolSpec) -> ProxyProtocolPolicy {
+    ProxyProtocolPolicy {
         mode: spec.mode(),
         trusted: spec.trusted_sources().map(Into::into),
     }
@@ -245,9 +251,9 @@ pub(crate) fn split(
         }
         let cluster = clusters.get(&name)?.0.clone();
         total += target.weight;
-        let wanted = labels(&target.subset_within(subset));
+        let wanted = labels(&target.effective_subset(subset));
         found.push(SplitTarget {
-            upto: total,
+            cumulative_weight: total,
             cluster,
             subset: (!wanted.is_empty()).then_some(wanted),
         });
@@ -255,7 +261,7 @@ pub(crate) fn split(
     Some(Split {
         targets: found.into(),
         total,
-        emptied: emptied.into(),
+        zero_weight: emptied.into(),
     })
 }
 
@@ -270,7 +276,7 @@ pub(crate) fn virtual_host(
     let mut routes = Vec::with_capacity(spec.routes.len());
     // A thousand routes that say nothing share what that means.
     let (unchanged, kept): (Arc<HeaderChanges>, Arc<Rewrite>) = Default::default();
-    let mine = shared_changes(&spec.headers, &unchanged);
+    let ours = shared_changes(&spec.headers, &unchanged);
     let mut limits = Arc::<RouteLimits>::default();
     for (index, route) in spec.routes.iter().enumerate() {
         let own = route_limits(route, base);
@@ -292,7 +298,7 @@ pub(crate) fn virtual_host(
             },
             limits: limits.clone(),
             retry: match &route.retry {
-                Some(given) => Arc::new(retry(given, GivenBy::Route)),
+                Some(given) => Arc::new(retry(given, PolicySource::Route)),
                 None => base.retry.clone(),
             },
             upgrades: Upgrades::new(&route.upgrades),
@@ -300,12 +306,12 @@ pub(crate) fn virtual_host(
             mirror: crate::kind::virtual_host::route::action::compile::mirrors(
                 route, resource, clusters,
             )?,
-            headers: [mine.clone(), shared_changes(&route.headers, &unchanged)],
+            headers: [ours.clone(), shared_changes(&route.headers, &unchanged)],
         };
         routes.push(Arc::new(compiled));
     }
     if let Some(known) = known {
-        return Some(known.leading(routes));
+        return Some(known.with_routes(routes));
     }
     let conditions = spec.routes.iter();
     let conditions = conditions.map(|route| crate::matching::compile::conditions(&route.matches));

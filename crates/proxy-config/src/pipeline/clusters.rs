@@ -23,14 +23,14 @@ pub struct ClusterChange<'a> {
     /// `None`: it is new.
     pub before: Option<&'a Arc<Cluster>>,
     /// `None`: it is gone.
-    pub now: Option<&'a Arc<Cluster>>,
+    pub after: Option<&'a Arc<Cluster>>,
 }
 
 impl ClusterChange<'_> {
     /// Whether that holds before or after.
-    pub fn either(&self, holds: impl Fn(&Cluster) -> bool) -> bool {
-        let both = [self.before, self.now];
-        both.into_iter().flatten().any(|cluster| holds(cluster))
+    pub fn either(&self, predicate: impl Fn(&Cluster) -> bool) -> bool {
+        let both = [self.before, self.after];
+        both.into_iter().flatten().any(|cluster| predicate(cluster))
     }
 }
 
@@ -60,7 +60,7 @@ impl Clusters {
         &'a self,
         older: &'a Self,
     ) -> impl Iterator<Item = ClusterChange<'a>> + 'a {
-        let change = |before, now| ClusterChange { before, now };
+        let change = |before, now| ClusterChange { before, after: now };
         older.0.diff(&self.0).map(move |item| match item {
             DiffItem::Add(_, now) => change(None, Some(&now.0)),
             DiffItem::Remove(_, before) => change(Some(&before.0), None),

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use model::ConfigRevision;
 
 use crate::compiled::{
-    CompiledConfig, HttpListener, Listener, Protocol, ResourceName, Target, TcpListener,
+    CompiledConfig, HttpListener, Listener, Protocol, ResourceName, TargetNode, TcpListener,
     TlsPassthrough, UdpListener,
 };
-use crate::diagnostic::Fault;
+use crate::diagnostic::Diagnostic;
 use crate::kind::virtual_host::router::Router;
 use crate::pipeline::assemble;
 use crate::pipeline::link::{Linked, attaches};
@@ -24,7 +24,7 @@ pub const RESOURCES_MAX: usize = 100_000;
 
 /// A set of resources that is consistent: what admission accepts. Cloning shares everything.
 #[derive(Debug, Clone, Default)]
-pub struct Checked {
+pub struct Validated {
     linked: Linked,
 }
 
@@ -33,34 +33,34 @@ pub struct Checked {
 ///
 /// # Errors
 /// All faults.
-pub fn check(set: &ConfigSet) -> Result<Checked, Vec<Fault>> {
-    Checked::default().next(set)
+pub fn validate_config(set: &ConfigSet) -> Result<Validated, Vec<Diagnostic>> {
+    Validated::default().next(set)
 }
 
-impl Checked {
-    /// As [`check`], at the cost of what changed since this set.
+impl Validated {
+    /// As [`validate_config`], at the cost of what changed since this set.
     ///
     /// # Errors
     /// All faults.
-    pub fn next(&self, set: &ConfigSet) -> Result<Self, Vec<Fault>> {
+    pub fn next(&self, set: &ConfigSet) -> Result<Self, Vec<Diagnostic>> {
         let linked = self.linked.advance(set);
-        let mut faults = linked.faults();
+        let mut errors = linked.errors();
         if set.len() > RESOURCES_MAX {
             let text = format!(
                 "there would be {} resources, more than the limit of {RESOURCES_MAX}; remove some",
                 set.len()
             );
-            faults.push(Fault::new("config", "", &text));
+            errors.push(Diagnostic::new("config", "", &text));
         }
-        if faults.is_empty() {
+        if errors.is_empty() {
             Ok(Self { linked })
         } else {
-            Err(faults)
+            Err(errors)
         }
     }
 
     /// Whether this is `set`.
-    pub fn is(&self, set: &ConfigSet) -> bool {
+    pub fn is_same_as(&self, set: &ConfigSet) -> bool {
         self.linked.is(set)
     }
 
@@ -68,7 +68,7 @@ impl Checked {
     /// shared with this.
     pub fn compile(
         &self,
-        target: &Target,
+        target: &TargetNode,
         previous: Option<&Compiled>,
         config_revision: ConfigRevision,
     ) -> Compiled {
@@ -77,13 +77,13 @@ impl Checked {
     }
 
     /// What is odd but harmless, such as a route that can never match.
-    pub fn warnings(&self) -> Vec<Fault> {
+    pub fn warnings(&self) -> Vec<Diagnostic> {
         self.linked.warnings()
     }
 
     /// The resources.
     pub fn resources(&self) -> &ConfigSet {
-        &self.linked.in_force
+        &self.linked.applied
     }
 }
 
@@ -95,22 +95,22 @@ pub struct Compiled {
     pub config: Arc<CompiledConfig>,
     /// The faults of the resources that keep their previous version, or are left out for want of
     /// one.
-    pub refused: Vec<Fault>,
+    pub rejected: Vec<Diagnostic>,
     linked: Linked,
-    target: Target,
+    target: TargetNode,
 }
 
 impl Compiled {
     /// The same for all nodes, if nothing is refused.
-    pub fn checked(&self) -> Option<Checked> {
+    pub fn checked(&self) -> Option<Validated> {
         let linked = self.linked.clone();
-        self.refused.is_empty().then_some(Checked { linked })
+        self.rejected.is_empty().then_some(Validated { linked })
     }
 
     /// The resources in force, at their previous version where the newest is refused: what a node
     /// keeps as its last-known-good.
-    pub fn in_force(&self) -> &ConfigSet {
-        &self.linked.in_force
+    pub fn applied(&self) -> &ConfigSet {
+        &self.linked.applied
     }
 }
 
@@ -118,7 +118,7 @@ impl Compiled {
 /// node, the cost follows the change, and what did not change keeps its `Arc`.
 pub fn compile(
     set: &ConfigSet,
-    target: &Target,
+    target: &TargetNode,
     previous: Option<&Compiled>,
     config_revision: ConfigRevision,
 ) -> Compiled {
@@ -133,12 +133,12 @@ pub fn compile(
 /// What of `linked` one node runs. `previous` is for the same node.
 fn project(
     linked: Linked,
-    target: &Target,
+    target: &TargetNode,
     previous: Option<&Compiled>,
     config_revision: ConfigRevision,
 ) -> Compiled {
-    let nothing = Linked::default();
-    let before = previous.map_or(&nothing, |previous| &previous.linked);
+    let empty = Linked::default();
+    let before = previous.map_or(&empty, |previous| &previous.linked);
     let mut config = match previous {
         Some(previous) => CompiledConfig::clone(&previous.config),
         None => CompiledConfig::default(),
@@ -156,7 +156,7 @@ fn project(
     projection.listeners(&mut config);
     Compiled {
         config: Arc::new(config),
-        refused: linked.faults(),
+        rejected: linked.errors(),
         linked,
         target: target.clone(),
     }
@@ -166,7 +166,7 @@ fn project(
 struct Projection<'a> {
     linked: &'a Linked,
     before: &'a Linked,
-    target: &'a Target,
+    target: &'a TargetNode,
     touched: &'a BTreeSet<ResourceId>,
 }
 
@@ -177,7 +177,7 @@ impl<'a> Projection<'a> {
             let nodes = resource.metadata.nodes.as_ref();
             nodes.is_none_or(|nodes| nodes.selects(self.target))
         };
-        state.in_force.resource(id).filter(selected)
+        state.applied.resource(id).filter(selected)
     }
 
     fn touched(&self, kind: Kind) -> impl Iterator<Item = &'a ResourceId> {
@@ -202,17 +202,17 @@ impl<'a> Projection<'a> {
             .iter()
             .filter_map(|(name, listener)| Some((name.clone(), listener.router()?.clone())))
             .collect();
-        let mut anew: BTreeMap<ResourceName, Option<Arc<Router>>> = BTreeMap::new();
+        let mut rebuilt: BTreeMap<ResourceName, Option<Arc<Router>>> = BTreeMap::new();
         for (name, router) in &old_routers {
             if let Some(router) = self.patched(name, router) {
-                anew.insert(name.clone(), Some(router));
+                rebuilt.insert(name.clone(), Some(router));
             }
         }
         for id in self.touched(Kind::Listener) {
             let known = old_routers.get(&id.name).cloned();
-            anew.entry(id.name.clone()).or_insert(known);
+            rebuilt.entry(id.name.clone()).or_insert(known);
         }
-        for (name, router) in anew {
+        for (name, router) in rebuilt {
             let id = ResourceId {
                 kind: Kind::Listener,
                 name: name.clone(),
@@ -238,7 +238,7 @@ impl<'a> Projection<'a> {
     ) -> Option<Listener> {
         let name = resource.name();
         let secrets = crate::policy::tls::compile::Secrets {
-            all: &self.linked.in_force,
+            all: &self.linked.applied,
             namespace: resource.namespace(),
         };
         let split = |to| {
@@ -317,21 +317,21 @@ impl<'a> Projection<'a> {
                 .filter(|_| attaches(resource, listener))
         };
         let hosts: Vec<_> = self.touched(Kind::VirtualHost).collect();
-        let gone: Vec<_> = hosts
+        let removed: Vec<_> = hosts
             .iter()
             .filter_map(|id| attached(self.before, id))
             .collect();
-        let come: Vec<_> = hosts
+        let added: Vec<_> = hosts
             .iter()
             .filter_map(|id| attached(self.linked, id))
             .collect();
-        if gone.is_empty() && come.is_empty() {
+        if removed.is_empty() && added.is_empty() {
             return None;
         }
         let mut next = Router::clone(router);
         // First all that go: a domain may move from one to another.
-        gone.iter().for_each(|host| next.remove(host));
-        come.iter().for_each(|host| next.insert(host));
+        removed.iter().for_each(|host| next.remove(host));
+        added.iter().for_each(|host| next.insert(host));
         Some(Arc::new(next))
     }
 }

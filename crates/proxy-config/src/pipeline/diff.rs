@@ -39,7 +39,7 @@ pub fn diff(old: &CompiledConfig, new: &CompiledConfig) -> ListenerDiff {
     diff
 }
 
-fn is_same_socket(one: &Listener, other: &Listener) -> bool {
-    let word = |listener: &Listener| std::mem::discriminant(&listener.protocol);
-    word(one) == word(other) && one.bind == other.bind
+fn is_same_socket(a: &Listener, b: &Listener) -> bool {
+    let protocol = |listener: &Listener| std::mem::discriminant(&listener.protocol);
+    protocol(a) == protocol(b) && a.bind == b.bind
 }

@@ -15,7 +15,7 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
 use crate::compiled::{Cluster, Defaults, ResourceName};
-use crate::diagnostic::Fault;
+use crate::diagnostic::Diagnostic;
 use crate::kind::virtual_host::router::VirtualHost;
 use crate::pipeline::assemble::{self, Base};
 use crate::pipeline::set::ConfigSet;
@@ -30,21 +30,21 @@ pub(crate) struct Linked {
     /// What was asked for.
     wanted: ConfigSet,
     /// What is in force: consistent always.
-    pub(crate) in_force: ConfigSet,
+    pub(crate) applied: ConfigSet,
     index: Index,
     pub(crate) clusters: OrdMap<ResourceName, Shared<Cluster>>,
     pub(crate) hosts: OrdMap<ResourceName, Shared<VirtualHost>>,
     pub(crate) defaults: Arc<Defaults>,
     /// Why a resource is not in force as wanted.
-    refused: OrdMap<ResourceId, Arc<[Fault]>>,
+    refused: OrdMap<ResourceId, Arc<[Diagnostic]>>,
     /// What is odd but harmless.
-    warnings: OrdMap<ResourceId, Arc<[Fault]>>,
+    warnings: OrdMap<ResourceId, Arc<[Diagnostic]>>,
 }
 
 /// A fault and the resource whose change brought it about.
 struct Blame {
     on: ResourceId,
-    fault: Fault,
+    error: Diagnostic,
 }
 
 impl Linked {
@@ -52,10 +52,10 @@ impl Linked {
     pub(crate) fn advance(&self, wanted: &ConfigSet) -> Self {
         let mut candidates: BTreeSet<_> = wanted.changed_since(&self.wanted).collect();
         candidates.extend(self.refused.keys().cloned());
-        let mut refused: BTreeMap<ResourceId, Vec<Fault>> = BTreeMap::new();
+        let mut refused: BTreeMap<ResourceId, Vec<Diagnostic>> = BTreeMap::new();
         candidates.retain(|id| match wanted.entry(id).map(|entry| &entry.content) {
-            Some(Err(faults)) => {
-                refused.insert(id.clone(), faults.to_vec());
+            Some(Err(errors)) => {
+                refused.insert(id.clone(), errors.to_vec());
                 false
             }
             _ => true,
@@ -64,14 +64,14 @@ impl Linked {
         loop {
             let (mut trial, blames) = self.attempt(wanted, &candidates);
             if blames.is_empty() {
-                let shared = |(id, faults): (ResourceId, Vec<Fault>)| (id, Arc::from(faults));
+                let shared = |(id, errors): (ResourceId, Vec<Diagnostic>)| (id, Arc::from(errors));
                 trial.refused = refused.into_iter().map(shared).collect();
                 return trial;
             }
             let before = candidates.len();
-            for Blame { on, fault } in blames {
+            for Blame { on, error } in blames {
                 candidates.remove(&on);
-                refused.entry(on).or_default().push(fault);
+                refused.entry(on).or_default().push(error);
             }
             debug_assert!(candidates.len() < before, "every blame is on a change");
             if candidates.len() == before {
@@ -82,7 +82,7 @@ impl Linked {
 
     /// Whether this is `wanted`, all of it in force.
     pub(crate) fn is(&self, wanted: &ConfigSet) -> bool {
-        self.refused.is_empty() && wanted.is(&self.wanted)
+        self.refused.is_empty() && wanted.is_same_as(&self.wanted)
     }
 
     /// The resources that are not compiled as in `older`. The cost follows the difference where one
@@ -92,24 +92,24 @@ impl Linked {
         let clusters = changed(&older.clusters, &self.clusters).map(id(Kind::Cluster));
         let hosts = changed(&older.hosts, &self.hosts).map(id(Kind::VirtualHost));
         let mut all: BTreeSet<_> = clusters.chain(hosts).collect();
-        all.extend(self.in_force.changed_since(&older.in_force));
+        all.extend(self.applied.changed_since(&older.applied));
         // A listener is compiled for its node, of the clusters that it names.
         self.touched(&all, self.base() == older.base())
     }
 
     /// The faults of what is refused, keys that are none of a resource among them. Each is told
     /// once, also where it holds back two resources.
-    pub(crate) fn faults(&self) -> Vec<Fault> {
-        let refused = self.refused.values().flat_map(|faults| faults.iter());
+    pub(crate) fn errors(&self) -> Vec<Diagnostic> {
+        let refused = self.refused.values().flat_map(|errors| errors.iter());
         let mut seen = HashSet::new();
-        let all = refused.chain(self.wanted.stray_faults());
-        all.filter(|fault| seen.insert(*fault)).cloned().collect()
+        let all = refused.chain(self.wanted.invalid_key_errors());
+        all.filter(|error| seen.insert(*error)).cloned().collect()
     }
 
-    pub(crate) fn warnings(&self) -> Vec<Fault> {
+    pub(crate) fn warnings(&self) -> Vec<Diagnostic> {
         self.warnings
             .values()
-            .flat_map(|faults| faults.iter())
+            .flat_map(|errors| errors.iter())
             .cloned()
             .collect()
     }
@@ -121,13 +121,13 @@ impl Linked {
             ..self.clone()
         };
         for id in candidates {
-            if let Some(old) = self.in_force.resource(id) {
+            if let Some(old) = self.applied.resource(id) {
                 trial.index.remove(old);
             }
             if let Some(new) = wanted.resource(id) {
                 trial.index.insert(new);
             }
-            trial.in_force.adopt(id, wanted);
+            trial.applied.adopt(id, wanted);
         }
         let base = trial.base();
         let touched = trial.touched(candidates, base == self.base());
@@ -140,7 +140,7 @@ impl Linked {
         }
         // By kind: a cluster is there before the virtual host that it is compiled into.
         for id in &touched {
-            match trial.in_force.resource(id).cloned() {
+            match trial.applied.resource(id).cloned() {
                 Some(resource) => trial.compile(&resource, &base, candidates.contains(id)),
                 None => trial.forget(id),
             }
@@ -148,7 +148,7 @@ impl Linked {
         let listeners = candidates.iter().filter(|id| id.kind == Kind::Listener);
         let attached = listeners.flat_map(|id| trial.index.users(id)).cloned();
         let checked: BTreeSet<_> = attached.chain(touched.iter().cloned()).collect();
-        let resources = checked.iter().filter_map(|id| trial.in_force.resource(id));
+        let resources = checked.iter().filter_map(|id| trial.applied.resource(id));
         let blames = resources.flat_map(|resource| trial.rules(resource, candidates).check());
         let blames = blames.collect();
         (trial, blames)
@@ -165,7 +165,7 @@ impl Linked {
             touched.extend(users);
         }
         if !same_base {
-            let all = self.in_force.resources().map(|resource| resource.id());
+            let all = self.applied.resources().map(|resource| resource.id());
             touched.extend(all.filter(|id| id.kind != Kind::Defaults));
         }
         touched
@@ -175,7 +175,7 @@ impl Linked {
     fn compile(&mut self, resource: &Arc<Resource>, base: &Base, is_new: bool) {
         match &resource.spec {
             Spec::Cluster(spec) => {
-                match assemble::cluster(resource, spec, base, &self.in_force) {
+                match assemble::cluster(resource, spec, base, &self.applied) {
                     Some(cluster) => {
                         let cluster = Shared(Arc::new(cluster));
                         self.clusters.insert(resource.name(), cluster);
@@ -224,7 +224,7 @@ impl Linked {
         }
     }
 
-    fn unreachable(&self, resource: &Resource) -> Vec<Fault> {
+    fn unreachable(&self, resource: &Resource) -> Vec<Diagnostic> {
         let Some(host) = self.hosts.get(&resource.name()) else {
             return Vec::new();
         };
@@ -233,7 +233,7 @@ impl Linked {
                 "this route can never match, for routes[{by}] takes all its requests before; move it \
                  before that one, or remove it"
             );
-            Fault::new(resource.id().to_string(), format!("routes[{index}]"), &text)
+            Diagnostic::new(resource.id().to_string(), format!("routes[{index}]"), &text)
                 .at(resource.location.clone())
         };
         host.0.unreachable().into_iter().map(warning).collect()
@@ -249,7 +249,7 @@ impl Linked {
             name: DEFAULT_NAMESPACE.into(),
         };
         match &self
-            .in_force
+            .applied
             .resource(&ResourceId {
                 kind: Kind::Defaults,
                 name,

@@ -14,26 +14,28 @@ use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 
-use crate::diagnostic::{Fault, Location};
+use crate::diagnostic::{Diagnostic, Location};
 use crate::resource::{
     ClusterSpec, DefaultsSpec, Kind, ListenerSpec, Metadata, RESOURCE_BYTES_MAX, Resource,
     ResourceId, SCHEMA, SecretSpec, Spec, VirtualHostSpec,
 };
-use crate::syntax::decode::{Finding, Input, decode};
-use crate::syntax::tree::{Entry, Node, Place, Style, SyntaxFault, Value, parse_json, parse_yaml};
+use crate::syntax::decode::{FieldError, Input, decode};
+use crate::syntax::tree::{
+    Entry, Node, Position, Style, SyntaxError, Value, parse_json, parse_yaml,
+};
 use crate::value::DEFAULT_NAMESPACE;
 
 pub use lenient::{decode_text, parse_put, parse_settings};
 
 /// A longer name is none, and is not told.
-const NAME_BYTES_TOLD: usize = 64;
+const NAME_BYTES_REPORTED_MAX: usize = 64;
 
 /// Reads every document of one input, YAML or JSON; `source` names it in faults.
 ///
 /// # Errors
 /// All faults of all documents; a syntax fault, or an input above
 /// [`INPUT_BYTES_MAX`](crate::INPUT_BYTES_MAX), alone.
-pub fn parse_documents(source: &str, text: &str) -> Result<Vec<Resource>, Vec<Fault>> {
+pub fn parse_documents(source: &str, text: &str) -> Result<Vec<Resource>, Vec<Diagnostic>> {
     parse_sources([(source, text)])
 }
 
@@ -43,14 +45,15 @@ pub fn parse_documents(source: &str, text: &str) -> Result<Vec<Resource>, Vec<Fa
 /// All faults of all inputs.
 pub fn parse_sources<'a>(
     sources: impl IntoIterator<Item = (&'a str, &'a str)>,
-) -> Result<Vec<Resource>, Vec<Fault>> {
+) -> Result<Vec<Resource>, Vec<Diagnostic>> {
     let mut resources = Vec::new();
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     for (source, text) in sources {
-        match crate::syntax::root_cause::with_causes(source, text, |text| read_source(source, text))
-        {
+        match crate::syntax::root_cause::with_root_cause(source, text, |text| {
+            read_source(source, text)
+        }) {
             Ok(mut found) => resources.append(&mut found),
-            Err(mut found) => faults.append(&mut found),
+            Err(mut found) => errors.append(&mut found),
         }
     }
     let mut seen: HashMap<ResourceId, &Resource> = HashMap::new();
@@ -63,32 +66,32 @@ pub fn parse_sources<'a>(
                 .unwrap_or_default();
             let text = format!("it is written twice, first at {at}; keep one of them");
             let id = resource.id().to_string();
-            faults.push(Fault::new(id, "", &text).at(resource.location.clone()));
+            errors.push(Diagnostic::new(id, "", &text).at(resource.location.clone()));
         }
     }
-    if faults.is_empty() {
+    if errors.is_empty() {
         Ok(resources)
     } else {
-        Err(faults)
+        Err(errors)
     }
 }
 
-fn read_source(source: &str, text: &str) -> Result<Vec<Resource>, Vec<Fault>> {
+fn read_source(source: &str, text: &str) -> Result<Vec<Resource>, Vec<Diagnostic>> {
     let reader = Reader::lenient(source);
-    let documents = parse_yaml(text).map_err(|fault| vec![reader.syntax(source, &fault)])?;
-    let (mut resources, mut faults) = (Vec::new(), Vec::new());
+    let documents = parse_yaml(text).map_err(|error| vec![reader.syntax(source, &error)])?;
+    let (mut resources, mut errors) = (Vec::new(), Vec::new());
     for (index, document) in documents.into_iter().enumerate() {
         match reader.read(document, &format!("{source}: document {}", index + 1)) {
             Ok(resource) => {
-                faults.append(&mut resource.ignored_fields());
+                errors.append(&mut resource.ignored_fields());
                 resources.push(resource);
             }
-            Err(mut found) => faults.append(&mut found),
+            Err(mut found) => errors.append(&mut found),
         }
     }
-    match faults.is_empty() {
+    match errors.is_empty() {
         true => Ok(resources),
-        false => Err(faults),
+        false => Err(errors),
     }
 }
 
@@ -96,7 +99,7 @@ fn read_source(source: &str, text: &str) -> Result<Vec<Resource>, Vec<Fault>> {
 ///
 /// # Errors
 /// All faults of the value, also where it says another kind or name than its key.
-pub fn parse_value(key: &str, value: &[u8]) -> Result<Resource, Vec<Fault>> {
+pub fn parse_value(key: &str, value: &[u8]) -> Result<Resource, Vec<Diagnostic>> {
     let id = id_of_key(key)?;
     let label = id.to_string();
     let reader = Reader {
@@ -105,7 +108,7 @@ pub fn parse_value(key: &str, value: &[u8]) -> Result<Resource, Vec<Fault>> {
     };
     let mut resource = match parse_json(value) {
         Ok(tree) => reader.read(tree, &label)?,
-        Err(fault) => return Err(vec![reader.syntax(&label, &fault)]),
+        Err(error) => return Err(vec![reader.syntax(&label, &error)]),
     };
     check_id(&resource, &id)?;
     // It stays for long, and may have thousands of routes.
@@ -115,15 +118,15 @@ pub fn parse_value(key: &str, value: &[u8]) -> Result<Resource, Vec<Fault>> {
     Ok(resource)
 }
 
-fn id_of_key(key: &str) -> Result<ResourceId, Vec<Fault>> {
+fn id_of_key(key: &str) -> Result<ResourceId, Vec<Diagnostic>> {
     ResourceId::from_key(key).ok_or_else(|| {
         let text = "this is not the key of a resource; write /skein/config/<namespace>/<kind>/<name>, \
                     or use `skein apply`";
-        vec![Fault::new(key, "", text)]
+        vec![Diagnostic::new(key, "", text)]
     })
 }
 
-fn check_id(resource: &Resource, id: &ResourceId) -> Result<(), Vec<Fault>> {
+fn check_id(resource: &Resource, id: &ResourceId) -> Result<(), Vec<Diagnostic>> {
     if resource.id() == *id {
         return Ok(());
     }
@@ -132,7 +135,7 @@ fn check_id(resource: &Resource, id: &ResourceId) -> Result<(), Vec<Fault>> {
         resource.id(),
         resource.key()
     );
-    Err(vec![Fault::new(id.to_string(), "", &text)])
+    Err(vec![Diagnostic::new(id.to_string(), "", &text)])
 }
 
 /// Turns trees into resources.
@@ -151,27 +154,28 @@ impl Reader {
         }
     }
 
-    fn location(&self, place: Place) -> Option<Location> {
+    fn location(&self, position: Position) -> Option<Location> {
         let file = self.file.clone()?;
-        (place.line > 0).then_some(Location {
+        (position.line > 0).then_some(Location {
             file,
-            line: place.line,
-            column: place.column,
+            line: position.line,
+            column: position.column,
         })
     }
 
-    fn syntax(&self, label: &str, fault: &SyntaxFault) -> Fault {
-        Fault::new(label, "", &fault.text).at(self.location(fault.place))
+    fn syntax(&self, label: &str, error: &SyntaxError) -> Diagnostic {
+        Diagnostic::new(label, "", &error.text).at(self.location(error.position))
     }
 
-    fn read(&self, tree: Node, label: &str) -> Result<Resource, Vec<Fault>> {
-        let (kind, label) = self.head(&tree, label)?;
-        let (metadata, rest) = split(tree, kind);
-        let told = |findings: Vec<Finding>| -> Vec<Fault> {
-            let fault = |finding: Finding| {
-                Fault::new(&*label, finding.path, &finding.text).at(self.location(finding.place))
+    fn read(&self, tree: Node, label: &str) -> Result<Resource, Vec<Diagnostic>> {
+        let (kind, label) = self.read_header(&tree, label)?;
+        let (metadata, rest) = split_metadata(tree, kind);
+        let to_diagnostics = |findings: Vec<FieldError>| -> Vec<Diagnostic> {
+            let error = |finding: FieldError| {
+                Diagnostic::new(&*label, finding.path, &finding.text)
+                    .at(self.location(finding.position))
             };
-            findings.into_iter().map(fault).collect()
+            findings.into_iter().map(error).collect()
         };
         let spec = match kind {
             Kind::Defaults => spec::<DefaultsSpec>(&rest, self.input).map(Spec::Defaults),
@@ -185,7 +189,7 @@ impl Reader {
                 let resource = Resource {
                     metadata,
                     spec,
-                    location: self.location(rest.place),
+                    location: self.location(rest.position),
                 };
                 let mut findings = crate::validation::check(&resource);
                 let size = resource.canonical_json().len();
@@ -194,35 +198,37 @@ impl Reader {
                         "its stored form has {size} bytes, more than the limit of {} KiB; split it",
                         RESOURCE_BYTES_MAX >> 10
                     );
-                    findings.push(Finding {
+                    findings.push(FieldError {
                         path: String::new(),
                         text,
-                        place: rest.place,
+                        position: rest.position,
                     });
                 }
                 for finding in &mut findings {
-                    finding.place = rest.locate(&finding.path);
+                    finding.position = rest.locate(&finding.path);
                 }
                 if findings.is_empty() {
                     Ok(resource)
                 } else {
-                    Err(told(findings))
+                    Err(to_diagnostics(findings))
                 }
             }
             (metadata, spec) => {
                 let findings = [metadata.err(), spec.err()];
-                Err(told(findings.into_iter().flatten().flatten().collect()))
+                Err(to_diagnostics(
+                    findings.into_iter().flatten().flatten().collect(),
+                ))
             }
         }
     }
 
     /// The kind, and what to call this resource in faults.
-    fn head(&self, tree: &Node, label: &str) -> Result<(Kind, String), Vec<Fault>> {
-        let fault = |path: &str, text: &str, node: &Node| {
-            vec![Fault::new(label, path, text).at(self.location(node.place))]
+    fn read_header(&self, tree: &Node, label: &str) -> Result<(Kind, String), Vec<Diagnostic>> {
+        let error = |path: &str, text: &str, node: &Node| {
+            vec![Diagnostic::new(label, path, text).at(self.location(node.position))]
         };
         if !matches!(tree.value, Value::Map(_)) {
-            return Err(fault(
+            return Err(error(
                 "",
                 "expected a map of fields; begin with `kind:` and `name:`",
                 tree,
@@ -237,7 +243,7 @@ impl Reader {
                 }
                 None => format!("`kind` is missing; {}", Kind::suggest("")),
             };
-            return Err(fault("", &text, tree));
+            return Err(error("", &text, tree));
         };
         let word = node.text().unwrap_or_default();
         let is_lenient = self.input != Input::Stored;
@@ -247,7 +253,7 @@ impl Reader {
             .ok()
             .filter(|kind| is_lenient || kind.as_str() == word)
             .ok_or_else(|| {
-                fault(
+                error(
                     "kind",
                     &format!("unknown kind `{word}`; {}", Kind::suggest(word)),
                     node,
@@ -256,7 +262,7 @@ impl Reader {
         // What is pasted in the wrong place may be anything, a private key too.
         let text = |field| {
             let text = tree.field(field).and_then(Node::text);
-            text.filter(|text| text.len() <= NAME_BYTES_TOLD)
+            text.filter(|text| text.len() <= NAME_BYTES_REPORTED_MAX)
         };
         let name = match text("name") {
             Some(name) => name,
@@ -268,7 +274,7 @@ impl Reader {
             _ => format!("{kind}/{name}"),
         };
         let schema = tree.field("schema");
-        let is_ours = |node: &Node| match &node.value {
+        let is_supported = |node: &Node| match &node.value {
             Value::Scalar(text, Style::Plain | Style::Bare) if !is_lenient => {
                 **text == *SCHEMA.to_string()
             }
@@ -277,12 +283,12 @@ impl Reader {
             }
             _ => false,
         };
-        match schema.filter(|node| !is_ours(node)) {
+        match schema.filter(|node| !is_supported(node)) {
             Some(node) => {
                 let text =
                     format!("this version reads schema {SCHEMA} only; write `schema: {SCHEMA}`");
                 Err(vec![
-                    Fault::new(label, "schema", &text).at(self.location(node.place)),
+                    Diagnostic::new(label, "schema", &text).at(self.location(node.position)),
                 ])
             }
             None => Ok((kind, label)),
@@ -290,7 +296,7 @@ impl Reader {
     }
 }
 
-fn spec<T: DeserializeOwned>(rest: &Node, input: Input) -> Result<T, Vec<Finding>> {
+fn spec<T: DeserializeOwned>(rest: &Node, input: Input) -> Result<T, Vec<FieldError>> {
     const COMMON_FIELDS: &[&str] = &[
         "kind",
         "schema",
@@ -304,10 +310,10 @@ fn spec<T: DeserializeOwned>(rest: &Node, input: Input) -> Result<T, Vec<Finding
 }
 
 /// Parts the fields of [`Metadata`] from those of the kind; what `head` read goes.
-fn split(tree: Node, kind: Kind) -> (Node, Node) {
+fn split_metadata(tree: Node, kind: Kind) -> (Node, Node) {
     const HEAD_FIELDS: [&str; 2] = ["kind", "schema"];
     const METADATA_FIELDS: [&str; 5] = ["namespace", "name", "labels", "annotations", "nodes"];
-    let place = tree.place;
+    let position = tree.position;
     let (mut metadata, mut rest) = (Vec::new(), Vec::new());
     if let Value::Map(entries) = tree.value {
         for entry in entries {
@@ -322,16 +328,16 @@ fn split(tree: Node, kind: Kind) -> (Node, Node) {
     if kind == Kind::Defaults && !metadata.iter().any(|entry| *entry.key == *"name") {
         let node = Node::new(
             Value::Scalar(DEFAULT_NAMESPACE.into(), Style::Quoted),
-            place,
+            position,
         );
         metadata.push(Entry {
             key: "name".into(),
-            place,
+            position,
             node,
         });
     }
     (
-        Node::new(Value::Map(metadata), place),
-        Node::new(Value::Map(rest), place),
+        Node::new(Value::Map(metadata), position),
+        Node::new(Value::Map(rest), position),
     )
 }

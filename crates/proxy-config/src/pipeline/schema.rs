@@ -16,11 +16,11 @@ pub fn json_schema() -> Value {
     let kinds: Vec<Value> = Kind::ALL
         .into_iter()
         .map(|kind| match kind {
-            Kind::Defaults => of_kind::<DefaultsSpec>(kind, &mut generator),
-            Kind::Cluster => of_kind::<ClusterSpec>(kind, &mut generator),
-            Kind::VirtualHost => of_kind::<VirtualHostSpec>(kind, &mut generator),
-            Kind::Listener => of_kind::<ListenerSpec>(kind, &mut generator),
-            Kind::Secret => of_kind::<SecretSpec>(kind, &mut generator),
+            Kind::Defaults => kind_schema::<DefaultsSpec>(kind, &mut generator),
+            Kind::Cluster => kind_schema::<ClusterSpec>(kind, &mut generator),
+            Kind::VirtualHost => kind_schema::<VirtualHostSpec>(kind, &mut generator),
+            Kind::Listener => kind_schema::<ListenerSpec>(kind, &mut generator),
+            Kind::Secret => kind_schema::<SecretSpec>(kind, &mut generator),
         })
         .collect();
     json!({
@@ -31,7 +31,7 @@ pub fn json_schema() -> Value {
     })
 }
 
-fn of_kind<T: JsonSchema>(kind: Kind, generator: &mut SchemaGenerator) -> Value {
+fn kind_schema<T: JsonSchema>(kind: Kind, generator: &mut SchemaGenerator) -> Value {
     let mut schema = Value::from(T::json_schema(generator));
     let common = Value::from(Metadata::json_schema(generator));
     let mut properties = Map::new();

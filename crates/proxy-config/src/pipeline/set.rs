@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::diagnostic::Fault;
+use crate::diagnostic::Diagnostic;
 use crate::pipeline::link::changed;
 use crate::pipeline::parse::parse_value;
 use crate::resource::{Resource, ResourceId};
@@ -30,13 +30,13 @@ pub struct Change<'a> {
 pub struct ConfigSet {
     entries: OrdMap<ResourceId, Entry>,
     /// Keys that are none of a resource, with the fault.
-    strays: OrdMap<Arc<str>, Arc<[Fault]>>,
+    invalid_keys: OrdMap<Arc<str>, Arc<[Diagnostic]>>,
 }
 
 /// What one key holds.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
-    pub(crate) content: Result<Arc<Resource>, Arc<[Fault]>>,
+    pub(crate) content: Result<Arc<Resource>, Arc<[Diagnostic]>>,
     mod_revision: i64,
 }
 
@@ -76,11 +76,11 @@ impl ConfigSet {
 
     /// Makes these changes in their order.
     pub fn apply<'a>(&mut self, changes: impl IntoIterator<Item = Change<'a>>) {
-        self.apply_knowing(changes, &Self::default());
+        self.apply_reusing(changes, &Self::default());
     }
 
     /// As [`apply`](Self::apply), and shares with `known` what both have then.
-    pub fn apply_knowing<'a>(
+    pub fn apply_reusing<'a>(
         &mut self,
         changes: impl IntoIterator<Item = Change<'a>>,
         known: &Self,
@@ -95,7 +95,7 @@ impl ConfigSet {
         let Some(value) = change.value else {
             match id {
                 Some(id) => drop(self.entries.remove(&id)),
-                None => drop(self.strays.remove::<str>(key.borrow())),
+                None => drop(self.invalid_keys.remove::<str>(key.borrow())),
             }
             return;
         };
@@ -119,8 +119,8 @@ impl ConfigSet {
                 );
             }
             (None, content) => {
-                let faults = content.err().unwrap_or_default();
-                self.strays.insert(key.as_ref().into(), faults.into());
+                let errors = content.err().unwrap_or_default();
+                self.invalid_keys.insert(key.as_ref().into(), errors.into());
             }
         }
     }
@@ -175,7 +175,7 @@ impl ConfigSet {
 
     /// The number of keys.
     pub fn len(&self) -> usize {
-        self.entries.len() + self.strays.len()
+        self.entries.len() + self.invalid_keys.len()
     }
 
     /// Whether there is no key.
@@ -188,8 +188,8 @@ impl ConfigSet {
     }
 
     /// The faults of keys that are none of a resource.
-    pub(crate) fn stray_faults(&self) -> impl Iterator<Item = &Fault> {
-        self.strays.values().flat_map(|faults| faults.iter())
+    pub(crate) fn invalid_key_errors(&self) -> impl Iterator<Item = &Diagnostic> {
+        self.invalid_keys.values().flat_map(|errors| errors.iter())
     }
 
     /// What differs from `older`. The cost follows the difference where one set came from the
@@ -199,9 +199,11 @@ impl ConfigSet {
     }
 
     /// Whether it says the same as `other`.
-    pub(crate) fn is(&self, other: &Self) -> bool {
+    pub(crate) fn is_same_as(&self, other: &Self) -> bool {
         self.changed_since(other).next().is_none()
-            && changed(&other.strays, &self.strays).next().is_none()
+            && changed(&other.invalid_keys, &self.invalid_keys)
+                .next()
+                .is_none()
     }
 }
 

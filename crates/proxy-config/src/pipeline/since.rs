@@ -5,7 +5,7 @@
 
 use model::Version;
 
-use crate::diagnostic::Fault;
+use crate::diagnostic::Diagnostic;
 use crate::resource::ResourceId;
 use crate::syntax::tree::{Node, Value, parse_json};
 
@@ -46,11 +46,11 @@ const fn field_of_0_2(kind: &'static str, path: &'static str) -> Addition {
 
 /// What the resource `value` under `key` uses that nodes of version `mesh` do not know. A value
 /// that cannot be read uses nothing: reading it tells the fault.
-pub fn newer_than(mesh: Version, key: &str, value: &[u8]) -> Vec<Fault> {
+pub fn newer_than(mesh: Version, key: &str, value: &[u8]) -> Vec<Diagnostic> {
     search(ADDITIONS, mesh, key, value)
 }
 
-fn search(table: &[Addition], mesh: Version, key: &str, value: &[u8]) -> Vec<Fault> {
+fn search(table: &[Addition], mesh: Version, key: &str, value: &[u8]) -> Vec<Diagnostic> {
     let newer = || table.iter().filter(|one| one.since > mesh);
     if newer().next().is_none() {
         return Vec::new();
@@ -59,7 +59,7 @@ fn search(table: &[Addition], mesh: Version, key: &str, value: &[u8]) -> Vec<Fau
         return Vec::new();
     };
     let kind = id.kind.to_string();
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     for addition in newer().filter(|one| one.kind == kind) {
         let mut found = Vec::new();
         let steps: Vec<&str> = addition
@@ -68,16 +68,16 @@ fn search(table: &[Addition], mesh: Version, key: &str, value: &[u8]) -> Vec<Fau
             .filter(|it| !it.is_empty())
             .collect();
         find(&tree, &steps, addition.word, String::new(), &mut found);
-        faults.extend(found.into_iter().map(|path| {
+        errors.extend(found.into_iter().map(|path| {
             let (what, since) = (addition.what(), addition.since);
             let text = format!(
                 "{what} needs every node at version {since} or newer, and the mesh is at {mesh}; \
                  upgrade the older nodes first"
             );
-            Fault::new(id.to_string(), path, &text)
+            Diagnostic::new(id.to_string(), path, &text)
         }));
     }
-    faults
+    errors
 }
 
 impl Addition {
@@ -105,7 +105,7 @@ fn find(node: &Node, steps: &[&str], word: Option<&str>, path: String, found: &m
                 find(next, rest, word, format!("{path}{dot}{step}"), found);
             }
         }
-        None if word.is_none_or(|word| node.text() == Some(word)) && !node.is_nothing() => {
+        None if word.is_none_or(|word| node.text() == Some(word)) && !node.is_null() => {
             found.push(path);
         }
         None => {}
@@ -143,8 +143,8 @@ mod tests {
 
     fn search(mesh: Version, kind: &str, fields: &str) -> Vec<String> {
         let key = format!("/skein/config/default/{kind}/x");
-        let faults = super::search(TABLE, mesh, &key, fields.as_bytes());
-        faults.iter().map(ToString::to_string).collect()
+        let errors = super::search(TABLE, mesh, &key, fields.as_bytes());
+        errors.iter().map(ToString::to_string).collect()
     }
 
     #[test]
@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn the_table_names_no_future() {
         for addition in ADDITIONS {
-            assert!(addition.since <= Version::THIS, "{addition:?}");
+            assert!(addition.since <= Version::CURRENT, "{addition:?}");
             assert!(addition.kind.parse::<crate::Kind>().is_ok(), "{addition:?}");
         }
     }

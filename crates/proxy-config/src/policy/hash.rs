@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::resource::is_default;
 use crate::value::units::Time;
-use crate::value::{HeaderName, PathText, WordFault, is_token, text_form};
+use crate::value::{HeaderName, PathText, ValueError, is_token, text_form};
 
 /// What a request is known by: one of `header`, `cookie`, `source_ip` and `query_parameter`. Of
 /// several in a list, all that a request has are hashed together, in their order.
@@ -60,14 +60,14 @@ impl CookieName {
 }
 
 impl FromStr for CookieName {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         if (1..=256).contains(&text.len()) && text.bytes().all(is_token) {
             return Ok(Self(text.into()));
         }
-        let fault = "is not the name of a cookie; use letters, digits and `-`, such as session";
-        Err(WordFault(format!("{text:?} {fault}")))
+        let error = "is not the name of a cookie; use letters, digits and `-`, such as session";
+        Err(ValueError(format!("{text:?} {error}")))
     }
 }
 

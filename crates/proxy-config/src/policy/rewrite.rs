@@ -12,27 +12,27 @@ use regex::bytes::Regex;
 
 use crate::value::path::{EscapedSlashes, RequestPath, Rewritten, normalize_path};
 use crate::value::pattern::{PathTemplate, Segment, compile, split_segment};
-use crate::value::{WordFault, text_form};
+use crate::value::{ValueError, text_form};
 
 /// A path that comes out longer is refused.
 const PATH_BYTES_MAX: usize = 16 * 1024;
 /// So many places of a path are replaced at most. Each may cost a look at all of it.
-const PLACES_MAX: usize = 32;
+const MATCHES_MAX: usize = 32;
 /// The longest substitution.
 const SUBSTITUTION_BYTES_MAX: usize = 1024;
 
 /// Why no path comes out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum RewriteFault {
+pub enum RewriteError {
     /// More bytes than a target may have.
     #[error("the rewritten path would be longer than 16 KiB")]
     TooLong,
     /// The expression matches in too many places.
     #[error("the expression matches in more than 32 places")]
-    TooMany,
+    TooManyMatches,
     /// What comes out is no path.
     #[error("what comes out is no path")]
-    NoPath,
+    InvalidPath,
 }
 
 /// A regular expression that may match anywhere in a value, in RE2's syntax.
@@ -43,9 +43,9 @@ pub struct SearchPattern {
 }
 
 impl FromStr for SearchPattern {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         Ok(Self {
             text: text.into(),
             regex: compile(text)?,
@@ -137,34 +137,34 @@ impl Substitution {
     pub(crate) fn apply<'a>(
         &self,
         path: &'a RequestPath<'_>,
-    ) -> Result<Cow<'a, str>, RewriteFault> {
-        let mut made = Rewritten::new(path);
+    ) -> Result<Cow<'a, str>, RewriteError> {
+        let mut result = Rewritten::new(path);
         let mut end = 0;
-        let places = self.pattern.regex.captures_iter(path.normal.as_bytes());
-        for (place, found) in places.enumerate() {
-            if place == PLACES_MAX {
-                return Err(RewriteFault::TooMany);
+        let matches = self.pattern.regex.captures_iter(path.normalized.as_bytes());
+        for (count, found) in matches.enumerate() {
+            if count == MATCHES_MAX {
+                return Err(RewriteError::TooManyMatches);
             }
-            let whole = found.get(0).ok_or(RewriteFault::NoPath)?.range();
-            made.push_part(end..whole.start);
+            let whole = found.get(0).ok_or(RewriteError::InvalidPath)?.range();
+            result.push_part(end..whole.start);
             end = whole.end;
             for part in &self.parts {
                 match part {
-                    Piece::Text(text) => made.push_text(text),
+                    Piece::Text(text) => result.push_text(text),
                     Piece::Group(group) => {
-                        made.push_part(found.get(*group).map_or(0..0, |group| group.range()));
+                        result.push_part(found.get(*group).map_or(0..0, |group| group.range()));
                     }
                 }
             }
-            if made.len() > PATH_BYTES_MAX {
-                return Err(RewriteFault::TooLong);
+            if result.len() > PATH_BYTES_MAX {
+                return Err(RewriteError::TooLong);
             }
         }
-        if end == 0 && made.len() == 0 {
+        if end == 0 && result.len() == 0 {
             return Ok(Cow::Borrowed(path.full()));
         }
-        made.push_part(end..path.normal.len());
-        made.finish(in_one_form).map(Cow::Owned)
+        result.push_part(end..path.normalized.len());
+        result.finish(normalize_rewritten).map(Cow::Owned)
     }
 }
 
@@ -177,20 +177,20 @@ pub struct TemplateText {
 }
 
 impl FromStr for TemplateText {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
-        let fault = |what: &str| WordFault::new(format!("{text:?} is not a path to make: {what}"));
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        let error = |what: &str| ValueError::new(format!("{text:?} is not a path to make: {what}"));
         let mut parts = Vec::new();
         let mut rest = text;
-        while let Some((before, behind)) = rest.split_once('{') {
-            let (name, after) = behind
+        while let Some((before, tail)) = rest.split_once('{') {
+            let (name, after) = tail
                 .split_once('}')
-                .ok_or_else(|| fault("a `{` is never closed; write it as /v2/{id}"))?;
+                .ok_or_else(|| error("a `{` is never closed; write it as /v2/{id}"))?;
             // As in the template that is matched, `{*rest}` may be written for `{rest}`.
             let name = name.strip_prefix('*').unwrap_or(name);
             if name.is_empty() {
-                return Err(fault("a variable has no name; write it as /v2/{id}"));
+                return Err(error("a variable has no name; write it as /v2/{id}"));
             }
             parts.push((before.into(), name.into()));
             rest = after;
@@ -199,16 +199,20 @@ impl FromStr for TemplateText {
         let texts = parts.iter().map(|(text, _): &(Box<str>, _)| &**text);
         let texts: Vec<&str> = texts.collect();
         let plain = texts.concat();
-        let odd = |byte: u8| !byte.is_ascii_graphic() || matches!(byte, b'?' | b'#' | b'\\' | b'}');
-        if !text.starts_with('/') || plain.bytes().any(odd) || text.len() > SUBSTITUTION_BYTES_MAX {
-            return Err(fault("it is no path; write it as /v2/{id}"));
+        let invalid =
+            |byte: u8| !byte.is_ascii_graphic() || matches!(byte, b'?' | b'#' | b'\\' | b'}');
+        if !text.starts_with('/')
+            || plain.bytes().any(invalid)
+            || text.len() > SUBSTITUTION_BYTES_MAX
+        {
+            return Err(error("it is no path; write it as /v2/{id}"));
         }
         // With anything for the variables.
         if let Err(why) = normalize_path(&texts.join("x"), EscapedSlashes::Keep) {
-            return Err(fault(&format!("{why}; correct that")));
+            return Err(error(&format!("{why}; correct that")));
         }
         if has_dots(&texts.join("x")) {
-            return Err(fault("it has a segment of dots; write where that leads"));
+            return Err(error("it has a segment of dots; write where that leads"));
         }
         Ok(Self {
             text: text.into(),
@@ -232,12 +236,12 @@ text_form!(
 /// A [`TemplateText`] with the places of its variables.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TemplateChange {
-    parts: Box<[(Box<str>, Option<Place>)]>,
+    parts: Box<[(Box<str>, Option<Capture>)]>,
 }
 
 /// Where a path has what a variable stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Place {
+struct Capture {
     /// The number of the segment, from 0.
     segment: usize,
     /// All from there on.
@@ -247,37 +251,37 @@ struct Place {
 impl TemplateChange {
     /// The change for paths of the form `from`; the name that `from` does not have, if there is one.
     pub(crate) fn new<'a>(text: &'a TemplateText, from: &PathTemplate) -> Result<Self, &'a str> {
-        let place = |(text, name): &'a (Box<str>, Box<str>)| {
+        let resolve = |(text, name): &'a (Box<str>, Box<str>)| {
             if name.is_empty() {
                 return Ok((text.clone(), None));
             }
             let mut names = from.variables();
             let (segment, _) = names.find(|(_, known)| *known == &**name).ok_or(&**name)?;
             let rest = from.segments()[segment] == Segment::Rest;
-            Ok((text.clone(), Some(Place { segment, rest })))
+            Ok((text.clone(), Some(Capture { segment, rest })))
         };
-        let parts: Result<_, &str> = text.parts.iter().map(place).collect();
+        let parts: Result<_, &str> = text.parts.iter().map(resolve).collect();
         Ok(Self { parts: parts? })
     }
 
     /// The path that it makes of one of the right form.
-    pub(crate) fn apply(&self, path: &RequestPath<'_>) -> Result<String, RewriteFault> {
-        let mut made = Rewritten::new(path);
-        for (text, place) in &self.parts {
-            made.push_text(text);
-            if let Some(place) = place {
-                made.push_part(place.of(&path.normal));
+    pub(crate) fn apply(&self, path: &RequestPath<'_>) -> Result<String, RewriteError> {
+        let mut result = Rewritten::new(path);
+        for (text, capture) in &self.parts {
+            result.push_text(text);
+            if let Some(position) = capture {
+                result.push_part(position.range_in(&path.normalized));
             }
-            if made.len() > PATH_BYTES_MAX {
-                return Err(RewriteFault::TooLong);
+            if result.len() > PATH_BYTES_MAX {
+                return Err(RewriteError::TooLong);
             }
         }
-        made.finish(in_one_form)
+        result.finish(normalize_rewritten)
     }
 }
 
-impl Place {
-    fn of(self, path: &str) -> Range<usize> {
+impl Capture {
+    fn range_in(self, path: &str) -> Range<usize> {
         let mut left = path.strip_prefix('/');
         for _ in 0..self.segment {
             left = left.and_then(|rest| split_segment(rest).1);
@@ -301,19 +305,20 @@ fn has_dots(path: &str) -> bool {
     segments.any(|segment| segment == "." || segment == "..")
 }
 
-fn in_one_form(made: Vec<u8>) -> Result<String, RewriteFault> {
-    let made = String::from_utf8(made).map_err(|_| RewriteFault::NoPath)?;
-    if made.len() > PATH_BYTES_MAX {
-        return Err(RewriteFault::TooLong);
+fn normalize_rewritten(result: Vec<u8>) -> Result<String, RewriteError> {
+    let result = String::from_utf8(result).map_err(|_| RewriteError::InvalidPath)?;
+    if result.len() > PATH_BYTES_MAX {
+        return Err(RewriteError::TooLong);
     }
     // A client's dots that were part of a name would lead out of the folder that the config means.
-    if has_dots(&made) {
-        return Err(RewriteFault::NoPath);
+    if has_dots(&result) {
+        return Err(RewriteError::InvalidPath);
     }
     // `%2F` is there only where Defaults keep it.
-    let path = normalize_path(&made, EscapedSlashes::Keep).map_err(|_| RewriteFault::NoPath)?;
+    let path =
+        normalize_path(&result, EscapedSlashes::Keep).map_err(|_| RewriteError::InvalidPath)?;
     Ok(match path {
-        Cow::Borrowed(_) => made,
+        Cow::Borrowed(_) => result,
         Cow::Owned(path) => path,
     })
 }
@@ -322,16 +327,16 @@ fn in_one_form(made: Vec<u8>) -> Result<String, RewriteFault> {
 mod tests {
     use super::*;
 
-    fn substituted(pattern: &str, text: &str, path: &str) -> Result<String, RewriteFault> {
+    fn substituted(pattern: &str, text: &str, path: &str) -> Result<String, RewriteError> {
         let pattern = pattern.parse().unwrap();
         let substitution = Substitution::new(&pattern, text).unwrap();
-        let path = RequestPath::made(path.into());
+        let path = RequestPath::from_normalized(path.into());
         substitution.apply(&path).map(Cow::into_owned)
     }
 
     #[test]
     fn every_place_is_replaced_and_the_rest_stays() {
-        for (pattern, text, path, made) in [
+        for (pattern, text, path, result) in [
             // Envoy's own examples.
             (
                 "^/service/([^/]+)(/.*)$",
@@ -355,36 +360,36 @@ mod tests {
             ("b", "%2f%41", "/a/b", "/a/%2FA"),
         ] {
             let found = substituted(pattern, text, path);
-            assert_eq!(found.as_deref(), Ok(made), "{pattern} {text} {path}");
+            assert_eq!(found.as_deref(), Ok(result), "{pattern} {text} {path}");
         }
     }
 
     #[test]
     fn what_grows_too_large_or_is_no_path_is_told() {
         let long = format!("/{}", "a".repeat(8000));
-        for (pattern, text, path, fault) in [
-            ("^(.*)$", r"\1\1\1", &*long, RewriteFault::TooLong),
-            ("a", "b", &*long, RewriteFault::TooMany),
-            ("^/a", "a", "/a", RewriteFault::NoPath),
-            ("^.*$", "", "/a", RewriteFault::NoPath),
-            ("a", "../..", "/a", RewriteFault::NoPath),
-            ("a", "%zz", "/a", RewriteFault::NoPath),
+        for (pattern, text, path, error) in [
+            ("^(.*)$", r"\1\1\1", &*long, RewriteError::TooLong),
+            ("a", "b", &*long, RewriteError::TooManyMatches),
+            ("^/a", "a", "/a", RewriteError::InvalidPath),
+            ("^.*$", "", "/a", RewriteError::InvalidPath),
+            ("a", "../..", "/a", RewriteError::InvalidPath),
+            ("a", "%zz", "/a", RewriteError::InvalidPath),
             // What was a part of a name does not lead out of the folder.
             (
                 "^/my-(.*)$",
                 r"/public/\1",
                 "/my-../admin",
-                RewriteFault::NoPath,
+                RewriteError::InvalidPath,
             ),
             (
                 "^/my-(.*)5(.*)$",
                 r"/public/\1e\2",
                 "/my-.%25/admin",
-                RewriteFault::NoPath,
+                RewriteError::InvalidPath,
             ),
         ] {
             let found = substituted(pattern, text, path);
-            assert_eq!(found, Err(fault), "{pattern} {text}");
+            assert_eq!(found, Err(error), "{pattern} {text}");
         }
     }
 
@@ -400,15 +405,15 @@ mod tests {
             ("a\r\nb", "cannot stand in a path"),
             (&"a".repeat(1025), "longer than 1024 bytes"),
         ] {
-            let fault = Substitution::new(&pattern, bad).unwrap_err();
-            assert!(fault.contains(part), "{bad}: {fault}");
+            let error = Substitution::new(&pattern, bad).unwrap_err();
+            assert!(error.contains(part), "{bad}: {error}");
         }
     }
 
     #[test]
     fn variables_of_a_template_go_where_they_are_named() {
         let from: PathTemplate = "/users/{id}/files/{*rest}".parse().unwrap();
-        for (text, made) in [
+        for (text, result) in [
             ("/f/{rest}", "/f/a/b.c/"),
             ("/{*rest}", "/a/b.c/"),
             ("/{id}/{id}", "/7/7"),
@@ -417,11 +422,13 @@ mod tests {
         ] {
             let text: TemplateText = text.parse().unwrap();
             let change = TemplateChange::new(&text, &from).unwrap();
-            let found = change.apply(&RequestPath::made("/users/7/files/a/b.c/".into()));
-            assert_eq!(found.as_deref(), Ok(made), "{text}");
+            let found = change.apply(&RequestPath::from_normalized(
+                "/users/7/files/a/b.c/".into(),
+            ));
+            assert_eq!(found.as_deref(), Ok(result), "{text}");
         }
-        let odd: TemplateText = "/{id}/{name}".parse().unwrap();
-        assert_eq!(TemplateChange::new(&odd, &from), Err("name"));
+        let invalid: TemplateText = "/{id}/{name}".parse().unwrap();
+        assert_eq!(TemplateChange::new(&invalid, &from), Err("name"));
         for bad in [
             "a",
             "/{",

@@ -28,9 +28,9 @@ impl Upgrades {
     }
 
     /// The name, in lower case, of a protocol that is asked for, if clients may go over to it.
-    pub fn protocol(&self, asked: &str) -> Option<&str> {
+    pub fn protocol(&self, requested: &str) -> Option<&str> {
         let known = self.protocols.iter();
-        let mut known = known.filter(|name| name.eq_ignore_ascii_case(asked));
+        let mut known = known.filter(|name| name.eq_ignore_ascii_case(requested));
         known.next().map(|name| &**name)
     }
 

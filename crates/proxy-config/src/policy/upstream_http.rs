@@ -37,7 +37,7 @@ impl UpstreamHttp {
 pub struct HttpOptions {
     /// Header names keep their case over HTTP/1.1.
     pub preserve_header_case: bool,
-    /// The endpoint, not the proxy, responds to `Expect`.
+    /// The endpoint, not the proxy, responds to `BootstrapExpect`.
     pub forward_expect: bool,
     /// The largest response head.
     pub max_head_bytes: usize,

@@ -32,7 +32,7 @@ fn addresses(registry: &Registry) -> Vec<String> {
     let endpoints = registry.endpoints(&service());
     endpoints
         .iter()
-        .map(|one| one.address.to_string())
+        .map(|endpoint| endpoint.address.to_string())
         .collect()
 }
 
@@ -58,7 +58,7 @@ fn a_value_is_an_address_or_an_object() {
                 priority: 0,
                 labels: Default::default(),
                 hostname: None,
-                source: Source::Registered("a".into()),
+                source: EndpointSource::Registered("a".into()),
             },
             Endpoint {
                 address: "[2001:db8::1]:80".parse().unwrap(),
@@ -68,7 +68,7 @@ fn a_value_is_an_address_or_an_object() {
                 priority: 2,
                 labels: crate::compiled::Labels::new([("version", "v2")]),
                 hostname: Some("web-1.example.com".into()),
-                source: Source::Registered("b".into()),
+                source: EndpointSource::Registered("b".into()),
             },
         ]
     );
@@ -78,7 +78,7 @@ fn a_value_is_an_address_or_an_object() {
 fn a_fault_names_the_registration_what_is_wrong_and_the_remedy() {
     let long = "x".repeat(ADDRESS_BYTES_MAX + 1);
     let huge = " ".repeat(REGISTRATION_BYTES_MAX + 1);
-    for (value, fault) in [
+    for (value, error) in [
         ("", "is not an address"),
         ("10.0.0.1", "is not an address"),
         ("10.0.0.1:0", "is not an address"),
@@ -126,7 +126,7 @@ fn a_fault_names_the_registration_what_is_wrong_and_the_remedy() {
         let text = found.to_string();
         assert!(text.starts_with("endpoint web/1: "), "{text}");
         assert!(
-            text.contains(fault) && text.contains("; "),
+            text.contains(error) && text.contains("; "),
             "{value}: {text}"
         );
         assert!(text.len() < 400, "{text}");
@@ -138,7 +138,7 @@ fn a_fault_names_the_registration_what_is_wrong_and_the_remedy() {
 
 #[test]
 fn a_key_names_namespace_service_and_id() {
-    for (key, fault) in [
+    for (key, error) in [
         ("/skein/endpoints/", "no key of a registration"),
         ("/skein/endpoints/web/1", "no key of a registration"),
         (
@@ -151,7 +151,7 @@ fn a_key_names_namespace_service_and_id() {
         ("/skein/endpoints/default/web/a b", "is no id"),
     ] {
         let found = check_registration(key.as_bytes(), b"10.0.0.1:80").expect(key);
-        assert!(found.to_string().contains(fault), "{key}: {found}");
+        assert!(found.to_string().contains(error), "{key}: {found}");
         let mut registry = Registry::default();
         let change = |value| Change {
             key: key.as_bytes(),
@@ -159,10 +159,10 @@ fn a_key_names_namespace_service_and_id() {
             mod_revision: 2,
         };
         assert_eq!(registry.apply(change(Some(b"10.0.0.1:80"))), None);
-        assert_eq!(registry.faults().count(), 1);
-        assert_eq!(registry.fault(key.as_bytes()), Some(&found));
+        assert_eq!(registry.errors().count(), 1);
+        assert_eq!(registry.error(key.as_bytes()), Some(&found));
         assert_eq!(registry.apply(change(None)), None);
-        assert_eq!(registry.faults().count(), 0);
+        assert_eq!(registry.errors().count(), 0);
     }
     let id = "web-1.eu:[2001:db8::1]:80";
     let key = format!("/skein/endpoints/team-a/web/{id}");
@@ -176,19 +176,19 @@ fn what_cannot_be_read_is_left_out_and_the_rest_stays() {
     put(&mut registry, "b", "10.0.0.2:80", 3);
     assert_eq!(put(&mut registry, "a", "garbage", 4), Some(service()));
     assert_eq!(addresses(&registry), ["10.0.0.2:80"]);
-    assert_eq!((registry.len(), registry.refused()), (1, 1));
+    assert_eq!((registry.len(), registry.rejected()), (1, 1));
     let unused = registry.unused(&service());
     assert!(
         unused[0].starts_with("endpoint web/a: \"garbage\" is not"),
         "{unused:?}"
     );
-    assert!(registry.fault(b"/skein/endpoints/default/web/a").is_some());
-    assert!(registry.fault(b"/skein/endpoints/default/web/b").is_none());
+    assert!(registry.error(b"/skein/endpoints/default/web/a").is_some());
+    assert!(registry.error(b"/skein/endpoints/default/web/b").is_none());
     // It comes right, and the other one goes.
     put(&mut registry, "a", "10.0.0.3:80", 5);
     assert_eq!(delete(&mut registry, "b"), Some(service()));
     assert_eq!(addresses(&registry), ["10.0.0.3:80"]);
-    assert_eq!(registry.faults().count(), 0);
+    assert_eq!(registry.errors().count(), 0);
     assert_eq!(delete(&mut registry, "a"), Some(service()));
     assert_eq!(delete(&mut registry, "a"), None, "it was not there");
     assert!(addresses(&registry).is_empty() && registry.is_empty());
@@ -208,7 +208,7 @@ fn of_two_with_one_address_the_one_written_last_counts() {
     put(&mut registry, "new", "10.0.0.1:80", 3);
     let weights = |registry: &Registry| -> Vec<u32> {
         let endpoints = registry.endpoints(&service());
-        endpoints.iter().map(|one| one.weight).collect()
+        endpoints.iter().map(|endpoint| endpoint.weight).collect()
     };
     assert_eq!(weights(&registry), [1]);
     let unused = registry.unused(&service());
@@ -247,7 +247,7 @@ fn what_is_known_can_be_written_down_and_read_again() {
         put(&mut registry, id, value, revision);
     }
     let mut again = Registry::default();
-    for (key, value, mod_revision) in registry.rows() {
+    for (key, value, mod_revision) in registry.key_values() {
         let value = Some(value.as_bytes());
         let key = key.as_bytes();
         again.apply(Change {
@@ -256,11 +256,11 @@ fn what_is_known_can_be_written_down_and_read_again() {
             mod_revision,
         });
     }
-    assert_eq!((again.len(), again.refused()), (3, 0));
+    assert_eq!((again.len(), again.rejected()), (3, 0));
     assert_eq!(again.endpoints(&service()), registry.endpoints(&service()));
     assert_eq!(
-        again.rows().collect::<Vec<_>>(),
-        registry.rows().collect::<Vec<_>>()
+        again.key_values().collect::<Vec<_>>(),
+        registry.key_values().collect::<Vec<_>>()
     );
     let draining = "endpoint web/b: [2001:db8::1]:80 is draining".to_owned();
     assert!(again.unused(&service()).contains(&draining));

@@ -15,14 +15,14 @@ use std::fmt;
 use serde::de::{DeserializeOwned, Deserializer, Expected, Visitor};
 
 use crate::diagnostic::suggest;
-use crate::syntax::tree::{Node, Place, Style, Value};
+use crate::syntax::tree::{Node, Position, Style, Value};
 use access::{Fields, Items};
 pub(crate) use error::DecodeError;
 pub(crate) use keyword::Keyword;
-use scalar::{Refusal, Scalar};
+use scalar::{Scalar, ScalarError};
 
 /// The most faults that are told of one document.
-const FAULTS_MAX: usize = 64;
+const ERRORS_MAX: usize = 64;
 
 /// What is being decoded, which decides the spellings that are accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,62 +37,60 @@ pub(crate) enum Input {
 
 /// One fault of a tree.
 #[derive(Debug)]
-pub(crate) struct Finding {
+pub(crate) struct FieldError {
     pub(crate) path: String,
     /// `fault; remedy`.
     pub(crate) text: String,
-    pub(crate) place: Place,
+    pub(crate) position: Position,
 }
 
 /// Decodes `node`, or says all that is wrong with it. Fields of the root in `elsewhere` are known
 /// but decoded by somebody else.
 pub(crate) fn decode<T: DeserializeOwned>(
     node: &Node,
-    elsewhere: &'static [&'static str],
+    common_fields: &'static [&'static str],
     input: Input,
-) -> Result<T, Vec<Finding>> {
-    let mut findings = Vec::new();
-    while findings.len() < FAULTS_MAX {
+) -> Result<T, Vec<FieldError>> {
+    let mut errors = Vec::new();
+    while errors.len() < ERRORS_MAX {
         let unknown = RefCell::new(Vec::new());
         let root = Decoder {
             node,
             step: None,
             unknown: &unknown,
-            elsewhere,
+            common_fields,
             input,
         };
         let result = T::deserialize(root).map_err(|error| error.locate(&root));
-        findings.append(&mut unknown.into_inner());
+        errors.append(&mut unknown.into_inner());
         match result {
-            Ok(value) if findings.is_empty() => return Ok(value),
+            Ok(value) if errors.is_empty() => return Ok(value),
             Ok(_) => break,
             Err(error) => {
                 let Some(origin) = error.origin else { break };
                 let is_root = std::ptr::eq(origin, node);
-                node.set_aside(origin);
-                findings.extend(error.finding);
+                node.skip(origin);
+                errors.extend(error.field_error);
                 if is_root {
                     break;
                 }
             }
         }
     }
-    Err(findings)
+    Err(errors)
 }
 
 impl Node {
     /// Sets aside the descendant at this address.
-    fn set_aside(&self, origin: *const Self) {
+    fn skip(&self, origin: *const Self) {
         if std::ptr::eq(self, origin) {
-            self.set_aside.set(true);
+            self.is_skipped.set(true);
             return;
         }
         match &self.value {
             Value::Scalar(..) => {}
-            Value::List(items) => items.iter().for_each(|item| item.set_aside(origin)),
-            Value::Map(entries) => entries
-                .iter()
-                .for_each(|entry| entry.node.set_aside(origin)),
+            Value::List(items) => items.iter().for_each(|item| item.skip(origin)),
+            Value::Map(entries) => entries.iter().for_each(|entry| entry.node.skip(origin)),
         }
     }
 }
@@ -129,8 +127,8 @@ struct Decoder<'a> {
     node: &'a Node,
     step: Option<&'a Step<'a>>,
     /// Unknown fields: told, and passed over.
-    unknown: &'a RefCell<Vec<Finding>>,
-    elsewhere: &'static [&'static str],
+    unknown: &'a RefCell<Vec<FieldError>>,
+    common_fields: &'static [&'static str],
     input: Input,
 }
 
@@ -153,13 +151,13 @@ impl<'a> Decoder<'a> {
 
     fn mismatch_with(&self, expected: &str, remedy: &str) -> DecodeError {
         let found = match &self.node.value {
-            _ if self.node.is_nothing() => "nothing".to_owned(),
+            _ if self.node.is_null() => "nothing".to_owned(),
             Value::Scalar(text, Style::Quoted) => format!("the text {text:?}"),
             Value::Scalar(text, _) => format!("`{text}`"),
             Value::List(_) => "a list".to_owned(),
             Value::Map(_) => "a map".to_owned(),
         };
-        let remedy = if self.node.is_nothing() {
+        let remedy = if self.node.is_null() {
             "give a value or leave the field out"
         } else {
             remedy
@@ -187,16 +185,16 @@ impl<'a> Decoder<'a> {
     fn as_scalar<T: Scalar>(&self, expected: &str) -> Result<T, DecodeError> {
         let read = match (&self.node.value, self.input) {
             (Value::Scalar(text, Style::Plain | Style::Bare), Input::Stored) => {
-                text.parse().map_err(|_| Refusal::Invalid)
+                text.parse().map_err(|_| ScalarError::Invalid)
             }
             (Value::Scalar(text, _), Input::Resource | Input::Settings) => {
                 T::read(scalar::without_percent_sign(self.field_name(), text))
             }
-            _ => Err(Refusal::Invalid),
+            _ => Err(ScalarError::Invalid),
         };
         read.map_err(|refusal| match refusal {
-            Refusal::Invalid => self.mismatch(expected),
-            Refusal::Ambiguous(remedy) => self.mismatch_with(expected, remedy),
+            ScalarError::Invalid => self.mismatch(expected),
+            ScalarError::Ambiguous(remedy) => self.mismatch_with(expected, remedy),
         })
     }
 

@@ -9,12 +9,12 @@ use crate::syntax::tree::{Node, parse_yaml};
 
 /// One input, as [`parse_sources`](crate::parse_sources) read it.
 #[derive(Debug)]
-pub struct Written {
+pub struct SourceMap {
     file: Arc<str>,
     documents: Vec<Node>,
 }
 
-impl Written {
+impl SourceMap {
     /// Reads an input anew; one that is no YAML has no places.
     pub fn new(source: &str, text: &str) -> Self {
         Self {
@@ -27,13 +27,14 @@ impl Written {
     /// `resource`; or of the last one on the way there that is written.
     pub fn locate(&self, resource: &Location, path: &str) -> Option<Location> {
         let mut documents = self.documents.iter();
-        let document = documents
-            .find(|it| (it.place.line, it.place.column) == (resource.line, resource.column))?;
-        let place = document.locate(path);
+        let document = documents.find(|it| {
+            (it.position.line, it.position.column) == (resource.line, resource.column)
+        })?;
+        let position = document.locate(path);
         Some(Location {
             file: self.file.clone(),
-            line: place.line,
-            column: place.column,
+            line: position.line,
+            column: position.column,
         })
     }
 }

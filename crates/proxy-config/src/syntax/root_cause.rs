@@ -4,7 +4,7 @@
 //! Runs only after a failure, so such characters stay valid where they are content. A character is
 //! blamed only if replacing it changes the errors. Never quotes the input, which may hold a key.
 
-use crate::diagnostic::{Fault, Location};
+use crate::diagnostic::{Diagnostic, Location};
 use crate::syntax::tree::{check_size, parse_yaml};
 
 /// The most characters that are tested as the cause; each test parses the input again.
@@ -61,42 +61,42 @@ fn lookalike(character: char) -> Option<Lookalike> {
 
 /// Calls `read` on `text`. If that fails for one of the causes that this module knows, the errors
 /// name the cause instead of its symptoms.
-pub(crate) fn with_causes<T>(
+pub(crate) fn with_root_cause<T>(
     source: &str,
     text: &str,
-    read: impl Fn(&str) -> Result<T, Vec<Fault>>,
-) -> Result<T, Vec<Fault>> {
+    read: impl Fn(&str) -> Result<T, Vec<Diagnostic>>,
+) -> Result<T, Vec<Diagnostic>> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    read(text).map_err(|faults| {
+    read(text).map_err(|errors| {
         if check_size(text.len()).is_err() {
-            return faults;
+            return errors;
         }
         let errors_of = |text: &str| read(text).err().unwrap_or_default();
-        let cause = foreign_line(source, text, &faults).map(|fault| vec![fault]);
-        let cause = cause.or_else(|| foreign_character(source, text, &faults, errors_of));
-        cause.unwrap_or(faults)
+        let cause = foreign_line(source, text, &errors).map(|error| vec![error]);
+        let cause = cause.or_else(|| foreign_character(source, text, &errors, errors_of));
+        cause.unwrap_or(errors)
     })
 }
 
-fn fault_at(source: &str, text: &str, line: usize, column: usize) -> Fault {
+fn error_at(source: &str, text: &str, line: usize, column: usize) -> Diagnostic {
     let file = source.into();
-    Fault::new(source, "", text).at(Some(Location { file, line, column }))
+    Diagnostic::new(source, "", text).at(Some(Location { file, line, column }))
 }
 
-fn lines_of<'a>(faults: impl IntoIterator<Item = &'a Fault>) -> Vec<usize> {
-    let locations = faults
+fn lines_of<'a>(errors: impl IntoIterator<Item = &'a Diagnostic>) -> Vec<usize> {
+    let locations = errors
         .into_iter()
-        .filter_map(|fault| fault.location.as_ref());
+        .filter_map(|error| error.location.as_ref());
     locations.map(|location| location.line).collect()
 }
 
 /// The first line that is not YAML at all.
-fn foreign_line(source: &str, text: &str, faults: &[Fault]) -> Option<Fault> {
-    let syntax_error = parse_yaml(text).err().map(|fault| fault.place.line);
+fn foreign_line(source: &str, text: &str, errors: &[Diagnostic]) -> Option<Diagnostic> {
+    let syntax_error = parse_yaml(text).err().map(|error| error.position.line);
     // A placeholder in a valid value is content, unless an error quotes it.
     let quotes_placeholder =
-        |fault: &&Fault| PLACEHOLDERS.iter().any(|it| fault.message.contains(it));
-    let quoted = lines_of(faults.iter().filter(quotes_placeholder));
+        |error: &&Diagnostic| PLACEHOLDERS.iter().any(|it| error.message.contains(it));
+    let quoted = lines_of(errors.iter().filter(quotes_placeholder));
     (1..).zip(text.lines()).find_map(|(number, line)| {
         let content = line.trim_start_matches([' ', '\t']);
         let indent = &line[..line.len() - content.len()];
@@ -122,7 +122,7 @@ fn foreign_line(source: &str, text: &str, faults: &[Fault]) -> Option<Fault> {
         } else {
             return None;
         };
-        Some(fault_at(source, cause, number, indent.len() + 1))
+        Some(error_at(source, cause, number, indent.len() + 1))
     })
 }
 
@@ -144,16 +144,16 @@ fn without_comment(line: &str) -> &str {
 fn foreign_character(
     source: &str,
     text: &str,
-    faults: &[Fault],
-    errors_of: impl Fn(&str) -> Vec<Fault>,
-) -> Option<Vec<Fault>> {
+    faults: &[Diagnostic],
+    errors_of: impl Fn(&str) -> Vec<Diagnostic>,
+) -> Option<Vec<Diagnostic>> {
     let suspects = suspects(text, &lines_of(faults));
     if suspects.is_empty() {
         return None;
     }
-    let same = |one: &[Fault], other: &[Fault]| {
-        let gist = |fault: &Fault| (fault.path.clone(), fault.message.clone());
-        one.iter().map(gist).eq(other.iter().map(gist))
+    let same = |a: &[Diagnostic], b: &[Diagnostic]| {
+        let gist = |error: &Diagnostic| (error.path.clone(), error.message.clone());
+        a.iter().map(gist).eq(b.iter().map(gist))
     };
     let remaining = errors_of(&plain_text(text, None));
     if same(faults, &remaining) {
@@ -176,7 +176,7 @@ fn foreign_character(
     };
     let code = u32::from(culprit.character);
     let cause = format!("this line has {name} (U+{code:04X}); {remedy}");
-    let cause = fault_at(source, &cause, culprit.line, culprit.column);
+    let cause = error_at(source, &cause, culprit.line, culprit.column);
     Some(std::iter::once(cause).chain(remaining).collect())
 }
 

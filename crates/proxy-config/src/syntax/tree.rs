@@ -22,7 +22,7 @@ const NODES_MAX: usize = 2_000_000;
 
 /// A line and a column, from 1; (0, 0) where nothing was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Place {
+pub(crate) struct Position {
     pub(crate) line: usize,
     pub(crate) column: usize,
 }
@@ -31,9 +31,9 @@ pub(crate) struct Place {
 #[derive(Debug, Clone)]
 pub(crate) struct Node {
     pub(crate) value: Value,
-    pub(crate) place: Place,
+    pub(crate) position: Position,
     /// Decoding found a fault here and goes on as if this were not written.
-    pub(crate) set_aside: Cell<bool>,
+    pub(crate) is_skipped: Cell<bool>,
 }
 
 /// What a node holds.
@@ -61,33 +61,33 @@ pub(crate) enum Style {
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
     pub(crate) key: Box<str>,
-    pub(crate) place: Place,
+    pub(crate) position: Position,
     pub(crate) node: Node,
 }
 
 /// The text is no document.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SyntaxFault {
+pub(crate) struct SyntaxError {
     /// `fault; remedy`.
     pub(crate) text: String,
-    pub(crate) place: Place,
+    pub(crate) position: Position,
 }
 
-impl SyntaxFault {
-    pub(crate) fn new(text: impl Into<String>, place: Place) -> Self {
+impl SyntaxError {
+    pub(crate) fn new(text: impl Into<String>, position: Position) -> Self {
         Self {
             text: text.into(),
-            place,
+            position,
         }
     }
 }
 
 impl Node {
-    pub(crate) fn new(value: Value, place: Place) -> Self {
+    pub(crate) fn new(value: Value, position: Position) -> Self {
         Self {
             value,
-            place,
-            set_aside: Cell::new(false),
+            position,
+            is_skipped: Cell::new(false),
         }
     }
 
@@ -102,13 +102,13 @@ impl Node {
     /// The word, where this is one that can be text.
     pub(crate) fn text(&self) -> Option<&str> {
         match &self.value {
-            Value::Scalar(text, Style::Plain | Style::Quoted) if !self.is_nothing() => Some(text),
+            Value::Scalar(text, Style::Plain | Style::Quoted) if !self.is_null() => Some(text),
             _ => None,
         }
     }
 
     /// Whether this is YAML's or JSON's null.
-    pub(crate) fn is_nothing(&self) -> bool {
+    pub(crate) fn is_null(&self) -> bool {
         match &self.value {
             Value::Scalar(text, Style::Plain | Style::Bare) => {
                 matches!(&**text, "" | "~" | "null" | "Null" | "NULL")
@@ -118,7 +118,7 @@ impl Node {
     }
 
     /// The place of the node at `path` (as in `routes[2].match`), or of the last one on the way.
-    pub(crate) fn locate(&self, path: &str) -> Place {
+    pub(crate) fn locate(&self, path: &str) -> Position {
         let steps = path.split(['.', '[', ']']).filter(|step| !step.is_empty());
         let mut at = self;
         for step in steps {
@@ -131,7 +131,7 @@ impl Node {
                 None => break,
             }
         }
-        at.place
+        at.position
     }
 
     /// The number of nodes from here on.

@@ -5,7 +5,7 @@ use std::net::{Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use super::{DnsName, FilePath, WordFault, text_form};
+use super::{DnsName, FilePath, ValueError, text_form};
 
 const UNIX: &str = "unix:";
 const SERVICE: &str = "srv:";
@@ -66,18 +66,18 @@ fn fnv(bytes: &[u8]) -> u64 {
 }
 
 impl FromStr for Address {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         if let Some(path) = text.strip_prefix(UNIX) {
             let known: FilePath = path.parse().map_err(|_| {
-                WordFault(format!(
+                ValueError(format!(
                     "{text:?} is not a Unix socket; write its path from the root, such as \
                      unix:/run/app.sock"
                 ))
             })?;
             if path.len() > UNIX_BYTES_MAX {
-                return Err(WordFault(format!(
+                return Err(ValueError(format!(
                     "{text:?} is too long for a Unix socket; give a path of at most \
                      {UNIX_BYTES_MAX} bytes"
                 )));
@@ -92,7 +92,7 @@ impl FromStr for Address {
                 "https" | "grpcs" | "wss" | "tls" => ", and add `tls: {}` to the Cluster",
                 _ => "",
             };
-            return Err(WordFault(format!(
+            return Err(ValueError(format!(
                 "{text:?} is a URL, not an address to connect to; write ip:port or host:port \
                  without a scheme or path{tls}"
             )));
@@ -102,7 +102,7 @@ impl FromStr for Address {
                 Ok(Self::Ip(address))
             }
             _ => text.parse().map(Self::Name).map_err(|_| {
-                WordFault(format!(
+                ValueError(format!(
                     "{text:?} is not an address to connect to; write ip:port such as 10.0.0.1:8000, \
                      host:port, srv:_service._tcp.domain, or unix:/path"
                 ))
@@ -140,7 +140,7 @@ mod tests {
             assert_eq!(address.to_string(), good);
             assert_eq!(&**address.socket().unwrap(), &good[UNIX.len()..]);
         }
-        for (bad, told) in [
+        for (bad, expected) in [
             ("unix:", "write its path from the root"),
             ("unix:app.sock", "write its path from the root"),
             ("unix:/run/", "write its path from the root"),
@@ -149,8 +149,8 @@ mod tests {
             ("unix:@name", "write its path from the root"),
             ("unix", "or unix:/path"),
         ] {
-            let fault = bad.parse::<Address>().unwrap_err().to_string();
-            assert!(fault.contains(told), "{bad}: {fault}");
+            let error = bad.parse::<Address>().unwrap_err().to_string();
+            assert!(error.contains(expected), "{bad}: {error}");
         }
     }
 

@@ -107,7 +107,7 @@ pub(crate) fn has_comma(text: &str) -> bool {
 pub(crate) fn has_thousands_point(text: &str) -> bool {
     text.split_once('.').is_some_and(|(whole, group)| {
         let digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
-        let fits = (1..=3).contains(&whole.len()) && group.len() == 3;
-        fits && !whole.starts_with('0') && digits(whole) && digits(group)
+        let is_valid = (1..=3).contains(&whole.len()) && group.len() == 3;
+        is_valid && !whole.starts_with('0') && digits(whole) && digits(group)
     })
 }

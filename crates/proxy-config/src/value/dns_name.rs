@@ -6,7 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use super::WordFault;
+use super::ValueError;
 
 const SERVICE: &str = "srv:";
 /// What DNS can carry (RFC 1035, 2.3.4), as text.
@@ -43,9 +43,9 @@ impl DnsName {
 /// Whether DNS could know it. What ends with a number would be an address.
 fn is_name(text: &str) -> bool {
     let text = text.strip_suffix('.').unwrap_or(text);
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     let is_label =
-        |label: &str| (1..=LABEL_BYTES_MAX).contains(&label.len()) && label.bytes().all(fits);
+        |label: &str| (1..=LABEL_BYTES_MAX).contains(&label.len()) && label.bytes().all(is_valid);
     let mut last = text.rsplit('.').next().unwrap_or_default().bytes();
     text.len() <= NAME_BYTES_MAX
         && text.split('.').all(is_label)
@@ -59,13 +59,13 @@ fn is_service(text: &str) -> bool {
 }
 
 impl FromStr for DnsName {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         if let Some(name) = text.strip_prefix(SERVICE) {
             return match is_service(name) {
                 true => Ok(Self::Service(name.to_ascii_lowercase().into())),
-                false => Err(WordFault(format!(
+                false => Err(ValueError(format!(
                     "{text:?} is no service of DNS; write srv:_http._tcp.shop.internal"
                 ))),
             };
@@ -77,7 +77,7 @@ impl FromStr for DnsName {
                 name: name.to_ascii_lowercase().into(),
                 port,
             }),
-            _ => Err(WordFault(format!(
+            _ => Err(ValueError(format!(
                 "{text:?} is no host and port; write api.internal:8000"
             ))),
         }

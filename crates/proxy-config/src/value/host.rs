@@ -10,7 +10,7 @@ const HOST_BYTES_MAX: usize = 253;
 
 /// Why a text is not a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum HostFault {
+pub enum HostError {
     /// Nothing is left after the port.
     #[error("it is empty")]
     Empty,
@@ -30,31 +30,31 @@ pub enum HostFault {
 
 /// `host` as it is matched: lower-case, without port and without the root's trailing dot. Borrows
 /// when nothing but the end is cut. An IPv6 literal keeps its brackets.
-pub fn normalize_host(host: &str) -> Result<Cow<'_, str>, HostFault> {
+pub fn normalize_host(host: &str) -> Result<Cow<'_, str>, HostError> {
     split_host(host).map(|(name, _)| name)
 }
 
 /// As [`normalize_host`], with the port that was cut. An empty one is none (RFC 3986, 3.2.3).
-pub fn split_host(host: &str) -> Result<(Cow<'_, str>, Option<u16>), HostFault> {
+pub fn split_host(host: &str) -> Result<(Cow<'_, str>, Option<u16>), HostError> {
     let (name, port) = split_port(host)?;
     let name = name.strip_suffix('.').unwrap_or(name);
     if name.is_empty() {
-        return Err(HostFault::Empty);
+        return Err(HostError::Empty);
     }
     if name.ends_with('.') {
-        return Err(HostFault::Dots);
+        return Err(HostError::Dots);
     }
     if name.len() > HOST_BYTES_MAX {
-        return Err(HostFault::TooLong);
+        return Err(HostError::TooLong);
     }
     let literal = name.starts_with('[');
     let mut upper = false;
     for byte in name.bytes() {
-        match KINDS[usize::from(byte)] {
-            Kind::Plain => {}
-            Kind::Upper => upper = true,
-            Kind::Literal if literal => {}
-            Kind::Literal | Kind::Foreign => return Err(HostFault::BadCharacter),
+        match BYTE_CLASSES[usize::from(byte)] {
+            ByteClass::Plain => {}
+            ByteClass::Upper => upper = true,
+            ByteClass::Literal if literal => {}
+            ByteClass::Literal | ByteClass::Invalid => return Err(HostError::BadCharacter),
         }
     }
     let name = if upper {
@@ -67,21 +67,21 @@ pub fn split_host(host: &str) -> Result<(Cow<'_, str>, Option<u16>), HostFault> 
 
 /// What a byte is in a host.
 #[derive(Debug, Clone, Copy)]
-enum Kind {
+enum ByteClass {
     Plain,
     Upper,
     /// Of an IPv6 literal alone.
     Literal,
-    Foreign,
+    Invalid,
 }
 
 /// Each request has a host, and each byte of it is looked at.
-const KINDS: [Kind; 256] = {
-    let mut kinds = [Kind::Foreign; 256];
+const BYTE_CLASSES: [ByteClass; 256] = {
+    let mut kinds = [ByteClass::Invalid; 256];
     let mut byte = 0;
     while byte < kinds.len() {
         kinds[byte] = match byte as u8 {
-            b'A'..=b'Z' => Kind::Upper,
+            b'A'..=b'Z' => ByteClass::Upper,
             b'a'..=b'z'
             | b'0'..=b'9'
             | b'-'
@@ -99,21 +99,21 @@ const KINDS: [Kind; 256] = {
             | b','
             | b';'
             | b'='
-            | b'%' => Kind::Plain,
-            b'[' | b']' | b':' => Kind::Literal,
-            _ => Kind::Foreign,
+            | b'%' => ByteClass::Plain,
+            b'[' | b']' | b':' => ByteClass::Literal,
+            _ => ByteClass::Invalid,
         };
         byte += 1;
     }
     kinds
 };
 
-fn split_port(host: &str) -> Result<(&str, Option<u16>), HostFault> {
+fn split_port(host: &str) -> Result<(&str, Option<u16>), HostError> {
     let name_end = match host.strip_prefix('[') {
         Some(rest) => rest
             .find(']')
             .map(|at| at + 2)
-            .ok_or(HostFault::BadCharacter)?,
+            .ok_or(HostError::BadCharacter)?,
         None => host
             .bytes()
             .position(|byte| byte == b':')
@@ -123,7 +123,7 @@ fn split_port(host: &str) -> Result<(&str, Option<u16>), HostFault> {
     let digits = match port.strip_prefix(':') {
         Some(digits) => digits,
         None if port.is_empty() => "",
-        None => return Err(HostFault::BadPort),
+        None => return Err(HostError::BadPort),
     };
     if digits.is_empty() {
         return Ok((name, None));
@@ -131,7 +131,7 @@ fn split_port(host: &str) -> Result<(&str, Option<u16>), HostFault> {
     // That is all that a number may have beside digits.
     match digits.parse() {
         Ok(port) if !digits.starts_with('+') => Ok((name, Some(port))),
-        _ => Err(HostFault::BadPort),
+        _ => Err(HostError::BadPort),
     }
 }
 
@@ -146,10 +146,10 @@ pub struct Authority {
 
 impl Authority {
     /// Reads a [`Domain`], perhaps with `:port` behind it.
-    pub fn parse(text: &str) -> Result<Self, HostFault> {
+    pub fn parse(text: &str) -> Result<Self, HostError> {
         let (name, port) = split_port(text)?;
         if port == Some(0) || (port.is_none() && name != text) {
-            return Err(HostFault::BadPort);
+            return Err(HostError::BadPort);
         }
         let domain = Domain::parse(name)?;
         Ok(Self { domain, port })
@@ -183,35 +183,35 @@ pub enum Domain {
     /// This host alone.
     Exact(Box<str>),
     /// `*.x`: every host below `x`, at any depth, but not `x`. Holds `.x`.
-    Below(Box<str>),
+    Suffix(Box<str>),
     /// `x.*`: every host that begins with the labels of `x`, and has more. Holds `x.`.
-    Begins(Box<str>),
+    Prefix(Box<str>),
     /// `*`: every host.
     Any,
 }
 
 impl Domain {
     /// Reads `host`, `*.host`, `host.*` or `*`.
-    pub fn parse(text: &str) -> Result<Self, HostFault> {
+    pub fn parse(text: &str) -> Result<Self, HostError> {
         if text == "*" {
             return Ok(Self::Any);
         }
         if let Some(name) = text.strip_suffix(".*") {
             return match Self::parse(name)? {
-                Self::Exact(name) => Ok(Self::Begins(format!("{name}.").into())),
-                _ => Err(HostFault::BadCharacter),
+                Self::Exact(name) => Ok(Self::Prefix(format!("{name}.").into())),
+                _ => Err(HostError::BadCharacter),
             };
         }
         let name = text.strip_prefix("*.").unwrap_or(text);
         if split_port(name)?.0 != name {
-            return Err(HostFault::BadPort);
+            return Err(HostError::BadPort);
         }
         if name.contains('*') {
-            return Err(HostFault::BadCharacter);
+            return Err(HostError::BadCharacter);
         }
         let name = normalize_host(name)?;
         Ok(if text.starts_with("*.") {
-            Self::Below(format!(".{name}").into())
+            Self::Suffix(format!(".{name}").into())
         } else {
             Self::Exact(name.into())
         })
@@ -221,8 +221,8 @@ impl Domain {
     pub fn matches(&self, host: &str) -> bool {
         match self {
             Self::Exact(name) => **name == *host,
-            Self::Below(suffix) => host.len() > suffix.len() && host.ends_with(&**suffix),
-            Self::Begins(start) => host.len() > start.len() && host.starts_with(&**start),
+            Self::Suffix(suffix) => host.len() > suffix.len() && host.ends_with(&**suffix),
+            Self::Prefix(start) => host.len() > start.len() && host.starts_with(&**start),
             Self::Any => true,
         }
     }
@@ -232,8 +232,8 @@ impl fmt::Display for Domain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Exact(name) => f.write_str(name),
-            Self::Below(suffix) => write!(f, "*{suffix}"),
-            Self::Begins(start) => write!(f, "{start}*"),
+            Self::Suffix(suffix) => write!(f, "*{suffix}"),
+            Self::Prefix(start) => write!(f, "{start}*"),
             Self::Any => f.write_str("*"),
         }
     }
@@ -264,38 +264,38 @@ mod tests {
 
     #[test]
     fn hosts_that_could_mean_two_things_are_refused() {
-        for (given, fault) in [
-            ("", HostFault::Empty),
-            (":80", HostFault::Empty),
-            ("user@example.com", HostFault::BadCharacter),
-            ("a b", HostFault::BadCharacter),
-            ("a/b", HostFault::BadCharacter),
-            ("a..", HostFault::Dots),
-            ("a\0", HostFault::BadCharacter),
-            ("[::1", HostFault::BadCharacter),
-            ("a:99999", HostFault::BadPort),
-            ("a:+80", HostFault::BadPort),
-            ("a:-0", HostFault::BadPort),
-            ("a:8x", HostFault::BadPort),
-            ("a:b:80", HostFault::BadPort),
-            ("[::1]x", HostFault::BadPort),
+        for (given, error) in [
+            ("", HostError::Empty),
+            (":80", HostError::Empty),
+            ("user@example.com", HostError::BadCharacter),
+            ("a b", HostError::BadCharacter),
+            ("a/b", HostError::BadCharacter),
+            ("a..", HostError::Dots),
+            ("a\0", HostError::BadCharacter),
+            ("[::1", HostError::BadCharacter),
+            ("a:99999", HostError::BadPort),
+            ("a:+80", HostError::BadPort),
+            ("a:-0", HostError::BadPort),
+            ("a:8x", HostError::BadPort),
+            ("a:b:80", HostError::BadPort),
+            ("[::1]x", HostError::BadPort),
         ] {
-            assert_eq!(normalize_host(given), Err(fault), "{given}");
+            assert_eq!(normalize_host(given), Err(error), "{given}");
         }
-        assert_eq!(normalize_host(&"a".repeat(254)), Err(HostFault::TooLong));
+        assert_eq!(normalize_host(&"a".repeat(254)), Err(HostError::TooLong));
     }
 
     #[test]
     fn wildcards_mean_hosts_below_at_any_depth() {
-        let below = Domain::parse("*.Example.com").unwrap();
-        assert!(below.matches("a.example.com") && below.matches("a.b.example.com"));
-        assert!(!below.matches("example.com") && !below.matches("badexample.com"));
-        assert_eq!(below.to_string(), "*.example.com");
+        let suffix = Domain::parse("*.Example.com").unwrap();
+        assert!(suffix.matches("a.example.com") && suffix.matches("a.b.example.com"));
+        assert!(!suffix.matches("example.com") && !suffix.matches("badexample.com"));
+        assert_eq!(suffix.to_string(), "*.example.com");
         assert!(Domain::parse("*").unwrap().matches("anything"));
-        let begins = Domain::parse("Www.Shop.*").unwrap();
-        assert!(begins.matches("www.shop.de") && begins.matches("www.shop.co.uk"));
-        assert!(!begins.matches("www.shop") && !begins.matches("www.shops.de"));
-        assert_eq!(begins.to_string(), "www.shop.*");
+        let prefix = Domain::parse("Www.Shop.*").unwrap();
+        assert!(prefix.matches("www.shop.de") && prefix.matches("www.shop.co.uk"));
+        assert!(!prefix.matches("www.shop") && !prefix.matches("www.shops.de"));
+        assert_eq!(prefix.to_string(), "www.shop.*");
         for bad in ["*.a.*", "*.*", "a*", "*a.com", "a.com:80", "*.", ".*", ""] {
             assert!(Domain::parse(bad).is_err(), "{bad}");
         }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::{WordFault, is_token, text_form};
+use super::{ValueError, is_token, text_form};
 use crate::value::host::normalize_host;
 
 /// The longest value of a header that config sets.
@@ -11,7 +11,7 @@ const VALUE_BYTES_MAX: usize = 4096;
 /// The longest name of a protocol.
 const NAME_BYTES_MAX: usize = 64;
 /// Protocols that are a matter of one connection: who speaks them next is another one.
-const BETWEEN_NEIGHBOURS: [&str; 4] = ["h2", "h2c", "http", "tls"];
+const HOP_BY_HOP: [&str; 4] = ["h2", "h2c", "http", "tls"];
 
 /// The value of a header: visible characters, spaces and tabs between them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,14 +25,14 @@ impl HeaderText {
 }
 
 impl FromStr for HeaderText {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
-        let fits = |byte: u8| byte.is_ascii_graphic() || byte == b' ' || byte == b'\t';
-        if text.bytes().all(fits) && text.trim() == text && text.len() <= VALUE_BYTES_MAX {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        let is_valid = |byte: u8| byte.is_ascii_graphic() || byte == b' ' || byte == b'\t';
+        if text.bytes().all(is_valid) && text.trim() == text && text.len() <= VALUE_BYTES_MAX {
             return Ok(Self(text.into()));
         }
-        Err(WordFault(format!(
+        Err(ValueError(format!(
             "{text:?} is not the value of a header; use at most {VALUE_BYTES_MAX} visible ASCII \
              characters, with spaces only between them"
         )))
@@ -63,16 +63,16 @@ impl HostPort {
 }
 
 impl FromStr for HostPort {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         match normalize_host(text) {
             Ok(_) if !text.contains('*') && !text.ends_with(':') => Ok(Self(text.into())),
-            Ok(_) => Err(WordFault(format!(
+            Ok(_) => Err(ValueError(format!(
                 "{text:?} is not one host; write shop.example.com or shop.example.com:8443"
             ))),
-            Err(fault) => Err(WordFault(format!(
-                "{text:?} is not a host: {fault}; write shop.example.com or shop.example.com:8443"
+            Err(error) => Err(ValueError(format!(
+                "{text:?} is not a host: {error}; write shop.example.com or shop.example.com:8443"
             ))),
         }
     }
@@ -99,23 +99,23 @@ impl UpgradeName {
 }
 
 impl FromStr for UpgradeName {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         let is_name = |part: &str| !part.is_empty() && part.bytes().all(is_token);
         let (name, version) = match text.split_once('/') {
             Some((name, version)) => (name, Some(version)),
             None => (text, None),
         };
         if !is_name(name) || !version.is_none_or(is_name) || text.len() > NAME_BYTES_MAX {
-            return Err(WordFault(format!(
+            return Err(ValueError(format!(
                 "{text:?} is not the name of a protocol; write websocket, connect, or one like spdy/3.1"
             )));
         }
         let lower = text.to_ascii_lowercase();
         let name = lower.split('/').next().unwrap_or_default();
-        if BETWEEN_NEIGHBOURS.contains(&name) {
-            return Err(WordFault(format!(
+        if HOP_BY_HOP.contains(&name) {
+            return Err(ValueError(format!(
                 "`{text}` is agreed on between neighbours, and cannot be passed on; leave it out"
             )));
         }

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use ipnet::IpNet;
 
-use super::{WordFault, text_form};
+use super::{ValueError, text_form};
 
 /// A CIDR range such as `10.0.0.0/8`, or a single address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -20,17 +20,17 @@ impl Network {
 }
 
 impl FromStr for Network {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         let (address, bits) = match text.split_once('/') {
             Some((address, bits)) => (address, Some(bits)),
             None => (text, None),
         };
-        let fault =
-            |remedy: &str| WordFault(format!("{text:?} is no range of addresses; {remedy}"));
-        let usual = "write one as 10.0.0.0/8 or fd00::/8, or an address";
-        let first: IpAddr = address.parse().map_err(|_| fault(usual))?;
+        let error =
+            |remedy: &str| ValueError(format!("{text:?} is no range of addresses; {remedy}"));
+        let default_remedy = "write one as 10.0.0.0/8 or fd00::/8, or an address";
+        let first: IpAddr = address.parse().map_err(|_| error(default_remedy))?;
         let first = first.to_canonical();
         let range = match bits {
             None => IpNet::from(first),
@@ -38,12 +38,12 @@ impl FromStr for Network {
                 let plain = digits.bytes().all(|byte| byte.is_ascii_digit());
                 let bits = digits.parse().ok().filter(|_| plain);
                 bits.and_then(|bits| IpNet::new(first, bits).ok())
-                    .ok_or_else(|| fault(usual))?
+                    .ok_or_else(|| error(default_remedy))?
             }
         };
         if range.network() != first {
-            let (begin, meant) = (range.network(), range.trunc());
-            return Err(fault(&format!("it begins at {begin}: write {meant}")));
+            let (start, truncated) = (range.network(), range.trunc());
+            return Err(error(&format!("it begins at {start}: write {truncated}")));
         }
         Ok(Self(range))
     }
@@ -102,10 +102,10 @@ mod tests {
         ] {
             assert!(bad.parse::<Network>().is_err(), "{bad}");
         }
-        let fault = "10.0.0.1/8".parse::<Network>().unwrap_err().to_string();
+        let error = "10.0.0.1/8".parse::<Network>().unwrap_err().to_string();
         assert!(
-            fault.ends_with("it begins at 10.0.0.0: write 10.0.0.0/8"),
-            "{fault}"
+            error.ends_with("it begins at 10.0.0.0: write 10.0.0.0/8"),
+            "{error}"
         );
     }
 }

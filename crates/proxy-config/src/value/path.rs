@@ -51,17 +51,17 @@ impl UrlRules {
     ///
     /// # Errors
     /// It is not ASCII, and the rules are strict.
-    pub fn check_characters(self, target: &str) -> Result<(), PathFault> {
+    pub fn check_characters(self, target: &str) -> Result<(), PathError> {
         match self.lenient || target.is_ascii() {
             true => Ok(()),
-            false => Err(PathFault::RawUtf8),
+            false => Err(PathError::RawUtf8),
         }
     }
 }
 
 /// Why a path is refused (a 400).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum PathFault {
+pub enum PathError {
     /// It does not begin with `/`.
     #[error("it does not begin with `/`")]
     NotAbsolute,
@@ -77,7 +77,7 @@ pub enum PathFault {
     EscapedSlash,
     /// More `..` than segments before them.
     #[error("its `..` lead out of the root")]
-    OutOfRoot,
+    AboveRoot,
     /// `.` or `..` before a `;`: a name to most, and to servers that drop what follows it the way to
     /// another segment.
     #[error("it has a `.` or `..` with a parameter")]
@@ -90,9 +90,9 @@ pub enum PathFault {
     UnicodeEscape,
 }
 
-impl PathFault {
+impl PathError {
     /// What the client is told, with the setting that would accept its request if there is one.
-    pub fn refusal(self) -> &'static str {
+    pub fn reply_body(self) -> &'static str {
         match self {
             Self::EscapedSlash => {
                 "the path has an escaped slash or backslash (see escaped_slashes)"
@@ -100,7 +100,7 @@ impl PathFault {
             Self::BadEscape => "the path has a % that starts no escape (see lenient_urls)",
             Self::RawUtf8 => "the URL has unescaped characters outside of ASCII (see lenient_urls)",
             Self::UnicodeEscape => "the path has a %u escape, which servers decode differently",
-            Self::NotAbsolute | Self::BadCharacter | Self::OutOfRoot | Self::DotParameter => {
+            Self::NotAbsolute | Self::BadCharacter | Self::AboveRoot | Self::DotParameter => {
                 "the path is malformed"
             }
         }
@@ -111,7 +111,7 @@ impl PathFault {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestPath<'a> {
     /// As [`normalize_path`] returns it: what routes are found by.
-    pub normal: Cow<'a, str>,
+    pub normalized: Cow<'a, str>,
     /// As it is forwarded; `None` where that is the same.
     full: Option<Box<str>>,
 }
@@ -121,7 +121,7 @@ impl<'a> RequestPath<'a> {
     ///
     /// # Errors
     /// It is none, or one that two readers could understand differently.
-    pub fn new(path: &'a str, rules: impl Into<UrlRules>) -> Result<Self, PathFault> {
+    pub fn new(path: &'a str, rules: impl Into<UrlRules>) -> Result<Self, PathError> {
         let rules = rules.into();
         let escaped = rules.escaped_slashes;
         let normal = match rules
@@ -139,13 +139,16 @@ impl<'a> RequestPath<'a> {
             }
         };
         let full = full.map(Into::into);
-        Ok(Self { normal, full })
+        Ok(Self {
+            normalized: normal,
+            full,
+        })
     }
 
     /// One that no client sent so.
-    pub fn made(path: Cow<'a, str>) -> Self {
+    pub fn from_normalized(path: Cow<'a, str>) -> Self {
         Self {
-            normal: path,
+            normalized: path,
             full: None,
         }
     }
@@ -154,7 +157,7 @@ impl<'a> RequestPath<'a> {
     /// them. Dot segments are resolved, and empty segments at the start or in a path with dot segments are
     /// dropped: servers disagree on where `/a//../b` leads, and on whether `//a/b` names a host.
     pub fn full(&self) -> &str {
-        self.full.as_deref().unwrap_or(&self.normal)
+        self.full.as_deref().unwrap_or(&self.normalized)
     }
 }
 
@@ -168,15 +171,15 @@ impl<'a> RequestPath<'a> {
 /// assert_eq!(normal("/a/./b//%7euser/../c").unwrap(), "/a/b/c");
 /// assert!(normal("/a%2Fb").is_err());
 /// ```
-pub fn normalize_path(path: &str, escaped: EscapedSlashes) -> Result<Cow<'_, str>, PathFault> {
+pub fn normalize_path(path: &str, escaped: EscapedSlashes) -> Result<Cow<'_, str>, PathError> {
     if !path.starts_with('/') {
-        return Err(PathFault::NotAbsolute);
+        return Err(PathError::NotAbsolute);
     }
     let mut previous = 0;
     let mut is_normal = true;
     for byte in path.bytes() {
         if !is_path_byte(byte) {
-            return Err(PathFault::BadCharacter);
+            return Err(PathError::BadCharacter);
         }
         is_normal &= byte != b'%' && (previous != b'/' || (byte != b'/' && byte != b'.'));
         previous = byte;
@@ -198,20 +201,20 @@ fn is_path_byte(byte: u8) -> bool {
     byte.is_ascii_graphic() && !b"?#\\".contains(&byte)
 }
 
-fn unescape(path: &str, escaped: EscapedSlashes) -> Result<String, PathFault> {
+fn unescape(path: &str, escaped: EscapedSlashes) -> Result<String, PathError> {
     let mut out = String::with_capacity(path.len());
     let mut rest = path;
-    while let Some((before, behind)) = rest.split_once('%') {
+    while let Some((before, tail)) = rest.split_once('%') {
         out.push_str(before);
-        let digits = behind.get(..2).ok_or(PathFault::BadEscape)?;
+        let digits = tail.get(..2).ok_or(PathError::BadEscape)?;
         if !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err(PathFault::BadEscape);
+            return Err(PathError::BadEscape);
         }
-        rest = &behind[2..];
-        let byte = u8::from_str_radix(digits, 16).map_err(|_| PathFault::BadEscape)?;
+        rest = &tail[2..];
+        let byte = u8::from_str_radix(digits, 16).map_err(|_| PathError::BadEscape)?;
         match (byte, escaped) {
-            (0, _) => return Err(PathFault::BadCharacter),
-            (b'/' | b'\\', EscapedSlashes::Refuse) => return Err(PathFault::EscapedSlash),
+            (0, _) => return Err(PathError::BadCharacter),
+            (b'/' | b'\\', EscapedSlashes::Refuse) => return Err(PathError::EscapedSlash),
             (b'/' | b'\\', EscapedSlashes::Decode) => out.push('/'),
             (b'-' | b'.' | b'_' | b'~', _) => out.push(char::from(byte)),
             _ if byte.is_ascii_alphanumeric() => out.push(char::from(byte)),
@@ -226,18 +229,18 @@ fn unescape(path: &str, escaped: EscapedSlashes) -> Result<String, PathFault> {
 }
 
 /// Resolves `.` and `..` (RFC 3986, 5.2.4) and drops empty segments but the last.
-fn merge_segments(path: &str) -> Result<String, PathFault> {
+fn merge_segments(path: &str) -> Result<String, PathError> {
     let mut out = String::with_capacity(path.len());
     let mut ends_open = false;
     for segment in path.split('/').skip(1) {
         ends_open = matches!(segment, "" | "." | "..");
         match segment {
             _ if segment.starts_with("..;") || segment.starts_with(".;") => {
-                return Err(PathFault::DotParameter);
+                return Err(PathError::DotParameter);
             }
             "" | "." => {}
             ".." => {
-                let parent = out.rfind('/').ok_or(PathFault::OutOfRoot)?;
+                let parent = out.rfind('/').ok_or(PathError::AboveRoot)?;
                 out.truncate(parent);
             }
             _ => {
@@ -306,10 +309,10 @@ mod tests {
             ("/a//b/.", "/a/b/", "/a/b/"),
         ] {
             let path = RequestPath::new(given, EscapedSlashes::Refuse).unwrap();
-            assert_eq!((&*path.normal, path.full()), (normal, full), "{given}");
+            assert_eq!((&*path.normalized, path.full()), (normal, full), "{given}");
         }
         let path = RequestPath::new("/a%2F%2Fb", EscapedSlashes::Decode).unwrap();
-        assert_eq!((&*path.normal, path.full()), ("/a/b", "/a//b"));
+        assert_eq!((&*path.normalized, path.full()), ("/a/b", "/a//b"));
     }
 
     #[test]
@@ -322,33 +325,33 @@ mod tests {
 
     #[test]
     fn ambiguous_paths_are_refused() {
-        for (given, fault) in [
-            ("", PathFault::NotAbsolute),
-            ("*", PathFault::NotAbsolute),
-            ("a/b", PathFault::NotAbsolute),
-            ("/a\0", PathFault::BadCharacter),
-            ("/%00", PathFault::BadCharacter),
-            ("/a b", PathFault::BadCharacter),
-            ("/a\\b", PathFault::BadCharacter),
-            ("/a#b", PathFault::BadCharacter),
-            ("/a?b", PathFault::BadCharacter),
-            ("/é", PathFault::BadCharacter),
-            ("/%", PathFault::BadEscape),
-            ("/%4", PathFault::BadEscape),
-            ("/%zz", PathFault::BadEscape),
-            ("/%+4", PathFault::BadEscape),
-            ("/..", PathFault::OutOfRoot),
-            ("/a/../../b", PathFault::OutOfRoot),
-            ("/a/%2e%2e/%2e%2e/b", PathFault::OutOfRoot),
-            ("/a%2fb", PathFault::EscapedSlash),
-            ("/a%5Cb", PathFault::EscapedSlash),
-            ("/a/..;/b", PathFault::DotParameter),
-            ("/a/%2e%2E;x=1/b", PathFault::DotParameter),
-            ("/.;/a", PathFault::DotParameter),
+        for (given, error) in [
+            ("", PathError::NotAbsolute),
+            ("*", PathError::NotAbsolute),
+            ("a/b", PathError::NotAbsolute),
+            ("/a\0", PathError::BadCharacter),
+            ("/%00", PathError::BadCharacter),
+            ("/a b", PathError::BadCharacter),
+            ("/a\\b", PathError::BadCharacter),
+            ("/a#b", PathError::BadCharacter),
+            ("/a?b", PathError::BadCharacter),
+            ("/é", PathError::BadCharacter),
+            ("/%", PathError::BadEscape),
+            ("/%4", PathError::BadEscape),
+            ("/%zz", PathError::BadEscape),
+            ("/%+4", PathError::BadEscape),
+            ("/..", PathError::AboveRoot),
+            ("/a/../../b", PathError::AboveRoot),
+            ("/a/%2e%2e/%2e%2e/b", PathError::AboveRoot),
+            ("/a%2fb", PathError::EscapedSlash),
+            ("/a%5Cb", PathError::EscapedSlash),
+            ("/a/..;/b", PathError::DotParameter),
+            ("/a/%2e%2E;x=1/b", PathError::DotParameter),
+            ("/.;/a", PathError::DotParameter),
         ] {
             assert_eq!(
                 normalize_path(given, EscapedSlashes::Refuse),
-                Err(fault),
+                Err(error),
                 "{given}"
             );
         }

@@ -12,7 +12,7 @@ use regex::bytes::{Regex, RegexBuilder};
 use regex_syntax::ParserBuilder;
 use regex_syntax::hir::{Class, ClassBytes, Hir, HirKind};
 
-use crate::value::{PathText, WordFault, text_form};
+use crate::value::{PathText, ValueError, text_form};
 
 /// The longest regular expression.
 const PATTERN_BYTES_MAX: usize = 1024;
@@ -54,14 +54,14 @@ impl Pattern {
 }
 
 /// Compiles an expression within the limits; the fault says what is wrong with it.
-pub(crate) fn compile(text: &str) -> Result<Regex, WordFault> {
+pub(crate) fn compile(text: &str) -> Result<Regex, ValueError> {
     if text.len() > PATTERN_BYTES_MAX {
         let fault =
             format!("the regular expression is longer than {PATTERN_BYTES_MAX} bytes; shorten it");
-        return Err(WordFault::new(fault));
+        return Err(ValueError::new(fault));
     }
-    built(text).map_err(|error| {
-        WordFault::new(match error {
+    build_regex(text).map_err(|error| {
+        ValueError::new(match error {
             regex::Error::CompiledTooBig(_) => format!(
                 "{text:?} needs more than {} KiB once it is compiled; use smaller repetitions",
                 PATTERN_SIZE_MAX / 1024
@@ -74,7 +74,7 @@ pub(crate) fn compile(text: &str) -> Result<Regex, WordFault> {
     })
 }
 
-fn built(text: &str) -> Result<Regex, regex::Error> {
+fn build_regex(text: &str) -> Result<Regex, regex::Error> {
     RegexBuilder::new(text)
         .unicode(false)
         .size_limit(PATTERN_SIZE_MAX)
@@ -89,13 +89,13 @@ fn last_line(text: &str) -> &str {
 }
 
 impl FromStr for Pattern {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         // By itself first: `a)|(b` is none, whatever is put around it.
         compile(text)?;
-        let whole = built(&format!(r"\A(?:{text})\z")).map_err(|_| {
-            WordFault::new(format!(
+        let whole = build_regex(&format!(r"\A(?:{text})\z")).map_err(|_| {
+            ValueError::new(format!(
                 "{text:?} cannot stand for a whole value; remove a comment at its end, or make it \
                  smaller"
             ))
@@ -134,7 +134,7 @@ text_form!(
     "^.{1,1024}$"
 );
 
-fn parsed(text: &str) -> Option<Hir> {
+fn parse_hir(text: &str) -> Option<Hir> {
     let mut parser = ParserBuilder::new().unicode(false).utf8(false).build();
     parser.parse(text).ok()
 }
@@ -142,7 +142,7 @@ fn parsed(text: &str) -> Option<Hir> {
 /// See [`Pattern::head`].
 fn head(text: &str) -> Option<Box<str>> {
     let mut literal = Vec::new();
-    literal_start(&parsed(text)?, &mut literal);
+    literal_start(&parse_hir(text)?, &mut literal);
     let literal = String::from_utf8(literal).ok()?;
     let end = literal.rfind('/')?;
     literal.starts_with('/').then(|| literal[..end].into())
@@ -165,7 +165,7 @@ fn literal_start(hir: &Hir, out: &mut Vec<u8>) -> bool {
 /// Pieces that everything has in it which this expression matches, in whatever case of ASCII; in lower case.
 pub(crate) fn literals(text: &str) -> Vec<Vec<u8>> {
     let mut pieces = vec![Vec::new()];
-    if let Some(hir) = parsed(text) {
+    if let Some(hir) = parse_hir(text) {
         collect_literals(&hir, &mut pieces);
     }
     let pieces = pieces.iter().filter(|piece| !piece.is_empty());
@@ -212,7 +212,7 @@ pub(crate) enum Segment {
     /// This one.
     Literal(Box<str>),
     /// `{id}`: any that is not empty.
-    One,
+    Variable,
     /// `{*rest}`: all that is left, if anything is.
     Rest,
 }
@@ -224,12 +224,12 @@ impl PathTemplate {
         for wanted in &self.segments {
             let Some(rest) = left else { return false };
             let (segment, after) = split_segment(rest);
-            let fits = match wanted {
+            let is_valid = match wanted {
                 Segment::Literal(literal) => **literal == *segment,
-                Segment::One => !segment.is_empty(),
+                Segment::Variable => !segment.is_empty(),
                 Segment::Rest => return !rest.is_empty(),
             };
-            if !fits {
+            if !is_valid {
                 return false;
             }
             left = after;
@@ -251,7 +251,7 @@ impl PathTemplate {
     }
 
     /// Whether both take the same paths: the names of variables do not matter.
-    pub(crate) fn is_as(&self, other: &Self) -> bool {
+    pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
         self.segments == other.segments
     }
 
@@ -264,7 +264,7 @@ impl PathTemplate {
     pub(crate) fn example(&self) -> String {
         let segment = |segment: &Segment| match segment {
             Segment::Literal(literal) => format!("/{literal}"),
-            Segment::One | Segment::Rest => "/x".to_owned(),
+            Segment::Variable | Segment::Rest => "/x".to_owned(),
         };
         self.segments.iter().map(segment).collect()
     }
@@ -279,23 +279,24 @@ pub(crate) fn split_segment(rest: &str) -> (&str, Option<&str>) {
 }
 
 impl FromStr for PathTemplate {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
-        let fault = |what: &str| WordFault::new(format!("{text:?} is not a path template: {what}"));
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        let error =
+            |what: &str| ValueError::new(format!("{text:?} is not a path template: {what}"));
         let mut names: Vec<&str> = Vec::new();
         let mut segments = Vec::new();
         let parts = text.strip_prefix('/').map(|rest| rest.split('/'));
         let parts = parts.ok_or_else(|| {
-            fault("it does not begin with `/`; write it as /users/{id} or /files/{*rest}")
+            error("it does not begin with `/`; write it as /users/{id} or /files/{*rest}")
         })?;
         for part in parts {
             if segments.last() == Some(&Segment::Rest) {
-                return Err(fault("something follows a `{*rest}`; put that last"));
+                return Err(error("something follows a `{*rest}`; put that last"));
             }
             let Some(inner) = part.strip_prefix('{').and_then(|it| it.strip_suffix('}')) else {
                 if part.contains(['{', '}']) {
-                    return Err(fault(
+                    return Err(error(
                         "a variable is a whole segment; write `{name}` between slashes, or use \
                          `path_regex`",
                     ));
@@ -305,23 +306,23 @@ impl FromStr for PathTemplate {
             };
             let (name, segment) = match inner.strip_prefix('*') {
                 Some(name) => (name, Segment::Rest),
-                None => (inner, Segment::One),
+                None => (inner, Segment::Variable),
             };
             let is_name = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
             if name.is_empty() || !name.bytes().all(is_name) {
-                return Err(fault("a variable has no name; use letters, digits and `_`"));
+                return Err(error("a variable has no name; use letters, digits and `_`"));
             }
             if names.contains(&name) {
-                return Err(fault("two variables have one name; give each its own"));
+                return Err(error("two variables have one name; give each its own"));
             }
             names.push(name);
             segments.push(segment);
         }
         if names.is_empty() {
-            return Err(fault("it has no variable; use `path` instead"));
+            return Err(error("it has no variable; use `path` instead"));
         }
         if names.len() > VARIABLES_MAX {
-            return Err(fault(&format!(
+            return Err(error(&format!(
                 "it has more than {VARIABLES_MAX} variables; use fewer"
             )));
         }
@@ -350,23 +351,23 @@ text_form!(
 mod tests {
     use super::*;
 
-    fn fault<T: FromStr<Err = WordFault>>(text: &str) -> String {
+    fn error<T: FromStr<Err = ValueError>>(text: &str) -> String {
         match text.parse::<T>() {
             Ok(_) => panic!("{text:?} is accepted"),
-            Err(fault) => fault.to_string(),
+            Err(error) => error.to_string(),
         }
     }
 
     #[test]
     fn an_expression_must_match_the_whole_value() {
         let pattern: Pattern = "/a|/b[0-9]+".parse().unwrap();
-        for (value, holds) in [
+        for (value, matches) in [
             ("/a", true),
             ("/b12", true),
             ("/ab", false),
             ("/x/a", false),
         ] {
-            assert_eq!(pattern.matches(value), holds, "{value}");
+            assert_eq!(pattern.matches(value), matches, "{value}");
         }
         // Not before a line break at the end either.
         assert!(!pattern.matches("/a\n"));
@@ -394,8 +395,8 @@ mod tests {
             ("[a-z]{100000}", "needs more than 256 KiB"),
             (&"a".repeat(1025), "longer than 1024 bytes"),
         ] {
-            let fault = fault::<Pattern>(bad);
-            assert!(fault.contains(part) && !fault.contains('\n'), "{fault}");
+            let error = error::<Pattern>(bad);
+            assert!(error.contains(part) && !error.contains('\n'), "{error}");
         }
     }
 
@@ -421,7 +422,7 @@ mod tests {
     #[test]
     fn templates_take_whole_segments() {
         let template: PathTemplate = "/users/{id}/files/{*rest}".parse().unwrap();
-        for (path, holds) in [
+        for (path, matches) in [
             ("/users/7/files/a", true),
             ("/users/7/files/a/b/", true),
             ("/users/7/files/", false),
@@ -431,7 +432,7 @@ mod tests {
             ("/users/7", false),
             ("*", false),
         ] {
-            assert_eq!(template.matches(path), holds, "{path}");
+            assert_eq!(template.matches(path), matches, "{path}");
         }
         let one: PathTemplate = "/{id}".parse().unwrap();
         assert!(one.matches("/a") && !one.matches("/") && !one.matches("/a/"));
@@ -453,8 +454,8 @@ mod tests {
                 "more than 8 variables",
             ),
         ] {
-            let fault = fault::<PathTemplate>(bad);
-            assert!(fault.contains(part), "{bad}: {fault}");
+            let error = error::<PathTemplate>(bad);
+            assert!(error.contains(part), "{bad}: {error}");
         }
     }
 }

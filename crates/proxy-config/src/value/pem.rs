@@ -9,7 +9,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use super::{WordFault, text_form};
+use super::{ValueError, text_form};
 use blocks::{Block, blocks};
 
 /// How a private key begins that the mesh has sealed.
@@ -46,14 +46,14 @@ impl fmt::Display for CertificatePem {
 }
 
 impl FromStr for CertificatePem {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         let blocks = blocks(text)?;
         if blocks.iter().any(is_private_key) {
             let text = "a private key is in it, and everybody may read this field; move the key to \
                         `private_key`";
-            return Err(WordFault(text.into()));
+            return Err(ValueError(text.into()));
         }
         blocks.iter().try_for_each(check_label)?;
         let certificates = blocks.into_iter().filter(is_certificate);
@@ -63,7 +63,7 @@ impl FromStr for CertificatePem {
         if kept.is_empty() {
             let text = "there is no PEM certificate in it; give one that begins with \
                         -----BEGIN CERTIFICATE-----";
-            return Err(WordFault(text.into()));
+            return Err(ValueError(text.into()));
         }
         Ok(Self(kept.into()))
     }
@@ -85,7 +85,7 @@ enum Form {
     Pem(Arc<str>),
     Sealed(Arc<str>),
     /// There is one, and it is not told.
-    Hidden,
+    Redacted,
 }
 
 impl PrivateKey {
@@ -93,7 +93,7 @@ impl PrivateKey {
     pub fn pem(&self) -> Option<&Arc<str>> {
         match &self.0 {
             Form::Pem(text) => Some(text),
-            Form::Sealed(_) | Form::Hidden => None,
+            Form::Sealed(_) | Form::Redacted => None,
         }
     }
 
@@ -101,7 +101,7 @@ impl PrivateKey {
     pub fn sealed(&self) -> Option<(&str, &str)> {
         match &self.0 {
             Form::Sealed(text) => text.strip_prefix(SEALED)?.split_once(':'),
-            Form::Pem(_) | Form::Hidden => None,
+            Form::Pem(_) | Form::Redacted => None,
         }
     }
 
@@ -109,15 +109,15 @@ impl PrivateKey {
     ///
     /// # Errors
     /// These are none.
-    pub fn from_sealed(key_id: &str, base64: &str) -> Result<Self, WordFault> {
+    pub fn from_sealed(key_id: &str, base64: &str) -> Result<Self, ValueError> {
         format!("{SEALED}{key_id}:{base64}").parse()
     }
 
     /// As people may see it.
-    pub(crate) fn hidden(&self) -> Self {
+    pub(crate) fn redacted(&self) -> Self {
         match &self.0 {
-            Form::Pem(_) => Self(Form::Hidden),
-            Form::Sealed(_) | Form::Hidden => self.clone(),
+            Form::Pem(_) => Self(Form::Redacted),
+            Form::Sealed(_) | Form::Redacted => self.clone(),
         }
     }
 }
@@ -132,10 +132,10 @@ impl fmt::Debug for PrivateKey {
 }
 
 impl FromStr for PrivateKey {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
-        let fault = |text: &str| Err(WordFault(text.into()));
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        let error = |text: &str| Err(ValueError(text.into()));
         if let Some(sealed) = text.trim().strip_prefix(SEALED) {
             let is_sealed = sealed.split_once(':').is_some_and(|(id, base64)| {
                 id.len() == KEY_ID_DIGITS
@@ -146,7 +146,7 @@ impl FromStr for PrivateKey {
             return match is_sealed {
                 true => Ok(Self(Form::Sealed(text.trim().into()))),
                 false => {
-                    fault("this is not as the mesh seals it; give all of it, or the key in PEM")
+                    error("this is not as the mesh seals it; give all of it, or the key in PEM")
                 }
             };
         }
@@ -154,13 +154,13 @@ impl FromStr for PrivateKey {
         blocks.iter().try_for_each(check_label)?;
         let mut keys = blocks.iter().filter(|block| is_private_key(block));
         match (keys.next(), keys.next()) {
-            (Some(key), _) if key.is_encrypted => fault(
+            (Some(key), _) if key.is_encrypted => error(
                 "the key is encrypted with a password, which nobody can give at a start; give it \
                  without one (`openssl pkey -in FILE` removes it)",
             ),
             (Some(key), None) => Ok(Self(Form::Pem(key.to_string().into()))),
-            (Some(_), Some(_)) => fault("there are several private keys in it; keep one"),
-            (None, _) => fault(
+            (Some(_), Some(_)) => error("there are several private keys in it; keep one"),
+            (None, _) => error(
                 "there is no PEM private key in it; give one that begins with -----BEGIN PRIVATE KEY-----",
             ),
         }
@@ -171,7 +171,7 @@ impl serde::Serialize for PrivateKey {
     fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         match &self.0 {
             Form::Pem(text) | Form::Sealed(text) => out.serialize_str(text),
-            Form::Hidden => out.serialize_str("(not shown)"),
+            Form::Redacted => out.serialize_str("(not shown)"),
         }
     }
 }
@@ -207,7 +207,7 @@ fn is_certificate(block: &Block) -> bool {
 
 /// Refuses a block that would have no effect. The parameters that OpenSSL writes beside a key add
 /// nothing to it, so they pass.
-fn check_label(block: &Block) -> Result<(), WordFault> {
+fn check_label(block: &Block) -> Result<(), ValueError> {
     let label = block.label.as_str();
     if is_certificate(block) || is_private_key(block) || label.ends_with(" PARAMETERS") {
         return Ok(());
@@ -217,14 +217,14 @@ fn check_label(block: &Block) -> Result<(), WordFault> {
         "X509 CRL" => "remove it: revocation lists are not checked",
         _ => "remove it: only certificates and private keys are used",
     };
-    Err(WordFault(format!(
+    Err(ValueError(format!(
         "it has a {label} block, which cannot be used; {remedy}"
     )))
 }
 
 /// A certificate under the usual label. Trust settings are refused: dropping them could make a CA
 /// trusted for more than its owner allowed.
-fn plain_certificate(mut block: Block) -> Result<String, WordFault> {
+fn plain_certificate(mut block: Block) -> Result<String, ValueError> {
     // The length of the outermost DER element (X.690, 8.1.3).
     let certificate_bytes = match block.der[..] {
         [0x30, 0x81, length, ..] => 3 + usize::from(length),
@@ -234,7 +234,7 @@ fn plain_certificate(mut block: Block) -> Result<String, WordFault> {
     if block.label == TRUSTED && block.der.len() != certificate_bytes {
         let text = "a TRUSTED CERTIFICATE block has trust settings, which a Secret cannot hold; \
                     remove them with `openssl x509 -in FILE`";
-        return Err(WordFault(text.into()));
+        return Err(ValueError(text.into()));
     }
     block.label = CERTIFICATE.to_owned();
     Ok(block.to_string())
@@ -258,8 +258,8 @@ mod tests {
         let kept: CertificatePem = noisy.parse().unwrap();
         assert_eq!(&**kept.text(), format!("{CERTIFICATE}{CERTIFICATE}"));
         let both = format!("{CERTIFICATE}{KEY}").parse::<CertificatePem>();
-        let fault = both.unwrap_err().to_string();
-        assert!(fault.contains("move the key to `private_key`"), "{fault}");
+        let error = both.unwrap_err().to_string();
+        assert!(error.contains("move the key to `private_key`"), "{error}");
         // The other way round it is safe, and usual.
         let key: PrivateKey = format!("{CERTIFICATE}{KEY}").parse().unwrap();
         assert_eq!(key.pem().map(|text| &**text), Some(KEY));
@@ -281,10 +281,10 @@ mod tests {
             "(not shown)".into(),
             String::new(),
         ] {
-            let fault = bad.parse::<PrivateKey>().unwrap_err().to_string();
+            let error = bad.parse::<PrivateKey>().unwrap_err().to_string();
             assert!(
-                fault.contains("; ") && !fault.contains("c2VjcmV0"),
-                "{fault}"
+                error.contains("; ") && !error.contains("c2VjcmV0"),
+                "{error}"
             );
             if bad.contains("-----BEGIN PRIVATE") {
                 assert!(bad.parse::<CertificatePem>().is_err(), "{bad}");
@@ -293,7 +293,7 @@ mod tests {
         let key: PrivateKey = KEY.parse().unwrap();
         assert!(!format!("{key:?}").contains("c2V"));
         assert!(
-            !serde_json::to_string(&key.hidden())
+            !serde_json::to_string(&key.redacted())
                 .unwrap()
                 .contains("c2V")
         );
@@ -408,7 +408,7 @@ mod tests {
     fn what_the_mesh_sealed_is_taken_back() {
         let sealed = PrivateKey::from_sealed("0123456789abcdef", "AbC+/w==").unwrap();
         assert_eq!(sealed.sealed(), Some(("0123456789abcdef", "AbC+/w==")));
-        assert_eq!((sealed.pem(), sealed.hidden()), (None, sealed.clone()));
+        assert_eq!((sealed.pem(), sealed.redacted()), (None, sealed.clone()));
         let text = serde_json::to_string(&sealed).unwrap();
         assert_eq!(serde_json::from_str::<PrivateKey>(&text).unwrap(), sealed);
     }

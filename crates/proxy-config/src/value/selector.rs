@@ -12,7 +12,7 @@ use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::compiled::Target;
+use crate::compiled::TargetNode;
 
 /// The nodes where a resource applies: `[n1, n2]` by name, or `{ zone: b }` by labels, of which a
 /// node must have all.
@@ -27,7 +27,7 @@ pub enum NodeSelector {
 
 impl NodeSelector {
     /// Whether this node is selected.
-    pub fn selects(&self, target: &Target) -> bool {
+    pub fn selects(&self, target: &TargetNode) -> bool {
         match self {
             Self::Names(names) => names.contains(&target.node),
             Self::Labels(labels) => labels
@@ -52,9 +52,9 @@ pub(crate) fn covers(outer: Option<&NodeSelector>, inner: Option<&NodeSelector>)
 }
 
 /// Whether some node could be in both.
-pub(crate) fn may_meet(one: Option<&NodeSelector>, other: Option<&NodeSelector>) -> bool {
+pub(crate) fn may_overlap(a: Option<&NodeSelector>, b: Option<&NodeSelector>) -> bool {
     use NodeSelector::{Labels, Names};
-    match (one, other) {
+    match (a, b) {
         (Some(Names(one)), Some(Names(other))) => !one.is_disjoint(other),
         (Some(Labels(one)), Some(Labels(other))) => one
             .iter()
@@ -65,9 +65,9 @@ pub(crate) fn may_meet(one: Option<&NodeSelector>, other: Option<&NodeSelector>)
 
 impl<'de> Deserialize<'de> for NodeSelector {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        struct Either;
+        struct ShortOrLong;
 
-        impl<'de> Visitor<'de> for Either {
+        impl<'de> Visitor<'de> for ShortOrLong {
             type Value = NodeSelector;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -83,7 +83,7 @@ impl<'de> Deserialize<'de> for NodeSelector {
             }
         }
 
-        let selector = input.deserialize_any(Either)?;
+        let selector = input.deserialize_any(ShortOrLong)?;
         let is_empty = match &selector {
             Self::Names(names) => names.is_empty(),
             Self::Labels(labels) => labels.is_empty(),
@@ -149,11 +149,17 @@ mod tests {
 
     #[test]
     fn sets_are_apart_only_where_that_is_sure() {
-        let meet = |one: &Option<_>, other: &Option<_>| may_meet(one.as_ref(), other.as_ref());
-        assert!(meet(&None, &names(&["a"])) && meet(&names(&["a", "b"]), &names(&["b"])));
-        assert!(!meet(&names(&["a"]), &names(&["b"])));
-        assert!(!meet(&labels(&[("zone", "a")]), &labels(&[("zone", "b")])));
-        assert!(meet(&labels(&[("zone", "a")]), &labels(&[("tier", "b")])));
-        assert!(meet(&labels(&[("zone", "a")]), &names(&["n1"])));
+        let overlap = |a: &Option<_>, b: &Option<_>| may_overlap(a.as_ref(), b.as_ref());
+        assert!(overlap(&None, &names(&["a"])) && overlap(&names(&["a", "b"]), &names(&["b"])));
+        assert!(!overlap(&names(&["a"]), &names(&["b"])));
+        assert!(!overlap(
+            &labels(&[("zone", "a")]),
+            &labels(&[("zone", "b")])
+        ));
+        assert!(overlap(
+            &labels(&[("zone", "a")]),
+            &labels(&[("tier", "b")])
+        ));
+        assert!(overlap(&labels(&[("zone", "a")]), &names(&["n1"])));
     }
 }

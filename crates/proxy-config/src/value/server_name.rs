@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::tls::is_host_name;
-use super::{WordFault, text_form};
+use super::{ValueError, text_form};
 use crate::value::host::Domain;
 
 /// A host name that a client of TLS can ask for, or `*.` and one for all below it.
@@ -19,15 +19,15 @@ impl ServerName {
 }
 
 impl FromStr for ServerName {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         let name = text.strip_prefix("*.").unwrap_or(text);
         match Domain::parse(text) {
-            Ok(domain @ (Domain::Exact(_) | Domain::Below(_))) if is_host_name(name) => {
+            Ok(domain @ (Domain::Exact(_) | Domain::Suffix(_))) if is_host_name(name) => {
                 Ok(Self(domain))
             }
-            _ => Err(WordFault::new(format!(
+            _ => Err(ValueError::new(format!(
                 "{text:?} is not a name that clients can ask for; write shop.example.com or \
                  *.example.com, and leave `server_names` out for all others"
             ))),

@@ -44,8 +44,8 @@ fn a_path_that_no_normalised_request_has_is_refused() {
         ("/a?b", "like/this"),
         ("/a b", "like/this"),
     ] {
-        let fault = bad.parse::<PathText>().unwrap_err().to_string();
-        assert!(fault.contains(remedy), "{fault}");
+        let error = bad.parse::<PathText>().unwrap_err().to_string();
+        assert!(error.contains(remedy), "{error}");
     }
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use super::{Name, WordFault, text_form};
+use super::{Name, ValueError, text_form};
 use crate::value::host::normalize_host;
 
 /// The longest path of a file, and the longest name in a certificate.
@@ -36,14 +36,14 @@ pub struct FilePath(Box<str>);
 text!(FilePath);
 
 impl FromStr for FilePath {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         let is_path = text.len() > 1 && text.starts_with('/') && !text.ends_with('/');
         if is_path && text.len() <= TEXT_BYTES_MAX && !text.contains(char::is_control) {
             return Ok(Self(text.into()));
         }
-        Err(WordFault(format!(
+        Err(ValueError(format!(
             "{text:?} is not the path of a file; write it from the root, such as /etc/skein/edge.pem"
         )))
     }
@@ -70,14 +70,14 @@ impl fmt::Display for TrustedCa {
 }
 
 impl FromStr for TrustedCa {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         if text.starts_with('/') {
             return text.parse().map(Self::File);
         }
         text.parse().map(Self::Secret).map_err(|_| {
-            WordFault(format!(
+            ValueError(format!(
                 "{text:?} is neither a file nor a Secret; write its path from the root, such as \
                  /etc/skein/ca.pem, or the name of a Secret of this namespace"
             ))
@@ -98,9 +98,9 @@ pub struct SubjectName(Box<str>);
 text!(SubjectName);
 
 impl FromStr for SubjectName {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         let visible = text.len() <= TEXT_BYTES_MAX && text.bytes().all(|b| b.is_ascii_graphic());
         let is_uri = text.split_once("://").is_some_and(|(scheme, rest)| {
             let rest = rest.strip_suffix('*').unwrap_or(rest);
@@ -110,7 +110,7 @@ impl FromStr for SubjectName {
         if visible && (is_uri || is_name()) {
             return Ok(Self(text.into()));
         }
-        Err(WordFault(format!(
+        Err(ValueError(format!(
             "{text:?} is not a name in a certificate; write a host, an IP address, or a URI such as \
              spiffe://mesh/shop or spiffe://mesh/*"
         )))
@@ -137,14 +137,14 @@ pub struct AlpnName(Box<str>);
 text!(AlpnName);
 
 impl FromStr for AlpnName {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         let visible = text.bytes().all(|byte| byte.is_ascii_graphic());
         if visible && (1..=ALPN_BYTES_MAX).contains(&text.len()) {
             return Ok(Self(text.into()));
         }
-        Err(WordFault(format!(
+        Err(ValueError(format!(
             "{text:?} is not the name of a protocol; write one such as h2 or http/1.1"
         )))
     }

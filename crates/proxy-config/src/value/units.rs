@@ -43,7 +43,7 @@ pub struct Size(pub u64);
 
 /// The text is not a duration or size.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum UnitFault {
+pub enum UnitError {
     /// Not of the form number and unit.
     #[error("`{0}` is not a duration; write a number and a unit, such as 500ms, 2.5s, 1h30m or 3d")]
     Time(String),
@@ -92,27 +92,27 @@ pub enum UnitFault {
 ///
 /// # Errors
 /// The text is not a duration, is ambiguous, or is not a whole number of milliseconds.
-pub fn parse_duration(text: &str) -> Result<Duration, UnitFault> {
+pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
     let text = text.trim();
     if has_comma(text) {
-        return Err(UnitFault::Separator(text.to_owned()));
+        return Err(UnitError::Separator(text.to_owned()));
     }
-    let invalid = || UnitFault::Time(text.to_owned());
-    let too_fine = || UnitFault::TimeTooFine(text.to_owned());
+    let invalid = || UnitError::Time(text.to_owned());
+    let too_fine = || UnitError::TimeTooFine(text.to_owned());
     let expanded = expand_iso_8601(text);
     let mut rest = expanded.as_deref().unwrap_or(text);
     rest = rest.strip_prefix('+').unwrap_or(rest);
     if let Some((number, "")) = Decimal::split_off(rest) {
         return match number.is_zero() {
             true => Ok(Duration::ZERO),
-            false => Err(UnitFault::NoTimeUnit(text.to_owned())),
+            false => Err(UnitError::NoTimeUnit(text.to_owned())),
         };
     }
     let mut nanos = 0u128;
     loop {
         let (number, unit, after) = split_term(rest).ok_or_else(invalid)?;
         if unit == "M" {
-            return Err(UnitFault::MinutesOrMonths(text.to_owned()));
+            return Err(UnitError::MinutesOrMonths(text.to_owned()));
         }
         let term = number.times(nanos_per(unit).ok_or_else(invalid)?);
         if !term.is_exact {
@@ -125,7 +125,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, UnitFault> {
         }
     }
     let millis = u64::try_from(nanos / u128::from(NANOS_PER_MILLI));
-    let millis = millis.map_err(|_| UnitFault::TimeTooLong(text.to_owned()))?;
+    let millis = millis.map_err(|_| UnitError::TimeTooLong(text.to_owned()))?;
     match nanos.is_multiple_of(NANOS_PER_MILLI.into()) {
         true => Ok(Duration::from_millis(millis)),
         false => Err(too_fine()),
@@ -163,12 +163,12 @@ fn nanos_per(unit: &str) -> Option<u64> {
 }
 
 impl FromStr for Time {
-    type Err = UnitFault;
+    type Err = UnitError;
 
-    fn from_str(text: &str) -> Result<Self, UnitFault> {
+    fn from_str(text: &str) -> Result<Self, UnitError> {
         match parse_duration(text)? {
             time if time <= TIME_MAX => Ok(Self(time)),
-            _ => Err(UnitFault::TimeTooLong(text.to_owned())),
+            _ => Err(UnitError::TimeTooLong(text.to_owned())),
         }
     }
 }
@@ -179,25 +179,25 @@ impl fmt::Display for Time {
         if millis == 0 {
             return f.write_str("0s");
         }
-        let fits = |unit: &&(&str, u64)| millis.is_multiple_of(u128::from(unit.1));
+        let is_valid = |unit: &&(&str, u64)| millis.is_multiple_of(u128::from(unit.1));
         let (unit, factor) = TIME_UNITS
             .iter()
-            .find(fits)
+            .find(is_valid)
             .expect("every count is whole milliseconds");
         write!(f, "{}{unit}", millis / u128::from(*factor))
     }
 }
 
 impl FromStr for Size {
-    type Err = UnitFault;
+    type Err = UnitError;
 
     /// A bare number counts bytes. A fraction of a larger unit is rounded up to whole bytes.
-    fn from_str(text: &str) -> Result<Self, UnitFault> {
+    fn from_str(text: &str) -> Result<Self, UnitError> {
         let text = text.trim();
         if has_comma(text) || has_thousands_point(text) {
-            return Err(UnitFault::Separator(text.to_owned()));
+            return Err(UnitError::Separator(text.to_owned()));
         }
-        let invalid = || UnitFault::Size(text.to_owned());
+        let invalid = || UnitError::Size(text.to_owned());
         let Some((number, unit, "")) = split_term(text.strip_prefix('+').unwrap_or(text)) else {
             return Err(invalid());
         };
@@ -212,7 +212,7 @@ impl FromStr for Size {
                 "i" | "ib" => Some(number.times(1024u64.pow(power))),
                 "" | "b" => {
                     let count = text[..text.len() - unit.len()].trim_end();
-                    return Err(UnitFault::DecimalOrBinary {
+                    return Err(UnitError::DecimalOrBinary {
                         text: text.to_owned(),
                         binary: format!("{count}{}iB", letter.to_ascii_uppercase()),
                         decimal: number.times(1000u64.pow(power)).value,
@@ -223,15 +223,15 @@ impl FromStr for Size {
         };
         match u64::try_from(bytes.ok_or_else(invalid)?.value) {
             Ok(bytes) if bytes <= SIZE_MAX => Ok(Self(bytes)),
-            _ => Err(UnitFault::SizeTooLarge(text.to_owned())),
+            _ => Err(UnitError::SizeTooLarge(text.to_owned())),
         }
     }
 }
 
 impl fmt::Display for Size {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let fits = |unit: &&(&str, u64)| self.0.is_multiple_of(unit.1) && self.0 > 0;
-        let (unit, factor) = SIZE_UNITS.iter().find(fits).unwrap_or(&("B", 1));
+        let is_valid = |unit: &&(&str, u64)| self.0.is_multiple_of(unit.1) && self.0 > 0;
+        let (unit, factor) = SIZE_UNITS.iter().find(is_valid).unwrap_or(&("B", 1));
         write!(f, "{}{unit}", self.0 / factor)
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proxy_config::compiled::{Balance, HashOn, HashPolicy, NewCookie, SlowStart};
-use proxy_config::{Ask, EndpointHealth, explain, parse_documents};
+use proxy_config::{EndpointHealth, ExplainRequest, explain, parse_documents};
 
 use crate::{BASE, compiled, named, node, set, with};
 
@@ -83,13 +83,13 @@ fn hash_policies_keep_their_order() {
         name: name.into(),
         new,
     };
-    let made = NewCookie {
+    let result = NewCookie {
         ttl: Duration::from_secs(3600),
         path: Some("/shop".into()),
     };
     let expected = [
         policy(HashOn::Header("x-user".into()), true),
-        policy(cookie("Sid", Some(made)), false),
+        policy(cookie("Sid", Some(result)), false),
         policy(cookie("other", None), false),
         policy(HashOn::QueryParameter("user".into()), false),
         policy(HashOn::SourceIp, false),
@@ -103,8 +103,11 @@ fn hash_policies_keep_their_order() {
 
 fn explained(text: &str) -> String {
     let compiled = compiled(&with(&set(BASE), text));
-    let ask = Ask::get("http://shop.test/").unwrap();
-    explain(&compiled.config, &ask, &|_, _| EndpointHealth::default()).to_string()
+    let request = ExplainRequest::get("http://shop.test/").unwrap();
+    explain(&compiled.config, &request, &|_, _| {
+        EndpointHealth::default()
+    })
+    .to_string()
 }
 
 #[test]
@@ -141,9 +144,9 @@ fn explain_tells_how_an_endpoint_is_chosen() {
 }
 
 /// The faults of one document.
-fn faults(text: &str) -> Vec<String> {
-    let faults = parse_documents("in.yaml", text).expect_err("the text is faulty");
-    faults.iter().map(ToString::to_string).collect()
+fn errors(text: &str) -> Vec<String> {
+    let errors = parse_documents("in.yaml", text).expect_err("the text is faulty");
+    errors.iter().map(ToString::to_string).collect()
 }
 
 #[test]
@@ -193,14 +196,14 @@ fn faults_of_a_cluster_are_told_at_their_place() {
         ("balance: ring", "balance: unknown word `ring`"),
     ] {
         let text = format!("{{kind: Cluster, name: a, endpoints: ['10.0.0.1:80'], {fields}}}");
-        let found = faults(&text);
+        let found = errors(&text);
         assert!(
             found.len() == 1 && found[0].contains(part),
             "{found:?} should have {part}"
         );
     }
     let found =
-        faults("{kind: Cluster, name: a, endpoints: [{address: '10.0.0.1:80', priority: 128}]}");
+        errors("{kind: Cluster, name: a, endpoints: [{address: '10.0.0.1:80', priority: 128}]}");
     assert!(
         found[0].contains("endpoints[0].priority: out of bounds"),
         "{found:?}"
@@ -216,7 +219,7 @@ fn too_many_endpoints_for_a_table_are_refused() {
         let endpoints = endpoints.join(", ");
         format!("{{kind: Cluster, name: a, balance: {balance}, endpoints: [{endpoints}]}}")
     };
-    let found = faults(&cluster("maglev", 10_001));
+    let found = errors(&cluster("maglev", 10_001));
     assert!(
         found[0].contains("balance: `maglev` takes at most 10000 endpoints"),
         "{found:?}"
@@ -268,20 +271,20 @@ fn faults_of_hash_policies_are_told_at_their_place() {
         let text = format!(
             "{{kind: VirtualHost, name: h, domains: [a.com], routes: [{{to: a, hash: [{policy}]}}]}}"
         );
-        let found = faults(&text);
+        let found = errors(&text);
         assert!(
-            found.iter().any(|fault| fault.contains(part)),
+            found.iter().any(|error| error.contains(part)),
             "{found:?} should have {part}"
         );
     }
     let text = "{kind: VirtualHost, name: h, domains: [a.com], \
                 routes: [{redirect: {host: b.com}, hash: [{source_ip: true}]}]}";
-    assert!(faults(text)[0].contains("routes[0].hash: nothing is sent upstream"));
+    assert!(errors(text)[0].contains("routes[0].hash: nothing is sent upstream"));
     let many = vec!["{source_ip: true}"; 17].join(", ");
     let text = format!(
         "{{kind: VirtualHost, name: h, domains: [a.com], routes: [{{to: a, hash: [{many}]}}]}}"
     );
-    assert!(faults(&text)[0].contains("routes[0].hash: there are more than 16"));
+    assert!(errors(&text)[0].contains("routes[0].hash: there are more than 16"));
 }
 
 #[test]

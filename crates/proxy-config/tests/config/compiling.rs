@@ -6,9 +6,10 @@ use std::time::Duration;
 use model::ConfigRevision;
 use proptest::prelude::*;
 use proxy_config::compiled::{
-    AccessLog, Balance, CompiledConfig, EscapedSlashes, GivenBy, ProbeKind, Protocol, RetryPolicy,
+    AccessLog, Balance, CompiledConfig, EscapedSlashes, HealthCheckKind, PolicySource, Protocol,
+    RetryPolicy,
 };
-use proxy_config::{Compiled, ConfigSet, Kind, check, compile, diff};
+use proxy_config::{Compiled, ConfigSet, Kind, compile, diff, validate_config};
 
 use crate::{BASE, compiled, named, node, routed, set, with, without};
 
@@ -50,7 +51,7 @@ fn defaults_are_envoys_or_safer() {
     let probe = a.probe.as_ref().unwrap();
     assert_eq!(
         probe.kind,
-        ProbeKind::Http {
+        HealthCheckKind::Http {
             path: "/h".into(),
             host: None
         }
@@ -135,17 +136,17 @@ fn retries_are_the_routes_or_the_defaults_or_built_in_and_can_be_off() {
         let router = compiled.config.listeners[&named("web")].router().unwrap();
         let hosts = router.virtual_hosts();
         let routes = hosts[0].routes();
-        let told = routes.map(|(_, route)| {
-            let words: Vec<_> = route.retry.when.words().collect();
-            (route.retry.given_by, route.retry.times, words.join(" "))
+        let text = routes.map(|(_, route)| {
+            let words: Vec<_> = route.retry.when.names().collect();
+            (route.retry.source, route.retry.times, words.join(" "))
         });
-        told.collect::<Vec<_>>()
+        text.collect::<Vec<_>>()
     };
     let base = with(&set(BASE), routes);
     let first = compiled(&base);
-    let own = (GivenBy::Route, 4, "5xx".to_owned());
-    let off = (GivenBy::Route, 0, String::new());
-    let built_in = (GivenBy::BuiltIn, 2, "connect-failure reset".to_owned());
+    let own = (PolicySource::Route, 4, "5xx".to_owned());
+    let off = (PolicySource::Route, 0, String::new());
+    let built_in = (PolicySource::BuiltIn, 2, "connect-failure reset".to_owned());
     assert_eq!(policies(&first), [own.clone(), off.clone(), built_in]);
     // Defaults are for the route that says nothing, and off again is off for it alone.
     let changed = with(
@@ -153,10 +154,10 @@ fn retries_are_the_routes_or_the_defaults_or_built_in_and_can_be_off() {
         "{kind: Defaults, retry: {when: [gateway-error], times: 1}}",
     );
     let second = next(&changed, &first);
-    let mesh_wide = (GivenBy::Defaults, 1, "gateway-error".to_owned());
+    let mesh_wide = (PolicySource::Defaults, 1, "gateway-error".to_owned());
     assert_eq!(policies(&second), [own.clone(), off.clone(), mesh_wide]);
     let third = next(&with(&base, "{kind: Defaults, retry: {times: 0}}"), &second);
-    let never = (GivenBy::Defaults, 0, String::new());
+    let never = (PolicySource::Defaults, 0, String::new());
     assert_eq!(policies(&third), [own, off, never]);
     assert_eq!(policies(&next(&base, &third)), policies(&first));
 }
@@ -172,7 +173,7 @@ fn weights_become_cumulative_shares() {
         .unwrap()
         .clone();
     let hosts = router.virtual_hosts();
-    let split = hosts[0].routes().next().unwrap().1.action.to().unwrap();
+    let split = hosts[0].routes().next().unwrap().1.action.split().unwrap();
     let chosen = |draw| split.choose(draw).cluster.name.to_string();
     assert_eq!(split.total, 100);
     assert_eq!(
@@ -180,16 +181,16 @@ fn weights_become_cumulative_shares() {
         ("a".into(), "a".into(), "b".into(), "b".into())
     );
     assert_eq!(split.to_string(), "a 90, b 10");
-    let rest = hosts[0].routes().nth(1).unwrap().1.action.to().unwrap();
+    let rest = hosts[0].routes().nth(1).unwrap().1.action.split().unwrap();
     assert_eq!((rest.targets.len(), rest.to_string().as_str()), (1, "b"));
     // What is there already may stay.
     assert!(
         split
             .targets
             .iter()
-            .all(|to| rest.leads_to(&to.cluster.key))
+            .all(|to| rest.references_cluster(&to.cluster.key))
     );
-    assert!(!rest.leads_to("other"));
+    assert!(!rest.references_cluster("other"));
 }
 
 #[test]
@@ -227,8 +228,8 @@ fn a_node_gets_what_its_name_or_labels_select() {
     );
     // Another node's result is no base to go on from.
     let other = compile(&set, &node("n2", &[]), None, ConfigRevision(1));
-    let mine = compile(&set, &node("n1", &[]), Some(&other), ConfigRevision(1));
-    assert_eq!(routed(&mine, "h", "/").as_deref(), Some("c"));
+    let ours = compile(&set, &node("n1", &[]), Some(&other), ConfigRevision(1));
+    assert_eq!(routed(&ours, "h", "/").as_deref(), Some("c"));
 }
 
 #[test]
@@ -276,7 +277,15 @@ fn what_does_not_change_keeps_its_arc() {
     assert!(same(&listener(&one, "raw2"), &listener(&two, "raw2")));
     assert!(same(&one.config.defaults, &two.config.defaults));
     let shop = host(&two, "shop");
-    let targets = &shop.routes().next().unwrap().1.action.to().unwrap().targets;
+    let targets = &shop
+        .routes()
+        .next()
+        .unwrap()
+        .1
+        .action
+        .split()
+        .unwrap()
+        .targets;
     assert!(
         same(&targets[0].cluster, &cluster(&two, "a")),
         "routes use the new cluster"
@@ -311,7 +320,7 @@ fn a_virtual_host_that_comes_goes_or_moves_is_swapped_in_the_router() {
 {kind: VirtualHost, name: shop, domains: [blog.test], routes: [{to: b}]}",
     );
     let three = next(&swapped, &two);
-    assert!(three.refused.is_empty());
+    assert!(three.rejected.is_empty());
     assert_eq!(routed(&three, "shop.test", "/x").as_deref(), Some("a"));
     assert_eq!(routed(&three, "blog.test", "/x").as_deref(), Some("b"));
     let four = next(&without(&swapped, Kind::VirtualHost, "blog"), &three);
@@ -384,16 +393,18 @@ fn a_change_leaves_all_else_as_it_was() {
     let changed = with(&base, "{kind: Cluster, name: c7, endpoints: [10.0.0.9:80]}");
     let second = next(&changed, &first);
     let clusters = second.config.clusters.values();
-    let anew: Vec<_> = clusters
+    let rebuilt: Vec<_> = clusters
         .filter(|cluster| !same(*cluster, &first.config.clusters[&cluster.name]))
         .map(|cluster| &cluster.name)
         .collect();
-    assert_eq!(anew, [&named("c7")]);
-    let told = second.config.clusters.changed_since(&first.config.clusters);
-    let told: Vec<_> = told.map(|change| [change.before, change.now]).collect();
+    assert_eq!(rebuilt, [&named("c7")]);
+    let changes = second.config.clusters.changed_since(&first.config.clusters);
+    let text: Vec<_> = changes
+        .map(|change| [change.before, change.after])
+        .collect();
     let both = [&first, &second].map(|compiled| &compiled.config.clusters[&named("c7")]);
-    assert_eq!(told.len(), 1, "what differs is told, and nothing else");
-    assert!(std::iter::zip(told[0], both).all(|(told, one)| same(told.unwrap(), one)));
+    assert_eq!(text.len(), 1, "what differs is told, and nothing else");
+    assert!(std::iter::zip(text[0], both).all(|(text, expected)| same(text.unwrap(), expected)));
     let hosts = |compiled: &Compiled| {
         let router = compiled.config.listeners[&named("web")].router().cloned();
         let hosts = router.expect("an http listener");
@@ -401,16 +412,16 @@ fn a_change_leaves_all_else_as_it_was() {
         hosts.collect::<Vec<_>>()
     };
     let (before, after) = (hosts(&first), hosts(&second));
-    let anew = before.iter().zip(&after).filter(|(a, b)| !same(a, b));
-    let anew: Vec<_> = anew.map(|(_, host)| host.name()).collect();
-    assert_eq!(anew, [&named("h7")]);
-    assert!(check(&base).unwrap().next(&changed).is_ok());
+    let rebuilt = before.iter().zip(&after).filter(|(a, b)| !same(a, b));
+    let rebuilt: Vec<_> = rebuilt.map(|(_, host)| host.name()).collect();
+    assert_eq!(rebuilt, [&named("h7")]);
+    assert!(validate_config(&base).unwrap().next(&changed).is_ok());
 }
 
 /// A change of some config, by small numbers.
 type Step = (u8, u8, u8);
 
-fn stepped(set: &mut ConfigSet, (what, which, how): Step) {
+fn apply_step(set: &mut ConfigSet, (what, which, how): Step) {
     let name = which % 3;
     let target = how % 4;
     let text = match what % 6 {
@@ -476,23 +487,23 @@ proptest! {
     ) {
         let mut set = ConfigSet::default();
         let mut state = compiled(&set);
-        let mut checked = check(&set).unwrap();
+        let mut checked = validate_config(&set).unwrap();
         for step in steps {
-            step.into_iter().for_each(|change| stepped(&mut set, change));
+            step.into_iter().for_each(|change| apply_step(&mut set, change));
             state = next(&set, &state);
-            let admitted = check(state.in_force());
+            let admitted = validate_config(state.applied());
             prop_assert!(admitted.is_ok(), "in force but inconsistent: {:?}", admitted.err());
-            let fresh = compiled(state.in_force());
-            prop_assert!(fresh.refused.is_empty());
+            let fresh = compiled(state.applied());
+            prop_assert!(fresh.rejected.is_empty());
             prop_assert_eq!(behaviour(&state), behaviour(&fresh));
-            let at_once = check(&set);
+            let at_once = validate_config(&set);
             let by_step = checked.next(&set);
             prop_assert_eq!(at_once.is_ok(), by_step.is_ok());
             if let Ok(next) = by_step {
                 checked = next;
-                prop_assert!(state.refused.is_empty(), "accepted but refused: {:?}", state.refused);
+                prop_assert!(state.rejected.is_empty(), "accepted but refused: {:?}", state.rejected);
             } else {
-                prop_assert!(!state.refused.is_empty());
+                prop_assert!(!state.rejected.is_empty());
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proxy_config::compiled::{ConnectionKeepalive, Connections, TcpKeepalive};
-use proxy_config::{Ask, EndpointHealth, explain, parse_documents};
+use proxy_config::{EndpointHealth, ExplainRequest, explain, parse_documents};
 
 use crate::{BASE, compiled, named, set, texts, with};
 
@@ -34,10 +34,10 @@ fn connections_have_no_limits_unless_they_are_given_and_explain_tells_them() {
         keepalive: None,
     };
     assert_eq!(given.config.clusters[&named("b")].connections, expected);
-    let ask = Ask::get("http://shop.test/").unwrap();
-    let told = explain(&given.config, &ask, &|_, _| EndpointHealth::default()).to_string();
+    let request = ExplainRequest::get("http://shop.test/").unwrap();
+    let text = explain(&given.config, &request, &|_, _| EndpointHealth::default()).to_string();
     let part = ", at most 1000 requests per connection, connections for at most 10m\n";
-    assert!(told.contains(part), "{told}\nshould have {part}");
+    assert!(text.contains(part), "{text}\nshould have {part}");
 }
 
 #[test]
@@ -50,11 +50,11 @@ fn an_endpoint_of_http2_may_be_asked_whether_it_is_there() {
     };
     let connections = &given.config.clusters[&named("b")].connections;
     assert_eq!(connections.keepalive, Some(expected));
-    let ask = Ask::get("http://shop.test/").unwrap();
-    let told = explain(&given.config, &ask, &|_, _| EndpointHealth::default()).to_string();
+    let request = ExplainRequest::get("http://shop.test/").unwrap();
+    let text = explain(&given.config, &request, &|_, _| EndpointHealth::default()).to_string();
     assert!(
-        told.contains(", a PING every 30s that is answered within 5s"),
-        "{told}"
+        text.contains(", a PING every 30s that is answered within 5s"),
+        "{text}"
     );
 }
 
@@ -95,8 +95,8 @@ fn faults_are_told_at_their_place() {
         ),
     ] {
         let text = cluster(&format!("connections: {{{fields}}}"));
-        let faults = parse_documents("in.yaml", &text).expect_err("the text is faulty");
-        let found = texts(&faults);
+        let errors = parse_documents("in.yaml", &text).expect_err("the text is faulty");
+        let found = texts(&errors);
         assert!(
             found.len() == 1 && found[0].contains(part),
             "{found:?} should have {part}"
@@ -111,7 +111,7 @@ fn who_tells_of_clients_and_who_is_told_is_written_in_few_words() {
     };
     let cluster =
         |more: &str| format!("{{kind: Cluster, name: c, endpoints: [10.0.0.1:1], {more}}}");
-    for (text, fault) in [
+    for (text, expected) in [
         (listener("maybe"), "proxy_protocol: "),
         (listener("{}"), "proxy_protocol: `mode` is missing"),
         (
@@ -132,8 +132,8 @@ fn who_tells_of_clients_and_who_is_told_is_written_in_few_words() {
             "proxy_protocol: an HTTP/2 connection carries requests of many clients",
         ),
     ] {
-        let told = texts(&parse_documents("in", &text).unwrap_err());
-        assert!(told[0].contains(fault), "{fault}: {told:?}");
+        let errors = texts(&parse_documents("in", &text).unwrap_err());
+        assert!(errors[0].contains(expected), "{expected}: {errors:?}");
     }
     // The short form stays short, and the long one is kept.
     for (written, kept) in [
@@ -158,8 +158,8 @@ fn who_tells_of_clients_and_who_is_told_is_written_in_few_words() {
     let known = &config.clusters[&named("c")];
     assert_eq!(known.probe.as_ref().unwrap().proxy_protocol, Some(version));
     let health = |_: &_, _: &_| EndpointHealth::default();
-    let ask = Ask::get("tcp://x:1").unwrap();
-    let text = explain(&config, &ask, &health).to_string();
+    let request = ExplainRequest::get("tcp://x:1").unwrap();
+    let text = explain(&config, &request, &health).to_string();
     assert!(
         text.contains("told the client by the PROXY protocol v2"),
         "{text}"
@@ -168,9 +168,9 @@ fn who_tells_of_clients_and_who_is_told_is_written_in_few_words() {
         &set,
         "{kind: Listener, name: u, bind: ':1', protocol: udp, to: c}",
     );
-    let told = texts(&proxy_config::check(&over).unwrap_err());
+    let errors = texts(&proxy_config::validate_config(&over).unwrap_err());
     assert!(
-        told[0].contains("Cluster/c has `proxy_protocol`"),
-        "{told:?}"
+        errors[0].contains("Cluster/c has `proxy_protocol`"),
+        "{errors:?}"
     );
 }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use proxy_config::compiled::{Endpoint, Labels, Origin, Source};
-use proxy_config::{Ask, DnsName, EndpointHealth, explain, parse_documents};
+use proxy_config::compiled::{DiscoveryTarget, Endpoint, EndpointSource, Labels};
+use proxy_config::{DnsName, EndpointHealth, ExplainRequest, explain, parse_documents};
 
 use crate::{BASE, compiled, named, set, texts, with};
 
@@ -19,7 +19,7 @@ fn found(name: &DnsName, address: &str, priority: u32) -> Endpoint {
         priority,
         labels: Labels::default(),
         hostname: Some(name.hostname().into()),
-        source: Source::Resolved(name.clone()),
+        source: EndpointSource::Resolved(name.clone()),
     }
 }
 
@@ -35,25 +35,25 @@ fn what_a_name_leads_to_is_as_the_cluster_says() {
         found(&service, "10.0.0.2:81", 0),
         found(&service, "10.0.0.3:82", 127),
     ];
-    let whole = cluster.with_found(|origin| match origin {
-        Origin::Name(name) if *name == service => Some(&addresses),
+    let whole = cluster.with_discovered(|origin| match origin {
+        DiscoveryTarget::Name(name) if *name == service => Some(&addresses),
         _ => None,
     });
-    let short = |one: &Endpoint| (one.address.port(), one.priority, one.weight);
+    let short = |endpoint: &Endpoint| (endpoint.address.port(), endpoint.priority, endpoint.weight);
     let endpoints: Vec<_> = whole.endpoints.iter().map(short).collect();
     assert_eq!(endpoints, [(80, 0, 1), (81, 2, 7), (82, 127, 7)]);
     assert_eq!(whole.endpoints[1].zone.as_deref(), Some("b"));
     assert_eq!(whole.endpoints[1].labels.to_string(), "version=v2");
-    assert!(Arc::ptr_eq(&cluster.with_found(|_| None), cluster));
-    let ask = Ask::get("http://shop.test/a").unwrap();
+    assert!(Arc::ptr_eq(&cluster.with_discovered(|_| None), cluster));
+    let request = ExplainRequest::get("http://shop.test/a").unwrap();
     let health = |_: &_, _: &_| EndpointHealth::default();
-    let text = explain(&compiled.config, &ask, &health).to_string();
+    let text = explain(&compiled.config, &request, &health).to_string();
     assert!(text.contains("  endpoints of api.internal:80\n"), "{text}");
 }
 
 #[test]
 fn a_name_that_dns_cannot_be_asked_for_is_refused() {
-    for (endpoint, told) in [
+    for (endpoint, expected) in [
         ("api", "host:port"),
         ("'api/x:80'", "host:port"),
         ("'srv:shop.internal'", "srv:_http._tcp.shop.internal"),
@@ -63,7 +63,7 @@ fn a_name_that_dns_cannot_be_asked_for_is_refused() {
         ),
     ] {
         let text = format!("{{kind: Cluster, name: a, endpoints: [{endpoint}]}}");
-        let faults = texts(&parse_documents("in", &text).unwrap_err());
-        assert!(faults[0].contains(told), "{faults:?}");
+        let errors = texts(&parse_documents("in", &text).unwrap_err());
+        assert!(errors[0].contains(expected), "{errors:?}");
     }
 }

@@ -3,18 +3,18 @@
 use std::fs;
 use std::path::PathBuf;
 
-use proxy_config::{check, json_schema, parse_documents};
+use proxy_config::{json_schema, parse_documents, validate_config};
 
 use crate::{compiled, routed, texts};
 
-fn folder() -> PathBuf {
+fn examples_directory() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../config-examples")
 }
 
 #[test]
 fn every_example_is_accepted_without_a_warning() {
     let mut found = 0;
-    for entry in fs::read_dir(folder()).unwrap() {
+    for entry in fs::read_dir(examples_directory()).unwrap() {
         let path = entry.unwrap().path();
         if path.extension().is_none_or(|extension| extension != "yaml") {
             continue;
@@ -22,14 +22,14 @@ fn every_example_is_accepted_without_a_warning() {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         let text = fs::read_to_string(&path).unwrap();
         let resources = parse_documents(&name, &text)
-            .unwrap_or_else(|faults| panic!("{name}: {:#?}", texts(&faults)));
+            .unwrap_or_else(|errors| panic!("{name}: {:#?}", texts(&errors)));
         // What is exported reads as the same.
         for resource in &resources {
             let again = parse_documents(&name, &resource.to_yaml()).unwrap();
             assert_eq!(&again[0], resource, "{name}");
         }
-        let checked = check(&resources.into_iter().collect())
-            .unwrap_or_else(|faults| panic!("{name}: {:#?}", texts(&faults)));
+        let checked = validate_config(&resources.into_iter().collect())
+            .unwrap_or_else(|errors| panic!("{name}: {:#?}", texts(&errors)));
         assert!(
             checked.warnings().is_empty(),
             "{name}: {:#?}",
@@ -42,7 +42,7 @@ fn every_example_is_accepted_without_a_warning() {
 
 #[test]
 fn the_quickstart_is_what_the_demo_relies_on() {
-    let text = fs::read_to_string(folder().join("quickstart.yaml")).unwrap();
+    let text = fs::read_to_string(examples_directory().join("quickstart.yaml")).unwrap();
     for address in ["127.0.0.1:18081", "127.0.0.1:18082"] {
         assert_eq!(
             text.matches(address).count(),
@@ -73,7 +73,7 @@ fn the_quickstart_is_what_the_demo_relies_on() {
 
 #[test]
 fn the_shipped_schema_is_current() {
-    let path = folder().join("skein.schema.json");
+    let path = examples_directory().join("skein.schema.json");
     let current = serde_json::to_string_pretty(&json_schema()).unwrap() + "\n";
     if std::env::var_os("SKEIN_WRITE_SCHEMA").is_some() {
         fs::write(&path, &current).unwrap();
@@ -87,7 +87,7 @@ fn the_shipped_schema_is_current() {
 
 #[test]
 fn what_is_said_to_who_comes_from_elsewhere_is_accepted() {
-    let page = fs::read_to_string(folder().join("../docs/coming-from.md")).unwrap();
+    let page = fs::read_to_string(examples_directory().join("../docs/coming-from.md")).unwrap();
     let blocks: Vec<&str> = page
         .split("\n**Skein**\n\n```yaml\n")
         .skip(1)
@@ -102,12 +102,12 @@ fn what_is_said_to_who_comes_from_elsewhere_is_accepted() {
     for (index, block) in blocks.iter().enumerate() {
         let mut set = base.clone();
         let documents = parse_documents("block", block)
-            .unwrap_or_else(|faults| panic!("{}: {:#?}", index + 1, texts(&faults)));
+            .unwrap_or_else(|errors| panic!("{}: {:#?}", index + 1, texts(&errors)));
         documents
             .into_iter()
             .for_each(|resource| set.insert(resource));
-        let checked =
-            check(&set).unwrap_or_else(|faults| panic!("{}: {:#?}", index + 1, texts(&faults)));
+        let checked = validate_config(&set)
+            .unwrap_or_else(|errors| panic!("{}: {:#?}", index + 1, texts(&errors)));
         let warnings = texts(&checked.warnings());
         assert!(warnings.is_empty(), "{}: {warnings:#?}", index + 1);
     }

@@ -1,7 +1,9 @@
 //! Explanations, graphs and the JSON Schema.
 
 use proxy_config::compiled::{Cluster, Endpoint};
-use proxy_config::{Ask, EndpointHealth, Explanation, Graph, Verdict, explain, graph, json_schema};
+use proxy_config::{
+    EndpointHealth, ExplainRequest, Explanation, Graph, Verdict, explain, graph, json_schema,
+};
 
 use crate::{BASE, compiled, set, with};
 
@@ -28,14 +30,18 @@ fn health(_: &Cluster, endpoint: &Endpoint) -> EndpointHealth {
     } else {
         EndpointHealth {
             verdict: Verdict::Healthy,
-            starting: Some(40),
+            slow_start_percent: Some(40),
             ..EndpointHealth::default()
         }
     }
 }
 
 fn explained(url: &str) -> Explanation {
-    explain(&config().config, &Ask::get(url).unwrap(), &health)
+    explain(
+        &config().config,
+        &ExplainRequest::get(url).unwrap(),
+        &health,
+    )
 }
 
 #[test]
@@ -66,7 +72,10 @@ fn every_step_to_the_route_is_told() {
     );
     let chosen = explanation.chosen.as_ref().unwrap();
     assert_eq!((chosen.route, chosen.targets.len()), (Some(3), 2));
-    assert_eq!((chosen.targets[0].weight, chosen.targets[0].of), (3, 4));
+    assert_eq!(
+        (chosen.targets[0].weight, chosen.targets[0].total_weight),
+        (3, 4)
+    );
     let text = explanation.to_string();
     for part in [
         "GET /api/cart for host www.shop.test",
@@ -126,8 +135,8 @@ fn the_retries_in_force_are_told_with_who_says_so() {
         ),
     ] {
         let config = compiled(&with(&set(BASE), &(route(retry) + defaults)));
-        let ask = Ask::get("http://shop.test/").unwrap();
-        let explanation = explain(&config.config, &ask, &health);
+        let request = ExplainRequest::get("http://shop.test/").unwrap();
+        let explanation = explain(&config.config, &request, &health);
         assert!(explanation.to_string().contains(text), "{explanation}");
         let chosen = explanation.chosen.unwrap();
         assert_eq!(serde_json::to_string(&chosen.retry).unwrap(), json);
@@ -173,7 +182,7 @@ fn requests_that_go_nowhere_are_explained_too() {
         tcp.chosen.unwrap().targets[0].endpoints[0].health.verdict,
         Verdict::Unhealthy
     );
-    let mut named = Ask::get("/api").unwrap();
+    let mut named = ExplainRequest::get("/api").unwrap();
     named.listener = Some("web".into());
     named.host = "shop.test".into();
     named.headers = vec![("X".into(), "y".into())];
@@ -187,55 +196,59 @@ fn requests_that_go_nowhere_are_explained_too() {
 
 #[test]
 fn whatever_a_request_lacks_is_named() {
-    let lacks = |condition: &str, why: &str| {
+    let assert_mismatch = |condition: &str, why: &str| {
         let host = format!(
             "{{kind: VirtualHost, name: shop, domains: [shop.test], routes: [{{match: {{{condition}}}, to: a}}]}}"
         );
-        let mut ask = Ask::get("http://shop.test/a.B/C?q=1").unwrap();
-        ask.headers = vec![("x".into(), "blue".into())];
-        let explanation = explain(&compiled(&with(&set(BASE), &host)).config, &ask, &health);
+        let mut request = ExplainRequest::get("http://shop.test/a.B/C?q=1").unwrap();
+        request.headers = vec![("x".into(), "blue".into())];
+        let explanation = explain(
+            &compiled(&with(&set(BASE), &host)).config,
+            &request,
+            &health,
+        );
         assert_eq!(
             explanation.tried[0].mismatch.as_deref(),
             Some(why),
             "{condition}"
         );
     };
-    lacks(
+    assert_mismatch(
         "path_template: '/users/{id}'",
         "the path is not path_template /users/{id}",
     );
-    lacks(
+    assert_mismatch(
         "path_regex: '/[0-9]+'",
         "the path is not path_regex /[0-9]+",
     );
-    lacks("methods: [PUT, POST]", "the method is not PUT or POST");
-    lacks("grpc: a.B", "the content type is not application/grpc");
-    lacks("headers: [{name: y, present: true}]", "header y is missing");
-    lacks(
+    assert_mismatch("methods: [PUT, POST]", "the method is not PUT or POST");
+    assert_mismatch("grpc: a.B", "the content type is not application/grpc");
+    assert_mismatch("headers: [{name: y, present: true}]", "header y is missing");
+    assert_mismatch(
         "headers: [{name: x, present: true, invert: true}]",
         "header x is there",
     );
-    lacks(
+    assert_mismatch(
         "headers: [{name: x, prefix: re}]",
         "header x does not begin with re",
     );
-    lacks(
+    assert_mismatch(
         "headers: [{name: x, suffix: ed}]",
         "header x does not end with ed",
     );
-    lacks(
+    assert_mismatch(
         "headers: [{name: x, contains: re}]",
         "header x does not contain re",
     );
-    lacks(
+    assert_mismatch(
         "headers: [{name: x, regex: 'r.d'}]",
         "header x does not match r.d",
     );
-    lacks(
+    assert_mismatch(
         "query: [{name: q, exact: '2'}]",
         "query parameter q is not 2",
     );
-    lacks(
+    assert_mismatch(
         "query: [{name: z, present: true}]",
         "query parameter z is missing",
     );
@@ -254,7 +267,7 @@ fn every_limit_of_time_and_size_is_told() {
 {kind: Defaults, drain_timeout: 11s, request_timeout: 12m, trusted_hops: 2}";
     let config = compiled(&with(&set(BASE), more)).config;
     struct Panics;
-    impl proxy_config::Live for Panics {
+    impl proxy_config::LiveState for Panics {
         fn health(&self, cluster: &Cluster, endpoint: &Endpoint) -> EndpointHealth {
             health(cluster, endpoint)
         }
@@ -264,13 +277,20 @@ fn every_limit_of_time_and_size_is_told() {
         fn unused(&self, _: &Cluster) -> Vec<String> {
             Vec::new()
         }
-        fn panics(&self, _: &Cluster, _: Option<&proxy_config::compiled::Labels>) -> bool {
+        fn is_in_panic_mode(
+            &self,
+            _: &Cluster,
+            _: Option<&proxy_config::compiled::Labels>,
+        ) -> bool {
             true
         }
     }
-    let text =
-        proxy_config::explain_live(&config, &Ask::get("http://shop.test/").unwrap(), &Panics)
-            .to_string();
+    let text = proxy_config::explain_live(
+        &config,
+        &ExplainRequest::get("http://shop.test/").unwrap(),
+        &Panics,
+    )
+    .to_string();
     for part in [
         "what is under way when it closes has 11s",
         "a call of gRPC chooses its timeout, up to 9s",
@@ -295,7 +315,12 @@ fn connections_are_known_by_where_they_come_from() {
 ---
 {kind: Cluster, name: sticky, endpoints: ['10.0.0.2:80'], balance: maglev}";
     let config = compiled(&with(&set(BASE), more)).config;
-    let text = explain(&config, &Ask::get("tcp://10.0.0.1:9001").unwrap(), &health).to_string();
+    let text = explain(
+        &config,
+        &ExplainRequest::get("tcp://10.0.0.1:9001").unwrap(),
+        &health,
+    )
+    .to_string();
     assert!(text.contains("hash on source_ip\n"), "{text}");
     assert!(!text.contains("at random"), "{text}");
 }
@@ -308,24 +333,25 @@ fn the_scheme_is_what_a_proxy_in_front_says_where_that_is_believed() {
              {{kind: VirtualHost, name: shop, domains: [shop.test], routes: [{{redirect: {{path: /new}}}}]}}"
         );
         let config = compiled(&with(&set(BASE), &more)).config;
-        let mut ask = Ask::get("http://shop.test/").unwrap();
-        ask.headers
+        let mut request = ExplainRequest::get("http://shop.test/").unwrap();
+        request
+            .headers
             .push(("x-forwarded-proto".to_owned(), "https".to_owned()));
-        let outcome = explain(&config, &ask, &health).outcome;
+        let outcome = explain(&config, &request, &health).outcome;
         let end = format!("redirect 301 to {scheme}://shop.test/new");
         assert!(outcome.ends_with(&end), "{outcome}");
     }
 }
 
 /// A virtual host that answers by itself.
-const OWN: &str = "{kind: VirtualHost, name: shop, domains: [shop.test], routes: [
+const LOCAL_REPLIES: &str = "{kind: VirtualHost, name: shop, domains: [shop.test], routes: [
   {match: {path_prefix: /old}, redirect: {scheme: https, path_prefix: /new}},
   {match: {path: /health}, respond: {status: 200, body: fine}},
   {match: {path_prefix: /in}, to: a, rewrite: {path_prefix: /, host: inner}}]";
 
 #[test]
 fn what_a_route_does_itself_is_explained_and_drawn() {
-    let config = compiled(&with(&set(BASE), &format!("{OWN}}}"))).config;
+    let config = compiled(&with(&set(BASE), &format!("{LOCAL_REPLIES}}}"))).config;
     for (path, end) in [
         (
             "/old/x?y",
@@ -341,8 +367,8 @@ fn what_a_route_does_itself_is_explained_and_drawn() {
             "=> routes[1] takes it, respond 200 (config revision 1)\n",
         ),
     ] {
-        let ask = Ask::get(&format!("http://shop.test{path}")).unwrap();
-        let explanation = explain(&config, &ask, &health);
+        let request = ExplainRequest::get(&format!("http://shop.test{path}")).unwrap();
+        let explanation = explain(&config, &request, &health);
         assert!(explanation.to_string().ends_with(end), "{explanation}");
         let sent = explanation.outcome.contains(", to a");
         assert_eq!(explanation.chosen.unwrap().targets.is_empty(), !sent);
@@ -355,9 +381,13 @@ fn what_a_route_does_itself_is_explained_and_drawn() {
 
 #[test]
 fn expectations_see_what_a_route_does_itself() {
-    let faults = |expect: &str| {
-        let set = with(&set(BASE), &format!("{OWN}, expect: [{expect}]}}"));
-        proxy_config::check(&set).map_or_else(|faults| crate::texts(&faults), |_| Vec::new())
+    let errors = |expect: &str| {
+        let set = with(
+            &set(BASE),
+            &format!("{LOCAL_REPLIES}, expect: [{expect}]}}"),
+        );
+        proxy_config::validate_config(&set)
+            .map_or_else(|errors| crate::texts(&errors), |_| Vec::new())
     };
     for good in [
         "{get: '/old/x?y', redirect: 'https://shop.test/new/x?y'}",
@@ -365,7 +395,7 @@ fn expectations_see_what_a_route_does_itself() {
         "{get: /health, status: 200}",
         "{get: /, status: 404}",
     ] {
-        assert_eq!(faults(good), [""; 0], "{good}");
+        assert_eq!(errors(good), [""; 0], "{good}");
     }
     for (bad, part) in [
         (
@@ -382,7 +412,7 @@ fn expectations_see_what_a_route_does_itself() {
             "should go to a, but routes[0] takes it, redirect 301",
         ),
     ] {
-        assert!(faults(bad)[0].contains(part), "{:?}", faults(bad));
+        assert!(errors(bad)[0].contains(part), "{:?}", errors(bad));
     }
 }
 
@@ -394,9 +424,12 @@ fn many_routes_are_counted_not_listed() {
     let host =
         format!("{{kind: VirtualHost, name: shop, domains: [shop.test], routes: [{routes}]}}");
     let config = compiled(&with(&set(BASE), &host));
-    let ask = Ask::get("http://shop.test/999").unwrap();
-    let explanation = explain(&config.config, &ask, &health);
-    assert_eq!((explanation.tried.len(), explanation.untold), (201, 799));
+    let request = ExplainRequest::get("http://shop.test/999").unwrap();
+    let explanation = explain(&config.config, &request, &health);
+    assert_eq!(
+        (explanation.tried.len(), explanation.omitted_routes),
+        (201, 799)
+    );
     assert!(
         explanation
             .to_string()
@@ -432,11 +465,11 @@ fn the_graph_leads_from_listeners_to_endpoints() {
 
 #[test]
 fn labels_cannot_break_out_of_a_rendering() {
-    let odd = with(
+    let invalid = with(
         &set(BASE),
         r#"{kind: VirtualHost, name: shop, domains: [shop.test], routes: [{match: {headers: [{name: x, exact: 'a"]; <b>&\'}]}, to: a}]}"#,
     );
-    let graph = graph(&compiled(&odd).config);
+    let graph = graph(&compiled(&invalid).config);
     assert!(graph.to_dot().contains(r#"header x: a\"]; <b>&\\"#));
     assert!(
         graph
@@ -495,8 +528,8 @@ fn changes_of_headers_are_told_in_the_order_in_which_they_are_made() {
 ---
 {kind: Cluster, name: a, endpoints: [10.0.0.1:80], headers: {request: {set: {x-edge: last}}}}",
     );
-    let ask = Ask::get("http://shop.test/").unwrap();
-    let explanation = explain(&compiled(&set).config, &ask, &health);
+    let request = ExplainRequest::get("http://shop.test/").unwrap();
+    let explanation = explain(&compiled(&set).config, &request, &health);
     let chosen = explanation.chosen.as_ref().unwrap();
     assert_eq!(
         chosen.headers.request,
@@ -528,8 +561,8 @@ fn https_is_asked_of_a_listener_with_tls() {
 ---
 {kind: VirtualHost, name: shop, domains: [shop.test], routes: [{redirect: {path: /new}}]}";
     let config = compiled(&with(&set(BASE), tls)).config;
-    let ask = Ask::get("https://shop.test/x").unwrap();
-    let text = explain(&config, &ask, &health).to_string();
+    let request = ExplainRequest::get("https://shop.test/x").unwrap();
+    let text = explain(&config, &request, &health).to_string();
     for part in [
         "listener safe (http over TLS ",
         "redirect 301 to https://shop.test/new ",
@@ -543,20 +576,20 @@ fn a_request_that_its_listener_cannot_read_is_not_followed() {
     let tls = "{kind: Listener, name: safe, bind: ':8443', protocol: http,
         tls: {certificates: [{certificate_chain: /c.pem, private_key: /k.pem}], strict_sni: true}}";
     let config = compiled(&with(&set(BASE), tls)).config;
-    let told = |url| explain(&config, &Ask::get(url).unwrap(), &health);
-    let outcome = told("https://a.test:80/").outcome;
+    let explain_url = |url| explain(&config, &ExplainRequest::get(url).unwrap(), &health);
+    let outcome = explain_url("https://a.test:80/").outcome;
     assert!(outcome.contains("speaks no TLS"), "{outcome}");
-    let outcome = told("http://a.test:8443/").outcome;
+    let outcome = explain_url("http://a.test:8443/").outcome;
     assert!(outcome.contains("TLS only"), "{outcome}");
-    let text = told("https://a.test:8443/").to_string();
+    let text = explain_url("https://a.test:8443/").to_string();
     assert!(text.contains("a name that none of them has is turned away"));
     assert!(!text.contains("=> closed"), "{text}");
-    assert!(!told("a.test:8443/").outcome.starts_with("closed"));
+    assert!(!explain_url("a.test:8443/").outcome.starts_with("closed"));
 }
 
 #[test]
 fn the_outcome_says_so_where_no_endpoint_can_be_used() {
-    let ill = |_: &Cluster, _: &Endpoint| EndpointHealth {
+    let unhealthy = |_: &Cluster, _: &Endpoint| EndpointHealth {
         verdict: Verdict::Unhealthy,
         ..EndpointHealth::default()
     };
@@ -566,20 +599,24 @@ fn the_outcome_says_so_where_no_endpoint_can_be_used() {
 ---
 {kind: Listener, name: raw, bind: ':9000', protocol: tcp, to: a}";
     let config = compiled(&with(&set(BASE), more)).config;
-    let told = |url| explain(&config, &Ask::get(url).unwrap(), &ill).outcome;
-    let outcome = told("http://shop.test/only");
+    let outcome_of = |url| explain(&config, &ExplainRequest::get(url).unwrap(), &unhealthy).outcome;
+    let outcome = outcome_of("http://shop.test/only");
     assert!(
         outcome.ends_with("; 503: no endpoint of a can be used"),
         "{outcome}"
     );
-    let outcome = told("tcp://a:9000");
+    let outcome = outcome_of("tcp://a:9000");
     assert!(
         outcome.ends_with("; closed: no endpoint of a can be used"),
         "{outcome}"
     );
-    assert_eq!(told("http://shop.test/"), "routes[1] takes it, to b");
-    let sound = explain(&config, &Ask::get("tcp://a:9000").unwrap(), &health);
-    assert_eq!(sound.outcome, "the connection goes to a");
+    assert_eq!(outcome_of("http://shop.test/"), "routes[1] takes it, to b");
+    let healthy = explain(
+        &config,
+        &ExplainRequest::get("tcp://a:9000").unwrap(),
+        &health,
+    );
+    assert_eq!(healthy.outcome, "the connection goes to a");
 }
 
 #[test]

@@ -5,12 +5,12 @@ use proxy_config::parse_documents;
 use crate::texts;
 
 /// The faults of a route with these fields.
-fn faults(fields: &str) -> Vec<String> {
+fn errors(fields: &str) -> Vec<String> {
     let text =
         format!("{{kind: VirtualHost, name: h, domains: [a], routes: [{{to: a, {fields}}}]}}");
     match parse_documents("in.yaml", &text) {
         Ok(_) => Vec::new(),
-        Err(faults) => texts(&faults),
+        Err(errors) => texts(&errors),
     }
 }
 
@@ -66,12 +66,15 @@ fn headers_that_are_not_the_config_s_to_change_are_refused() {
             "headers.request.replace: unknown field `replace`",
         ),
     ] {
-        let found = faults(&format!("headers: {{{edits}}}"));
-        let told = |fault: &String| fault.contains(&format!("routes[0].{part}"));
-        assert!(found.iter().any(told), "{found:#?}\nshould have {part}");
+        let found = errors(&format!("headers: {{{edits}}}"));
+        let is_reported = |error: &String| error.contains(&format!("routes[0].{part}"));
+        assert!(
+            found.iter().any(is_reported),
+            "{found:#?}\nshould have {part}"
+        );
     }
     let many: String = (0..65).map(|at| format!("x-{at}, ")).collect();
-    let found = faults(&format!("headers: {{response: {{remove: [{many}]}}}}"));
+    let found = errors(&format!("headers: {{response: {{remove: [{many}]}}}}"));
     assert!(
         found[0].contains("there are 65 changes, more than 64"),
         "{found:?}"

@@ -1,6 +1,6 @@
 //! Settings for how HTTP messages pass, and fields that only stored config may still have.
 
-use proxy_config::{Ask, EndpointHealth, check, explain, parse_value};
+use proxy_config::{EndpointHealth, ExplainRequest, explain, parse_value, validate_config};
 
 use super::*;
 
@@ -33,8 +33,8 @@ fn an_ignored_field_is_reported_but_stored_config_with_it_still_applies() {
     );
     parse_value(&old.key(), &old.canonical_json()).unwrap();
     let next = with(&stored, BASE);
-    check(&stored).unwrap().next(&next).unwrap();
-    assert!(compiled(&next).refused.is_empty());
+    validate_config(&stored).unwrap().next(&next).unwrap();
+    assert!(compiled(&next).rejected.is_empty());
     assert!(
         set(BASE)
             .resources()
@@ -44,7 +44,7 @@ fn an_ignored_field_is_reported_but_stored_config_with_it_still_applies() {
 
 #[test]
 fn an_expected_redirect_holds_in_either_spelling_of_its_path() {
-    for (url, holds) in [
+    for (url, matches) in [
         ("/a~b?q", true),
         ("/a%7Eb?q", true),
         ("/a~c?q", false),
@@ -54,7 +54,7 @@ fn an_expected_redirect_holds_in_either_spelling_of_its_path() {
             r#""routes":[{{"redirect":{{"host":"new.test"}}}}],
                "expect":[{{"get":"/a%7Eb?q","redirect":"http://new.test{url}"}}]"#
         ));
-        assert_eq!(check(&stored).is_ok(), holds, "{url}");
+        assert_eq!(validate_config(&stored).is_ok(), matches, "{url}");
     }
 }
 
@@ -94,8 +94,8 @@ fn explain_follows_the_url_rules_and_knows_where_the_timeout_ends() {
             &format!("{{kind: Defaults, {defaults}}}"),
         ))
         .config;
-        let ask = Ask::get(&format!("http://shop.test{path}")).unwrap();
-        explain(&config, &ask, &|_, _| EndpointHealth::default())
+        let request = ExplainRequest::get(&format!("http://shop.test{path}")).unwrap();
+        explain(&config, &request, &|_, _| EndpointHealth::default())
     };
     assert!(
         explained("", "/a?é")
@@ -120,8 +120,8 @@ fn explain_shows_the_http_options_and_tunnel_limit_of_a_cluster() {
     let cluster = "{kind: Cluster, name: b, endpoints: [10.0.0.2:80], limits: {connections: 9}, \
                    preserve_header_case: true, forward_expect: true, max_response_head_size: 1MiB}";
     let config = compiled(&with(&set(BASE), cluster)).config;
-    let ask = Ask::get("http://shop.test/").unwrap();
-    let text = explain(&config, &ask, &|_, _| EndpointHealth::default()).to_string();
+    let request = ExplainRequest::get("http://shop.test/").unwrap();
+    let text = explain(&config, &request, &|_, _| EndpointHealth::default()).to_string();
     let line = "  at most 65536 tunnels, which count as connections too; response heads of at most \
                 1MiB and 1000 fields; header case is preserved; Expect is forwarded\n";
     assert!(text.contains(line), "{text}");

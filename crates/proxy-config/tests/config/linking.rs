@@ -1,26 +1,26 @@
 //! What admission refuses, and in which words.
 
-use proxy_config::{Change, ConfigSet, Kind, RESOURCES_MAX, ResourceId, check};
+use proxy_config::{Change, ConfigSet, Kind, RESOURCES_MAX, ResourceId, validate_config};
 
 use crate::{BASE, compiled, named, routed, set, texts, with, without};
 
-fn refused(set: &ConfigSet) -> Vec<String> {
-    texts(&check(set).expect_err("the set is inconsistent"))
+fn rejections(set: &ConfigSet) -> Vec<String> {
+    texts(&validate_config(set).expect_err("the set is inconsistent"))
 }
 
 /// Whether `change`, made to the base, is refused with each of `parts`, also by an incremental
 /// check.
-fn refuses(change: &str, parts: &[&str]) {
+fn assert_rejected(change: &str, parts: &[&str]) {
     let base = set(BASE);
     let next = with(&base, change);
-    let incremental = check(&base)
+    let incremental = validate_config(&base)
         .unwrap()
         .next(&next)
         .expect_err("the change is inconsistent");
-    for found in [refused(&next), texts(&incremental)] {
+    for found in [rejections(&next), texts(&incremental)] {
         for part in parts {
             assert!(
-                found.iter().any(|fault| fault.contains(part)),
+                found.iter().any(|error| error.contains(part)),
                 "{found:?} should have {part}"
             );
         }
@@ -30,7 +30,7 @@ fn refuses(change: &str, parts: &[&str]) {
 
 #[test]
 fn dangling_references_are_refused_with_the_nearest_name() {
-    refuses(
+    assert_rejected(
         "{kind: VirtualHost, name: h, domains: [h], listeners: [wbe, raw], routes: [{to: shopp}, {to: {b: 1, c/d: 1}}]}
 ---
 {kind: Cluster, name: shop, endpoints: [10.0.0.1:80]}
@@ -49,7 +49,7 @@ fn dangling_references_are_refused_with_the_nearest_name() {
 #[test]
 fn what_is_in_use_cannot_be_deleted() {
     let base = set(BASE);
-    let checked = check(&base).unwrap();
+    let checked = validate_config(&base).unwrap();
     let found = checked
         .next(&without(&base, Kind::Cluster, "b"))
         .unwrap_err();
@@ -74,12 +74,12 @@ fn what_is_in_use_cannot_be_deleted() {
         Kind::VirtualHost,
         "shop",
     );
-    assert!(check(&base).unwrap().next(&both).is_ok());
+    assert!(validate_config(&base).unwrap().next(&both).is_ok());
 }
 
 #[test]
 fn a_domain_is_served_once_per_listener() {
-    refuses(
+    assert_rejected(
         "{kind: VirtualHost, name: other, domains: [x.test, SHOP.test], routes: [{to: a}]}",
         &["serves `shop.test` on the same listener already; remove it from one of them"],
     );
@@ -97,12 +97,12 @@ fn a_domain_is_served_once_per_listener() {
 ---
 {kind: VirtualHost, name: four, domains: [y], nodes: [n2], routes: [{to: a}]}",
     );
-    assert!(check(&apart).is_ok());
+    assert!(validate_config(&apart).is_ok());
     let meeting = with(
         &apart,
         "{kind: VirtualHost, name: five, domains: [x], routes: [{to: a}]}",
     );
-    assert_eq!(refused(&meeting).len(), 2);
+    assert_eq!(rejections(&meeting).len(), 2);
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn ports_conflict_where_nodes_may_meet() {
             &set(BASE),
             &format!("{{kind: Listener, name: z, {nodes} bind: {bind}, protocol: tcp, to: a}}"),
         );
-        assert_eq!(check(&next).is_err(), conflicts, "{bind} {nodes}");
+        assert_eq!(validate_config(&next).is_err(), conflicts, "{bind} {nodes}");
     }
     let listener = |name: &str, bind: &str, nodes: &str| {
         format!(
@@ -137,10 +137,10 @@ fn ports_conflict_where_nodes_may_meet() {
         listener("one", "10.0.0.1:90", "[n1]") + &listener("two", "10.0.0.2:90", "[n1]"),
     ];
     for text in apart {
-        assert!(check(&with(&set(BASE), &text)).is_ok(), "{text}");
+        assert!(validate_config(&with(&set(BASE), &text)).is_ok(), "{text}");
     }
     // A label and a name: nobody can say whether they meet.
-    let found = refused(&with(
+    let found = rejections(&with(
         &set(BASE),
         &(listener("one", ":90", "{zone: a}") + &listener("two", ":90", "[n2]")),
     ));
@@ -152,7 +152,7 @@ fn ports_conflict_where_nodes_may_meet() {
 
 #[test]
 fn what_is_used_must_be_on_the_same_nodes() {
-    refuses(
+    assert_rejected(
         "{kind: Cluster, name: c, nodes: [n1], endpoints: [10.0.0.1:80]}
 ---
 {kind: VirtualHost, name: h, domains: [h], routes: [{to: c}]}
@@ -174,7 +174,7 @@ fn what_is_used_must_be_on_the_same_nodes() {
 
 #[test]
 fn failing_expectations_are_refused_with_what_happens_instead() {
-    refuses(
+    assert_rejected(
         "kind: VirtualHost
 name: h
 domains: [h.test]
@@ -204,7 +204,7 @@ fn expectations_guard_later_changes() {
         &set(BASE),
         "{kind: VirtualHost, name: shop, domains: [shop.test], expect: [{get: /a, to: a}], routes: [{match: {path_prefix: /a}, to: a}, {to: b}]}",
     );
-    let checked = check(&base).unwrap();
+    let checked = validate_config(&base).unwrap();
     let broken = with(
         &base,
         "{kind: VirtualHost, name: shop, domains: [shop.test], expect: [{get: /a, to: a}], routes: [{to: b}]}",
@@ -214,19 +214,19 @@ fn expectations_guard_later_changes() {
 
 #[test]
 fn a_route_that_can_never_match_is_reported_but_accepted() {
-    let odd = with(
+    let invalid = with(
         &set(BASE),
         "{kind: VirtualHost, name: shop, domains: [shop.test], routes: [{to: b}, {match: {path: /a}, to: a}]}",
     );
-    let checked = check(&odd).unwrap();
+    let checked = validate_config(&invalid).unwrap();
     let warnings = texts(&checked.warnings());
     assert_eq!(warnings.len(), 1);
     assert!(
         warnings[0]
             .starts_with("VirtualHost/shop: routes[1]: this route can never match, for routes[0]")
     );
-    let mended = checked.next(&set(BASE)).unwrap();
-    assert!(mended.warnings().is_empty());
+    let fixed = checked.next(&set(BASE)).unwrap();
+    assert!(fixed.warnings().is_empty());
 }
 
 #[test]
@@ -235,7 +235,7 @@ fn several_changes_in_one_step_are_judged_by_their_end() {
         &set(BASE),
         "{kind: VirtualHost, name: blog, domains: [blog.test], routes: [{to: a}]}",
     );
-    let checked = check(&base).unwrap();
+    let checked = validate_config(&base).unwrap();
     // Two virtual hosts swap domains, and a cluster goes along with its last use.
     let swapped = with(
         &base,
@@ -264,7 +264,7 @@ fn unreadable_values_and_keys_are_faults() {
         change(b"/skein/config/default/Teapot/t", b"{}"),
         change(b"/skein/config/\xff", b"{}"),
     ]);
-    let found = refused(&base);
+    let found = rejections(&base);
     assert_eq!(found.len(), 4, "{found:?}");
     for part in [
         "Cluster/c: this is not valid JSON",
@@ -272,7 +272,7 @@ fn unreadable_values_and_keys_are_faults() {
         "/Teapot/t: this is not the key",
     ] {
         assert!(
-            found.iter().any(|fault| fault.contains(part)),
+            found.iter().any(|error| error.contains(part)),
             "{found:?} should have {part}"
         );
     }
@@ -287,7 +287,7 @@ fn unreadable_values_and_keys_are_faults() {
         gone(b"/skein/config/default/Teapot/t"),
         gone(b"/skein/config/\xff"),
     ]);
-    assert!(check(&base).is_ok());
+    assert!(validate_config(&base).is_ok());
 }
 
 #[test]
@@ -301,18 +301,18 @@ fn too_many_resources_are_refused() {
             mod_revision: 1,
         }]);
     }
-    let found = check(&many).unwrap_err();
+    let found = validate_config(&many).unwrap_err();
     assert!(
         found
             .iter()
-            .any(|fault| fault.message.contains("more than the limit of 100000"))
+            .any(|error| error.message.contains("more than the limit of 100000"))
     );
 }
 
 #[test]
 fn a_node_keeps_the_previous_version_of_what_is_refused_and_applies_the_rest() {
     let first = compiled(&set(BASE));
-    assert!(first.refused.is_empty());
+    assert!(first.rejected.is_empty());
     let bad = with(
         &without(&set(BASE), Kind::Cluster, "b"),
         "{kind: VirtualHost, name: new, domains: [new.test], routes: [{to: nobody}]}
@@ -327,7 +327,7 @@ fn a_node_keeps_the_previous_version_of_what_is_refused_and_applies_the_rest() {
         Some(&first),
         model::ConfigRevision(2),
     );
-    assert_eq!(next.refused.len(), 2, "{:?}", texts(&next.refused));
+    assert_eq!(next.rejected.len(), 2, "{:?}", texts(&next.rejected));
     assert_eq!(
         routed(&next, "shop.test", "/").as_deref(),
         Some("b"),
@@ -338,23 +338,20 @@ fn a_node_keeps_the_previous_version_of_what_is_refused_and_applies_the_rest() {
     let a = &next.config.clusters[&named("a")];
     assert_eq!(a.endpoints[0].address.to_string(), "10.0.0.9:80");
     // What is kept as last-known-good starts a node again without a fault.
-    assert!(compiled(next.in_force()).refused.is_empty());
+    assert!(compiled(next.applied()).rejected.is_empty());
     // Once the fault is mended, all of it applies.
-    let mended = with(
+    let fixed = with(
         &bad,
         "{kind: Cluster, name: nobody, endpoints: [10.0.0.3:80]}",
     );
-    let mended = with(
-        &mended,
-        "{kind: Cluster, name: b, endpoints: [10.0.0.4:80]}",
-    );
+    let fixed = with(&fixed, "{kind: Cluster, name: b, endpoints: [10.0.0.4:80]}");
     let last = proxy_config::compile(
-        &mended,
+        &fixed,
         &crate::node("n1", &[]),
         Some(&next),
         model::ConfigRevision(3),
     );
-    assert!(last.refused.is_empty(), "{:?}", texts(&last.refused));
+    assert!(last.rejected.is_empty(), "{:?}", texts(&last.rejected));
     assert_eq!(routed(&last, "new.test", "/").as_deref(), Some("nobody"));
 }
 
@@ -378,9 +375,9 @@ fn a_node_that_starts_with_something_unreadable_serves_the_rest() {
         "its cluster is unreadable"
     );
     assert!(
-        texts(&compiled.refused)
+        texts(&compiled.rejected)
             .iter()
-            .any(|fault| fault.starts_with("VirtualHost/shop"))
+            .any(|error| error.starts_with("VirtualHost/shop"))
     );
 }
 
@@ -401,7 +398,7 @@ fn a_set_of_stored_pairs_knows_who_wrote_what() {
     let shop = id(Kind::VirtualHost, "shop");
     assert_eq!(stored.mod_revision(&shop), Some(3));
     assert_eq!(stored.resource(&shop), base.resource(&shop));
-    let checked = check(&stored).unwrap();
+    let checked = validate_config(&stored).unwrap();
     assert_eq!(checked.resources().mod_revision(&shop), Some(3));
     let before = stored.clone();
     stored.apply([Change {
@@ -420,27 +417,28 @@ fn domains_with_different_ports_are_not_in_each_other_s_way() {
             "{{kind: VirtualHost, name: other, domains: ['{domain}'], routes: [{{to: a}}],
               expect: [{{get: /, to: a}}, {{get: /, host: '{domain}', to: a}}]}}"
         );
-        check(&with(&set(BASE), &host)).map_or_else(|faults| texts(&faults), |_| Vec::new())
+        validate_config(&with(&set(BASE), &host))
+            .map_or_else(|errors| texts(&errors), |_| Vec::new())
     };
     assert_eq!(other("shop.test:8443"), [""; 0]);
-    let faults = other("shop.test");
-    assert!(faults[0].contains("serves `shop.test` on the same listener"));
+    let errors = other("shop.test");
+    assert!(errors[0].contains("serves `shop.test` on the same listener"));
     let wrong = "{kind: VirtualHost, name: o, domains: ['o:81'], routes: [{to: a}],
                   expect: [{get: /, host: 'o:82', to: a}]}";
-    let faults = texts(&proxy_config::parse_documents("in", wrong).unwrap_err());
+    let errors = texts(&proxy_config::parse_documents("in", wrong).unwrap_err());
     assert!(
-        faults[0].contains("`o:82` is none of the domains"),
-        "{faults:?}"
+        errors[0].contains("`o:82` is none of the domains"),
+        "{errors:?}"
     );
     let explained = |url: &str| {
         let two = "{kind: VirtualHost, name: other, domains: ['shop.test:81'], routes: [{to: a}]}
 ---
 {kind: Listener, name: more, bind: ':81', protocol: http}";
         let config = compiled(&with(&set(BASE), two)).config;
-        let ask = proxy_config::Ask::get(url).unwrap();
+        let request = proxy_config::ExplainRequest::get(url).unwrap();
         let health = |_: &_, _: &_| proxy_config::EndpointHealth::default();
-        let told = proxy_config::explain(&config, &ask, &health);
-        told.virtual_host.unwrap().name
+        let explanation = proxy_config::explain(&config, &request, &health);
+        explanation.virtual_host.unwrap().name
     };
     assert_eq!(explained("http://shop.test:81/"), "other");
     assert_eq!(explained("http://shop.test/"), "shop");

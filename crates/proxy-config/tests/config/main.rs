@@ -25,8 +25,8 @@ mod upgrades;
 
 use std::collections::BTreeMap;
 
-use proxy_config::compiled::{ResourceName, Target};
-use proxy_config::{Compiled, ConfigSet, Fault, Kind, ResourceId, compile, parse_documents};
+use proxy_config::compiled::{ResourceName, TargetNode};
+use proxy_config::{Compiled, ConfigSet, Diagnostic, Kind, ResourceId, compile, parse_documents};
 
 /// The set of all documents of a well-formed text.
 fn set(text: &str) -> ConfigSet {
@@ -65,12 +65,12 @@ fn named(name: &str) -> ResourceName {
 }
 
 /// A node with labels written as `k=v`.
-fn node(name: &str, labels: &[&str]) -> Target {
+fn node(name: &str, labels: &[&str]) -> TargetNode {
     let pair = |label: &&str| {
         let (key, value) = label.split_once('=').unwrap();
         (key.to_owned(), value.to_owned())
     };
-    Target {
+    TargetNode {
         node: name.parse().unwrap(),
         labels: labels.iter().map(pair).collect::<BTreeMap<_, _>>(),
         proxy_ip: "127.0.0.11".parse().unwrap(),
@@ -97,11 +97,20 @@ fn routed(compiled: &Compiled, host: &str, path: &str) -> Option<String> {
         headers: &proxy_config::HeaderList::default(),
     };
     let found = listener.router()?.route(&request)?;
-    Some(found.route.action.to()?.choose(0).cluster.name.to_string())
+    Some(
+        found
+            .route
+            .action
+            .split()?
+            .choose(0)
+            .cluster
+            .name
+            .to_string(),
+    )
 }
 
-fn texts(faults: &[Fault]) -> Vec<String> {
-    faults.iter().map(ToString::to_string).collect()
+fn texts(errors: &[Diagnostic]) -> Vec<String> {
+    errors.iter().map(ToString::to_string).collect()
 }
 
 /// One http listener, one virtual host, two clusters.

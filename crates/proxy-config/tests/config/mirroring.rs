@@ -1,6 +1,8 @@
 //! Mirrors as config writes them, and as `explain` and `graph` tell them.
 
-use proxy_config::{Ask, EndpointHealth, check, explain, graph, parse_documents};
+use proxy_config::{
+    EndpointHealth, ExplainRequest, explain, graph, parse_documents, validate_config,
+};
 
 use crate::{BASE, compiled, set, texts, with, without};
 
@@ -36,21 +38,25 @@ fn faults_of_a_mirror_are_told_at_their_place() {
             "mirror: there are more than 4; leave some out",
         ),
     ] {
-        let faults = texts(&parse_documents("in", &host(fields)).unwrap_err());
-        let told = |fault: &String| fault.contains(&format!("routes[0].{part}"));
-        assert!(faults.iter().any(told), "{faults:#?}\nshould have {part}");
+        let errors = texts(&parse_documents("in", &host(fields)).unwrap_err());
+        let is_reported = |error: &String| error.contains(&format!("routes[0].{part}"));
+        assert!(
+            errors.iter().any(is_reported),
+            "{errors:#?}\nshould have {part}"
+        );
     }
     let unknown = with(&set(BASE), &host("to: a, mirror: [{to: aa}]"));
-    let faults = texts(&check(&unknown).unwrap_err());
-    let told = "VirtualHost/shop: routes[0].mirror[0].to: there is no Cluster `aa`; did you mean";
-    assert!(faults[0].contains(told), "{faults:?}");
+    let errors = texts(&validate_config(&unknown).unwrap_err());
+    let expected =
+        "VirtualHost/shop: routes[0].mirror[0].to: there is no Cluster `aa`; did you mean";
+    assert!(errors[0].contains(expected), "{errors:?}");
     // A cluster that only copies go to is in use.
-    let used = check(&with(&set(BASE), &host("to: a, mirror: [{to: b}]"))).unwrap();
+    let used = validate_config(&with(&set(BASE), &host("to: a, mirror: [{to: b}]"))).unwrap();
     let without = without(used.resources(), proxy_config::Kind::Cluster, "b");
-    let faults = texts(&used.next(&without).unwrap_err());
+    let errors = texts(&used.next(&without).unwrap_err());
     assert!(
-        faults[0].contains("mirror[0].to: there is no Cluster `b`"),
-        "{faults:?}"
+        errors[0].contains("mirror[0].to: there is no Cluster `b`"),
+        "{errors:?}"
     );
 }
 
@@ -59,8 +65,8 @@ fn mirrors_are_told_with_their_shares() {
     let text = host("to: a, mirror: [{to: b, percent: 0.5, keep_host: true}, {to: c}]")
         + "\n---\n{kind: Cluster, name: c, endpoints: [10.0.0.3:80]}";
     let config = compiled(&with(&set(BASE), &text)).config;
-    let ask = Ask::get("http://shop.test/").unwrap();
-    let explanation = explain(&config, &ask, &|_, _| EndpointHealth::default());
+    let request = ExplainRequest::get("http://shop.test/").unwrap();
+    let explanation = explain(&config, &request, &|_, _| EndpointHealth::default());
     let chosen = explanation.chosen.as_ref().unwrap();
     assert_eq!(chosen.mirror, ["0.5 % to b, host kept", "100 % to c"]);
     assert!(

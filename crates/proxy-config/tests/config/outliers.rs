@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use proxy_config::compiled::{FailurePercentage, Outlier, SuccessRate};
-use proxy_config::{Ask, EndpointHealth, ExplainedEjection, Time, explain, parse_documents};
+use proxy_config::compiled::{FailurePercentage, OutlierDetection, SuccessRate};
+use proxy_config::{
+    EndpointHealth, ExplainRequest, ExplainedEjection, Time, explain, parse_documents,
+};
 
 use crate::{BASE, compiled, named, set, texts, with};
 
-fn outlier(text: &str) -> Option<Outlier> {
+fn outlier(text: &str) -> Option<OutlierDetection> {
     let text = format!("{{kind: Cluster, name: a, endpoints: ['10.0.0.1:80'], {text}}}");
     let compiled = compiled(&with(&set(BASE), &text));
     compiled.config.clusters[&named("a")].outlier.clone()
@@ -16,7 +18,7 @@ fn outlier(text: &str) -> Option<Outlier> {
 #[test]
 fn it_is_off_unless_the_block_is_there_and_then_it_is_envoys() {
     assert_eq!(outlier(""), None);
-    let envoys = Outlier {
+    let envoys = OutlierDetection {
         consecutive_5xx: 5,
         consecutive_gateway_failure: 0,
         split_local_origin: false,
@@ -39,7 +41,7 @@ fn it_is_off_unless_the_block_is_there_and_then_it_is_envoys() {
           split_external_local_origin_errors: true, consecutive_local_origin_failure: 2,
           failure_percentage_threshold: 85, base_ejection_time: 10m, max_ejection_percent: 50}",
     );
-    let expected = Outlier {
+    let expected = OutlierDetection {
         consecutive_5xx: 0,
         consecutive_gateway_failure: 3,
         split_local_origin: true,
@@ -106,8 +108,8 @@ fn faults_are_told_at_their_place() {
         let text = format!(
             "{{kind: Cluster, name: a, endpoints: ['10.0.0.1:80'], outlier: {{{fields}}}}}"
         );
-        let faults = parse_documents("in.yaml", &text).expect_err("the text is faulty");
-        let found = texts(&faults);
+        let errors = parse_documents("in.yaml", &text).expect_err("the text is faulty");
+        let found = texts(&errors);
         assert!(
             found.len() == 1 && found[0].contains(part),
             "{found:?} should have {part}"
@@ -118,15 +120,15 @@ fn faults_are_told_at_their_place() {
 #[test]
 fn explain_tells_who_is_ejected_and_for_how_long() {
     let compiled = compiled(&set(BASE));
-    let ask = Ask::get("http://shop.test/").unwrap();
+    let request = ExplainRequest::get("http://shop.test/").unwrap();
     let health = EndpointHealth {
         ejected: Some(ExplainedEjection {
-            why: "consecutive_5xx".to_owned(),
-            left: Time(Duration::from_secs(25)),
+            reason: "consecutive_5xx".to_owned(),
+            remaining: Time(Duration::from_secs(25)),
         }),
         ..EndpointHealth::default()
     };
-    let text = explain(&compiled.config, &ask, &|_, _| health.clone()).to_string();
+    let text = explain(&compiled.config, &request, &|_, _| health.clone()).to_string();
     let part = ": unknown, ejected for consecutive_5xx (25s left)\n";
     assert!(text.contains(part), "{text}\nshould have {part}");
 }

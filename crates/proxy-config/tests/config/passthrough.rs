@@ -1,7 +1,9 @@
 //! Listeners that pass TLS on: what is refused, and where connections are said to go.
 
-use proxy_config::compiled::{Protocol, TlsAsked};
-use proxy_config::{Ask, EndpointHealth, check, explain, graph, parse_documents};
+use proxy_config::compiled::{ClientHelloInfo, Protocol};
+use proxy_config::{
+    EndpointHealth, ExplainRequest, explain, graph, parse_documents, validate_config,
+};
 
 use crate::{compiled, named, set, texts, with};
 
@@ -18,7 +20,7 @@ fn listener(rest: &str) -> String {
 #[test]
 fn what_cannot_be_meant_is_refused_where_it_stands() {
     let pair = "certificates: [{certificate_chain: /a, private_key: /b}]";
-    for (text, fault) in [
+    for (text, expected) in [
         (listener(""), "routes: nothing goes anywhere; give `routes`"),
         (
             listener(&format!("to: a, tls: {{{pair}}}")),
@@ -75,9 +77,9 @@ fn what_cannot_be_meant_is_refused_where_it_stands() {
             "tls.mode: ",
         ),
     ] {
-        let faults = parse_documents("in", &text).unwrap_err();
-        let told = texts(&faults);
-        assert!(told.iter().any(|it| it.contains(fault)), "{fault}: {told:#?}");
+        let errors = parse_documents("in", &text).unwrap_err();
+        let told = texts(&errors);
+        assert!(told.iter().any(|it| it.contains(expected)), "{expected}: {told:#?}");
     }
 }
 
@@ -87,10 +89,10 @@ fn a_route_needs_its_cluster() {
         &set(CLUSTERS),
         &listener("to: a, routes: [{match: {alpn: [x]}, to: c}]"),
     );
-    let told = texts(&check(&missing).unwrap_err());
+    let errors = texts(&validate_config(&missing).unwrap_err());
     assert!(
-        told[0].contains("routes[0].to: there is no Cluster `c`"),
-        "{told:?}"
+        errors[0].contains("routes[0].to: there is no Cluster `c`"),
+        "{errors:?}"
     );
 }
 
@@ -107,7 +109,7 @@ fn a_name_leads_to_a_cluster_and_explain_says_so() {
     let Protocol::TlsPassthrough(tls) = &config.listeners[&named("t")].protocol else {
         panic!()
     };
-    let found = tls.routes.find(&TlsAsked {
+    let found = tls.routes.find(&ClientHelloInfo {
         server_name: Some("w.x.test"),
         offers: &|protocol| protocol == "h3",
     });
@@ -115,8 +117,9 @@ fn a_name_leads_to_a_cluster_and_explain_says_so() {
     assert_eq!(tls.idle_timeout.unwrap().as_secs(), 3600);
 
     let health = |_: &_, _: &_| EndpointHealth::default();
-    let told = |url: &str| explain(&config, &Ask::get(url).unwrap(), &health).to_string();
-    let text = told("tls://W.x.test");
+    let explain_url =
+        |url: &str| explain(&config, &ExplainRequest::get(url).unwrap(), &health).to_string();
+    let text = explain_url("tls://W.x.test");
     for part in [
         "listener t (TLS, passed on 127.0.0.11:443)",
         "routes[1] w.x.test, alpn h2 or h3: no, unless it offers that protocol",
@@ -126,7 +129,7 @@ fn a_name_leads_to_a_cluster_and_explain_says_so() {
     ] {
         assert!(text.contains(part), "{part}: {text}");
     }
-    let text = told("tls://other.test:443");
+    let text = explain_url("tls://other.test:443");
     assert!(text.contains("=> closed: no route has its name"), "{text}");
 
     let drawn = graph(&config).to_text();
@@ -146,7 +149,12 @@ fn a_name_leads_to_a_cluster_and_explain_says_so() {
         &routes().replace("routes:", "to: b, routes:"),
     );
     let config = compiled(&set).config;
-    let text = explain(&config, &Ask::get("tls://other.test").unwrap(), &health).to_string();
+    let text = explain(
+        &config,
+        &ExplainRequest::get("tls://other.test").unwrap(),
+        &health,
+    )
+    .to_string();
     assert!(
         text.contains("no route has its name, the connection goes to b"),
         "{text}"

@@ -24,8 +24,8 @@ struct Reference {
 
 /// The examples by name, with what they begin with.
 fn examples() -> Vec<(String, String)> {
-    let folder = fs::read_dir(root().join("config-examples")).unwrap();
-    let mut all: Vec<_> = folder
+    let directory = fs::read_dir(root().join("config-examples")).unwrap();
+    let mut all: Vec<_> = directory
         .map(|entry| entry.unwrap().path())
         .filter(|path| path.extension().is_some_and(|it| it == "yaml"))
         .map(|path| {
@@ -77,7 +77,7 @@ impl Reference {
                 };
                 for item in items {
                     self.learn(&name, item);
-                    for other in self.behind(&name) {
+                    for other in self.tail(&name) {
                         self.learn(&other, item);
                     }
                 }
@@ -86,7 +86,7 @@ impl Reference {
     }
 
     /// A type that is one of several.
-    fn behind(&self, name: &str) -> BTreeSet<String> {
+    fn tail(&self, name: &str) -> BTreeSet<String> {
         let mut found = BTreeSet::new();
         if let Some(definition) = self.definition(name) {
             named(definition, &mut found);
@@ -107,9 +107,9 @@ impl Reference {
 
     /// What the examples say to a field; to one that all kinds have, perhaps what they say elsewhere.
     fn example(&self, of: &str, field: &str) -> Option<&String> {
-        let said = |of: &str| self.examples.get(&(of.to_owned(), field.to_owned()));
+        let forwarded = |of: &str| self.examples.get(&(of.to_owned(), field.to_owned()));
         let is_common = ["namespace", "labels", "annotations", "nodes"].contains(&field);
-        said(of).or_else(|| said("VirtualHost").filter(|_| is_common))
+        forwarded(of).or_else(|| forwarded("VirtualHost").filter(|_| is_common))
     }
 
     /// The page of a kind.
@@ -118,10 +118,10 @@ impl Reference {
             "# {kind}\n\n<!-- Made of the types: change their comments, then run the tests of \
              proxy-config once with SKEIN_WRITE_SCHEMA=1. -->\n"
         );
-        let mut told = BTreeSet::new();
+        let mut text = BTreeSet::new();
         let mut open = VecDeque::from([kind.to_owned()]);
         while let Some(name) = open.pop_front() {
-            if !told.insert(name.clone()) {
+            if !text.insert(name.clone()) {
                 continue;
             }
             if name != kind {
@@ -227,9 +227,9 @@ fn line(description: &Value) -> String {
 
 /// What holds where a field is left out, as its description says.
 fn default(meaning: &str) -> String {
-    let said = meaning.split_once("eft out: ").map(|(_, rest)| rest);
+    let forwarded = meaning.split_once("eft out: ").map(|(_, rest)| rest);
     let end = |rest: &str| rest.find(['.', ';']).unwrap_or(rest.len());
-    said.map_or_else(String::new, |rest| rest[..end(rest)].to_owned())
+    forwarded.map_or_else(String::new, |rest| rest[..end(rest)].to_owned())
 }
 
 /// The definitions that a schema refers to.
@@ -289,15 +289,15 @@ fn the_pages_of_all_kinds_are_current() {
     let kinds: Vec<_> = kinds.map(|kind| kind["title"].as_str().unwrap()).collect();
     let mut pages = vec![("README.md".to_owned(), reference.index())];
     pages.extend(kinds.iter().map(|kind| (file(kind), reference.page(kind))));
-    let folder = root().join("docs/resources");
+    let directory = root().join("docs/resources");
     if std::env::var_os("SKEIN_WRITE_SCHEMA").is_some() {
-        fs::create_dir_all(&folder).unwrap();
+        fs::create_dir_all(&directory).unwrap();
         for (name, page) in &pages {
-            fs::write(folder.join(name), page).unwrap();
+            fs::write(directory.join(name), page).unwrap();
         }
     }
     for (name, page) in pages {
-        let shipped = fs::read_to_string(folder.join(&name)).unwrap_or_default();
+        let shipped = fs::read_to_string(directory.join(&name)).unwrap_or_default();
         assert!(
             shipped == page,
             "docs/resources/{name}: run the tests of this crate once with SKEIN_WRITE_SCHEMA=1 and \
@@ -315,8 +315,8 @@ fn every_field_has_a_meaning_and_an_example() {
     let kinds = kinds.map(|kind| kind["title"].as_str().unwrap());
     for name in kinds.chain(definitions.keys().map(String::as_str)) {
         for (field, schema) in reference.fields(name).into_iter().flatten() {
-            let told = schema["description"].is_string() || schema.get("const").is_some();
-            assert!(told, "{name}.{field} has no comment");
+            let text = schema["description"].is_string() || schema.get("const").is_some();
+            assert!(text, "{name}.{field} has no comment");
             if reference.example(name, &field).is_none() {
                 missing.push(format!("{name}.{field}"));
             }

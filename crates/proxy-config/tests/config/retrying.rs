@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use proxy_config::compiled::{Defaults, GivenBy};
-use proxy_config::{Ask, EndpointHealth, Explanation, explain, parse_documents};
+use proxy_config::compiled::{Defaults, PolicySource};
+use proxy_config::{EndpointHealth, ExplainRequest, Explanation, explain, parse_documents};
 
 use crate::{BASE, compiled, set, texts, with};
 
@@ -13,8 +13,8 @@ fn host(fields: &str) -> String {
 
 fn explained(fields: &str) -> Explanation {
     let config = compiled(&with(&set(BASE), &host(fields))).config;
-    let ask = Ask::get("http://shop.test/").unwrap();
-    explain(&config, &ask, &|_, _| EndpointHealth::default())
+    let request = ExplainRequest::get("http://shop.test/").unwrap();
+    explain(&config, &request, &|_, _| EndpointHealth::default())
 }
 
 #[test]
@@ -65,9 +65,12 @@ fn faults_of_retries_and_limits_are_told_at_their_place() {
             "idle_timeout: nothing is sent upstream",
         ),
     ] {
-        let faults = texts(&parse_documents("in", &host(fields)).unwrap_err());
-        let told = |fault: &String| fault.contains(&format!("routes[0].{part}"));
-        assert!(faults.iter().any(told), "{faults:#?}\nshould have {part}");
+        let errors = texts(&parse_documents("in", &host(fields)).unwrap_err());
+        let is_reported = |error: &String| error.contains(&format!("routes[0].{part}"));
+        assert!(
+            errors.iter().any(is_reported),
+            "{errors:#?}\nshould have {part}"
+        );
     }
 }
 
@@ -95,7 +98,7 @@ fn every_condition_of_a_retry_is_told() {
         explanation
     );
     let retry = explanation.chosen.unwrap().retry.unwrap();
-    assert_eq!(retry.given_by, GivenBy::Route);
+    assert_eq!(retry.source, PolicySource::Route);
 }
 
 #[test]

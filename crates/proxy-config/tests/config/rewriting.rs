@@ -1,6 +1,6 @@
 //! Rewrites by expression, template and header, as config writes them and `explain` tells them.
 
-use proxy_config::{Ask, EndpointHealth, explain, parse_documents};
+use proxy_config::{EndpointHealth, ExplainRequest, explain, parse_documents};
 
 use crate::{BASE, compiled, set, texts, with};
 
@@ -57,9 +57,12 @@ fn faults_of_a_rewrite_are_told_at_their_place() {
             "redirect.path_regex.substitution: there is no group 2",
         ),
     ] {
-        let faults = texts(&parse_documents("in", &host(&format!("{{{route}}}"))).unwrap_err());
-        let told = |fault: &String| fault.contains(&format!("routes[0].{part}"));
-        assert!(faults.iter().any(told), "{faults:#?}\nshould have {part}");
+        let errors = texts(&parse_documents("in", &host(&format!("{{{route}}}"))).unwrap_err());
+        let is_reported = |error: &String| error.contains(&format!("routes[0].{part}"));
+        assert!(
+            errors.iter().any(is_reported),
+            "{errors:#?}\nshould have {part}"
+        );
     }
 }
 
@@ -94,9 +97,9 @@ fn what_a_rewrite_makes_is_explained() {
             "routes[4] takes it, to a, as / for host x-host as its changes leave it",
         ),
     ] {
-        let mut ask = Ask::get(&format!("http://shop.test{path}")).unwrap();
-        ask.headers = vec![("X-Host".into(), "in.test:81".into())];
+        let mut request = ExplainRequest::get(&format!("http://shop.test{path}")).unwrap();
+        request.headers = vec![("X-Host".into(), "in.test:81".into())];
         let health = |_: &_, _: &_| EndpointHealth::default();
-        assert_eq!(explain(&config, &ask, &health).outcome, outcome);
+        assert_eq!(explain(&config, &request, &health).outcome, outcome);
     }
 }

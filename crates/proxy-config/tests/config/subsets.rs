@@ -1,7 +1,7 @@
 //! Subsets by label: as written, linked and explained.
 
 use proxy_config::compiled::{Labels, SubsetFallback};
-use proxy_config::{Ask, EndpointHealth, check, explain, parse_documents};
+use proxy_config::{EndpointHealth, ExplainRequest, explain, parse_documents, validate_config};
 
 use crate::{compiled, named, set, texts};
 
@@ -20,8 +20,11 @@ fn shop(route: &str, cluster: &str) -> String {
 
 fn explained(route: &str, subsets: &str) -> String {
     let compiled = compiled(&set(&shop(route, &format!("subsets: {subsets}"))));
-    let ask = Ask::get("http://shop.test/").unwrap();
-    explain(&compiled.config, &ask, &|_, _| EndpointHealth::default()).to_string()
+    let request = ExplainRequest::get("http://shop.test/").unwrap();
+    explain(&compiled.config, &request, &|_, _| {
+        EndpointHealth::default()
+    })
+    .to_string()
 }
 
 #[test]
@@ -71,8 +74,8 @@ fn explain_tells_who_is_in_the_subset() {
 #[test]
 fn a_subset_that_the_cluster_does_not_know_is_refused() {
     let text = shop("subset: {stage: prod}", "subsets: {keys: [[version]]}");
-    let faults = check(&set(&text)).expect_err("there is no such list");
-    let found = texts(&faults);
+    let errors = validate_config(&set(&text)).expect_err("there is no such list");
+    let found = texts(&errors);
     let part = "routes[0].subset: Cluster/a is not divided by [stage]; add this list";
     assert!(found.len() == 1 && found[0].contains(part), "{found:?}");
 }
@@ -90,16 +93,18 @@ fn targets_of_a_split_have_subsets_of_their_own() {
         "[{cluster: a, subset: {version: v2}}, {cluster: a, weight: 8, subset: {version: v1}}, {cluster: a}]",
     ));
     let compiled = compiled(&resources);
-    let ask = Ask::get("http://shop.test/").unwrap();
-    let explanation = explain(&compiled.config, &ask, &|_, _| EndpointHealth::default());
+    let request = ExplainRequest::get("http://shop.test/").unwrap();
+    let explanation = explain(&compiled.config, &request, &|_, _| {
+        EndpointHealth::default()
+    });
     let targets = explanation.chosen.unwrap().targets;
-    let told: Vec<_> = targets
+    let shares: Vec<_> = targets
         .iter()
         .map(|target| (target.weight, target.subset.as_deref().unwrap()))
         .collect();
     // The route's labels are everybody's.
     assert_eq!(
-        told,
+        shares,
         [
             (1, "no endpoint has stage=prod, and there is no fallback"),
             (
@@ -130,13 +135,14 @@ fn targets_of_a_split_have_subsets_of_their_own() {
         let again = parse_documents("in.json", &json).unwrap();
         assert_eq!(again[0].canonical_json(), json.as_bytes());
     }
-    let faults = parse_documents("in.yaml", &shop("[{cluster: a}, {cluster: a, weight: 2}]"));
-    let found = texts(&faults.unwrap_err());
+    let errors = parse_documents("in.yaml", &shop("[{cluster: a}, {cluster: a, weight: 2}]"));
+    let found = texts(&errors.unwrap_err());
     let part = "routes[0].to: a cluster is given twice with the same subset; add up the weights";
     assert!(found[0].contains(part), "{found:?}");
-    let faults = check(&set(&shop("[{cluster: a, subset: {zone: x}}]"))).expect_err("no such list");
+    let errors = validate_config(&set(&shop("[{cluster: a, subset: {zone: x}}]")))
+        .expect_err("no such list");
     let part = "routes[0].to: Cluster/a is not divided by [stage, zone]";
-    let found = texts(&faults);
+    let found = texts(&errors);
     assert!(found[0].contains(part), "{found:?}");
 }
 
@@ -168,8 +174,8 @@ fn faults_are_told_at_their_place() {
             "subsets.default: `fallback: default` and the labels",
         ),
     ] {
-        let faults = parse_documents("in.yaml", &shop("", cluster)).expect_err("it is faulty");
-        let found = texts(&faults);
+        let errors = parse_documents("in.yaml", &shop("", cluster)).expect_err("it is faulty");
+        let found = texts(&errors);
         assert!(
             found.len() == 1 && found[0].contains(part),
             "{found:?} should have {part}"

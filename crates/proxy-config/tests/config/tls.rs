@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use proxy_config::compiled::{CertificateSource, CompiledConfig, TlsVersion};
-use proxy_config::{Ask, EndpointHealth, Kind, check, compile, explain, graph, parse_documents};
+use proxy_config::{
+    EndpointHealth, ExplainRequest, Kind, compile, explain, graph, parse_documents, validate_config,
+};
 
 use crate::{BASE, compiled, node, set, texts, with, without};
 
@@ -20,7 +22,7 @@ const PAIR: &str = "{ certificate_chain: /a.pem, private_key: /a.key }";
 #[test]
 fn what_cannot_be_meant_is_refused_where_it_stands() {
     let pairs = |rest: &str| format!("{{ certificates: [{PAIR}], {rest} }}");
-    for (text, fault) in [
+    for (text, expected) in [
         (listener("http", "{}"), "tls: `certificates` is missing"),
         (
             listener("http", "{ certificates: [] }"),
@@ -81,11 +83,11 @@ fn what_cannot_be_meant_is_refused_where_it_stands() {
             "is not a name in a certificate",
         ),
     ] {
-        let faults = parse_documents("test", &text).unwrap_err();
-        let told = texts(&faults);
+        let errors = parse_documents("test", &text).unwrap_err();
+        let told = texts(&errors);
         assert!(
-            told.iter().any(|told| told.contains(fault)),
-            "{told:#?} should have {fault}"
+            told.iter().any(|told| told.contains(expected)),
+            "{told:#?} should have {expected}"
         );
     }
 }
@@ -97,9 +99,9 @@ fn nobody_gets_past_a_required_certificate_without_tls() {
         let text = format!("{{ certificates: [{PAIR}], mode: optional, {client} }}");
         parse_documents("test", &listener("http", &text))
     };
-    let faults = texts(&tls("").unwrap_err());
-    let told = "tls.client_certificate: who comes without TLS shows no certificate";
-    assert!(faults[0].contains(told), "{faults:#?}");
+    let errors = texts(&tls("").unwrap_err());
+    let expected = "tls.client_certificate: who comes without TLS shows no certificate";
+    assert!(errors[0].contains(expected), "{errors:#?}");
     tls(", mode: optional").unwrap();
 }
 
@@ -175,7 +177,7 @@ fn secrets_are_named_where_files_could_be() {
         + &cluster("{ trusted_ca: ca, certificate: own }")
         + "---\nkind: VirtualHost\nname: a\ndomains: ['*']\nroutes: [{ to: a }]\n";
     let before = compiled(&set(&text));
-    assert!(before.refused.is_empty(), "{:#?}", texts(&before.refused));
+    assert!(before.rejected.is_empty(), "{:#?}", texts(&before.rejected));
     let listener = before.config.listeners.values().next().unwrap();
     let tls = listener.tls.as_ref().unwrap();
     assert_eq!(tls.certificates[0].to_string(), "Secret/own");
@@ -195,7 +197,7 @@ fn secrets_are_named_where_files_could_be() {
 
     // A Secret that changes comes into all that name it, and into nothing else.
     let renewed = "\"-----BEGIN CERTIFICATE-----\\nTUlJQw==\\n-----END CERTIFICATE-----\\n\"";
-    let after = with(before.in_force(), &secrets(renewed));
+    let after = with(before.applied(), &secrets(renewed));
     let after = compile(
         &after,
         &node("n1", &[]),
@@ -210,16 +212,16 @@ fn secrets_are_named_where_files_could_be() {
     let tls = |config: &CompiledConfig| config.clusters.values().next().unwrap().tls.clone();
     assert_ne!(tls(old), tls(new));
     // One that is in use stays.
-    let faults = check(&without(before.in_force(), Kind::Secret, "own")).unwrap_err();
+    let errors = validate_config(&without(before.applied(), Kind::Secret, "own")).unwrap_err();
     assert!(
-        texts(&faults)[0].contains("there is no Secret `own`"),
-        "{faults:#?}"
+        texts(&errors)[0].contains("there is no Secret `own`"),
+        "{errors:#?}"
     );
 }
 
 #[test]
 fn a_secret_has_one_use_and_one_namespace() {
-    for (fields, fault) in [
+    for (fields, expected) in [
         ("", "there is nothing in it"),
         ("private_key: KEY", "certificate_chain: a private key alone"),
         ("certificate_chain: PEM", "private_key: a certificate alone"),
@@ -242,10 +244,13 @@ fn a_secret_has_one_use_and_one_namespace() {
     ] {
         let fields = fields.replace("KEY", KEY).replace("PEM", PEM);
         let text = format!("{{kind: Secret, name: a, {fields}}}");
-        let told = texts(&parse_documents("test", &text).unwrap_err()).join("\n");
-        assert!(told.contains(fault) && !told.contains("c2VjcmV0"), "{told}");
+        let errors = texts(&parse_documents("test", &text).unwrap_err()).join("\n");
+        assert!(
+            errors.contains(expected) && !errors.contains("c2VjcmV0"),
+            "{errors}"
+        );
     }
-    for (tls, fault) in [
+    for (tls, expected) in [
         (
             "{ certificates: [ca] }",
             "tls.certificates[0]: Secret/ca has CAs",
@@ -266,8 +271,8 @@ fn a_secret_has_one_use_and_one_namespace() {
         let theirs =
             format!("{{kind: Secret, namespace: b, name: theirs, trusted_ca: {PEM}}}\n---\n");
         let text = theirs + &secrets(PEM) + &listener("http", tls);
-        let told = texts(&check(&set(&text)).unwrap_err()).join("\n");
-        assert!(told.contains(fault), "{told}");
+        let errors = texts(&validate_config(&set(&text)).unwrap_err()).join("\n");
+        assert!(errors.contains(expected), "{errors}");
     }
 }
 
@@ -277,10 +282,10 @@ fn explain_tells_how_endpoints_are_called_and_nothing_of_a_key() {
         let to_it = "{kind: VirtualHost, name: b, domains: [b.test], routes: [{to: safe}]}";
         let cluster = cluster(tls).replace("name: a", "name: safe");
         let config = compiled(&with(&set(BASE), &format!("{to_it}\n---\n{cluster}"))).config;
-        let ask = Ask::get("http://b.test/").unwrap();
-        let explanation = explain(&config, &ask, &|_, _| EndpointHealth::default());
-        let told = explanation.chosen.as_ref().unwrap().targets[0].tls.clone();
-        (told.unwrap(), explanation.to_string())
+        let request = ExplainRequest::get("http://b.test/").unwrap();
+        let explanation = explain(&config, &request, &|_, _| EndpointHealth::default());
+        let explained_tls = explanation.chosen.as_ref().unwrap().targets[0].tls.clone();
+        (explained_tls.unwrap(), explanation.to_string())
     };
     let (tls, text) = explained(
         "{ sni: api.internal, trusted_ca: /ca.pem, subject_alt_names: [api.internal, b.internal], \

@@ -1,7 +1,9 @@
 //! UDP listeners and Unix sockets: what is refused, and what is told of them.
 
 use proxy_config::compiled::Protocol;
-use proxy_config::{Ask, EndpointHealth, check, explain, graph, parse_documents};
+use proxy_config::{
+    EndpointHealth, ExplainRequest, explain, graph, parse_documents, validate_config,
+};
 
 use crate::{compiled, named, set, texts, with};
 
@@ -18,7 +20,7 @@ const BASE: &str = "
 #[test]
 fn what_datagrams_cannot_have_is_refused() {
     let pair = "certificates: [{certificate_chain: /a, private_key: /b}]";
-    for (rest, fault) in [
+    for (rest, expected) in [
         ("", "to: a udp listener needs to know where datagrams go"),
         (
             &*format!("to: a, tls: {{{pair}}}"),
@@ -38,13 +40,13 @@ fn what_datagrams_cannot_have_is_refused() {
         ),
     ] {
         let text = format!("{{kind: Listener, name: u, bind: ':53', protocol: udp, {rest}}}");
-        let told = texts(&parse_documents("in", &text).unwrap_err());
+        let errors = texts(&parse_documents("in", &text).unwrap_err());
         assert!(
-            told.iter().any(|it| it.contains(fault)),
-            "{fault}: {told:#?}"
+            errors.iter().any(|it| it.contains(expected)),
+            "{expected}: {errors:#?}"
         );
     }
-    for (change, fault) in [
+    for (change, expected) in [
         (
             "{kind: Listener, name: u, bind: ':53', protocol: udp, to: b}",
             "Listener/u: to: Cluster/b has Unix sockets, and a udp listener sends datagrams",
@@ -62,20 +64,20 @@ fn what_datagrams_cannot_have_is_refused() {
             "`0.0.0.0:53` is taken by Listener/t",
         ),
     ] {
-        let told = texts(&check(&with(&set(BASE), change)).unwrap_err());
-        assert!(told[0].contains(fault), "{fault}: {told:#?}");
+        let errors = texts(&validate_config(&with(&set(BASE), change)).unwrap_err());
+        assert!(errors[0].contains(expected), "{expected}: {errors:#?}");
     }
     let bad = "{kind: Cluster, name: b, endpoints: ['unix:/b'], tls: {}}";
-    let told = texts(&parse_documents("in", bad).unwrap_err());
+    let errors = texts(&parse_documents("in", bad).unwrap_err());
     assert!(
-        told[0].contains("tls.sni: a Unix socket has no name"),
-        "{told:?}"
+        errors[0].contains("tls.sni: a Unix socket has no name"),
+        "{errors:?}"
     );
     let twice = "{kind: Cluster, name: b, endpoints: ['unix:/b', {address: 'unix:/b', weight: 2}]}";
-    let told = texts(&parse_documents("in", twice).unwrap_err());
+    let errors = texts(&parse_documents("in", twice).unwrap_err());
     assert!(
-        told[0].contains("endpoints[1]: `unix:/b` is given twice"),
-        "{told:?}"
+        errors[0].contains("endpoints[1]: `unix:/b` is given twice"),
+        "{errors:?}"
     );
 }
 
@@ -87,14 +89,15 @@ fn the_transport_tells_two_listeners_of_a_port_apart() {
     };
     assert_eq!(udp.idle_timeout.unwrap().as_secs(), 60);
     let health = |_: &_, _: &_| EndpointHealth::default();
-    let told = |url: &str| explain(&config, &Ask::get(url).unwrap(), &health).to_string();
-    let text = told("udp://x:53");
+    let explain_url =
+        |url: &str| explain(&config, &ExplainRequest::get(url).unwrap(), &health).to_string();
+    let text = explain_url("udp://x:53");
     assert!(text.contains("listener u (udp 127.0.0.11:53)"), "{text}");
     assert!(text.contains("timeout 1m\n"), "{text}");
-    let text = told("tcp://x:53");
+    let text = explain_url("tcp://x:53");
     assert!(text.contains("listener t (tcp 127.0.0.11:53)"), "{text}");
     assert!(text.contains("  unix:/run/b.sock weight 1"), "{text}");
-    let text = told("udp://x:54");
+    let text = explain_url("udp://x:54");
     assert!(
         text.contains("no listener of this node has port 54 of UDP"),
         "{text}"

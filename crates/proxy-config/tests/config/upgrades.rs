@@ -1,7 +1,7 @@
 //! What clients of a route may go over to: as written, compiled and explained.
 
 use proxy_config::compiled::Upgrades;
-use proxy_config::{Ask, EndpointHealth, explain, parse_documents};
+use proxy_config::{EndpointHealth, ExplainRequest, explain, parse_documents};
 
 use crate::{BASE, compiled, set, texts, with};
 
@@ -12,26 +12,26 @@ fn host(fields: &str) -> String {
 /// What a route of these fields takes, and what is told of it.
 fn upgrades(fields: &str) -> (Upgrades, String) {
     let config = compiled(&with(&set(BASE), &host(fields))).config;
-    let ask = Ask::get("http://shop.test/").unwrap();
-    let told = explain(&config, &ask, &|_, _| EndpointHealth::default()).to_string();
+    let request = ExplainRequest::get("http://shop.test/").unwrap();
+    let text = explain(&config, &request, &|_, _| EndpointHealth::default()).to_string();
     let routers = config.listeners.values().filter_map(|it| it.router());
     let hosts: Vec<_> = routers.flat_map(|router| router.virtual_hosts()).collect();
-    (hosts[0].routes().next().unwrap().1.upgrades.clone(), told)
+    (hosts[0].routes().next().unwrap().1.upgrades.clone(), text)
 }
 
 #[test]
 fn nothing_is_gone_over_to_unless_it_is_named() {
-    let (none, told) = upgrades("to: a");
+    let (none, text) = upgrades("to: a");
     assert!(none.is_empty() && !none.connect() && none.protocol("websocket").is_none());
-    assert!(!told.contains("go over"), "{told}");
-    let (some, told) = upgrades("to: a, upgrades: [WebSocket, spdy/3.1, CONNECT]");
+    assert!(!text.contains("go over"), "{text}");
+    let (some, text) = upgrades("to: a, upgrades: [WebSocket, spdy/3.1, CONNECT]");
     assert!(!some.is_empty() && some.connect());
     assert_eq!(some.protocol("WEBSOCKET"), Some("websocket"));
     assert_eq!(some.protocol("SPDY/3.1"), Some("spdy/3.1"));
     // The method is no protocol.
     assert_eq!(some.protocol("connect"), None);
     let part = "\nclients may go over to websocket, spdy/3.1, connect\n";
-    assert!(told.contains(part), "{told}");
+    assert!(text.contains(part), "{text}");
 }
 
 #[test]
@@ -45,16 +45,26 @@ fn what_is_not_taken_is_told_as_the_client_will_hear_it() {
         ),
     ] {
         let config = compiled(&with(&set(BASE), &host(fields))).config;
-        let told = |ask: &Ask| explain(&config, ask, &|_, _| EndpointHealth::default()).outcome;
-        let mut ask = Ask::get("http://shop.test/").unwrap();
-        ask.headers = vec![
+        let outcome_of = |request: &ExplainRequest| {
+            explain(&config, request, &|_, _| EndpointHealth::default()).outcome
+        };
+        let mut request = ExplainRequest::get("http://shop.test/").unwrap();
+        request.headers = vec![
             ("Connection".into(), "keep-alive, Upgrade".into()),
             ("Upgrade".into(), "WebSocket".into()),
         ];
-        assert!(told(&ask).contains(websocket), "{}", told(&ask));
-        ask.headers.clear();
-        ask.method = "CONNECT".into();
-        assert!(told(&ask).contains(connect), "{}", told(&ask));
+        assert!(
+            outcome_of(&request).contains(websocket),
+            "{}",
+            outcome_of(&request)
+        );
+        request.headers.clear();
+        request.method = "CONNECT".into();
+        assert!(
+            outcome_of(&request).contains(connect),
+            "{}",
+            outcome_of(&request)
+        );
     }
 }
 
@@ -78,8 +88,8 @@ fn faults_are_told_at_their_place() {
             "routes[0].upgrades: nothing is sent upstream; leave it out, or give `to`",
         ),
     ] {
-        let faults = parse_documents("in.yaml", &host(fields)).expect_err("the text is faulty");
-        let found = texts(&faults);
+        let errors = parse_documents("in.yaml", &host(fields)).expect_err("the text is faulty");
+        let found = texts(&errors);
         assert!(
             found.len() == 1 && found[0].contains(part),
             "{found:?} should have {part}"

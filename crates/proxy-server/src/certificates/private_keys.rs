@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use proxy_config::PrivateKey;
 use proxy_config::compiled::ResourceName;
-use tls::{Fault, Named};
+use tls::{LoadError, PemSource};
 
 /// Opens the private keys of Secrets.
 pub trait PrivateKeys: fmt::Debug + Send + Sync {
@@ -15,18 +15,18 @@ pub trait PrivateKeys: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// It is sealed, and cannot be opened here now.
-    fn open(&self, secret: &ResourceName, key: &PrivateKey) -> Result<Arc<str>, Fault>;
+    fn open(&self, secret: &ResourceName, key: &PrivateKey) -> Result<Arc<str>, LoadError>;
 }
 
 /// Takes those that are not sealed: what a proxy without a mesh has.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Unsealed;
+pub struct PlaintextKeys;
 
-impl PrivateKeys for Unsealed {
-    fn open(&self, secret: &ResourceName, key: &PrivateKey) -> Result<Arc<str>, Fault> {
+impl PrivateKeys for PlaintextKeys {
+    fn open(&self, secret: &ResourceName, key: &PrivateKey) -> Result<Arc<str>, LoadError> {
         key.pem().cloned().ok_or_else(|| {
-            Named::held("private_key", &format!("Secret/{secret}"), "")
-                .fault("it is sealed", "give it in PEM to a proxy without a mesh")
+            PemSource::inline("private_key", &format!("Secret/{secret}"), "")
+                .error("it is sealed", "give it in PEM to a proxy without a mesh")
         })
     }
 }

@@ -12,18 +12,18 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// An endpoint that could not be reached is passed by for so long.
-const PASSED_BY: Duration = Duration::from_secs(1);
+const BACKOFF: Duration = Duration::from_secs(1);
 
 /// Which endpoints of a cluster the workers of a node pass by, and until when. The lock is taken for those alone.
 #[derive(Debug, Default)]
-pub(crate) struct PassedBy(Mutex<BTreeSet<(SocketAddr, Instant)>>);
+pub(crate) struct ConnectBackoffs(Mutex<BTreeSet<(SocketAddr, Instant)>>);
 
-impl PassedBy {
+impl ConnectBackoffs {
     /// For how long after `now` some worker still passes this one by, if one does.
-    pub(crate) fn left(&self, address: SocketAddr, now: Instant) -> Option<Duration> {
+    pub(crate) fn remaining(&self, address: SocketAddr, now: Instant) -> Option<Duration> {
         let all = self.lock();
-        let its = all.range((address, now)..);
-        let (_, until) = its.take_while(|(other, _)| *other == address).last()?;
+        let entries = all.range((address, now)..);
+        let (_, until) = entries.take_while(|(other, _)| *other == address).last()?;
         Some(*until - now)
     }
 
@@ -34,41 +34,41 @@ impl PassedBy {
 
 /// Whether a worker can reach an endpoint.
 #[derive(Debug)]
-pub(crate) struct Reach {
+pub(crate) struct ConnectBackoff {
     address: SocketAddr,
     /// Until when it is passed by, if it could not be reached the last time.
     until: Cell<Option<Instant>>,
-    told: Arc<PassedBy>,
+    shared: Arc<ConnectBackoffs>,
 }
 
-impl Reach {
-    pub(super) fn new(address: SocketAddr, told: Arc<PassedBy>) -> Self {
+impl ConnectBackoff {
+    pub(super) fn new(address: SocketAddr, shared: Arc<ConnectBackoffs>) -> Self {
         Self {
             address,
             until: Cell::new(None),
-            told,
+            shared,
         }
     }
 
     /// Takes in whether it could be reached.
-    pub(crate) fn note(&self, reached: bool) {
-        self.set((!reached).then(|| Instant::now() + PASSED_BY));
+    pub(crate) fn record(&self, reached: bool) {
+        self.set((!reached).then(|| Instant::now() + BACKOFF));
     }
 
     /// Whether it could not be reached a moment before `now`.
-    pub(super) fn has_just_failed(&self, now: Instant) -> bool {
+    pub(super) fn is_active(&self, now: Instant) -> bool {
         self.until.get().is_some_and(|until| now < until)
     }
 
     /// Whether another one is to be tried before it. When that time is over one request finds out whether it can be
     /// reached again, and the others wait for what comes of that.
-    pub(super) fn is_passed_by(&self) -> bool {
+    pub(super) fn should_skip(&self) -> bool {
         let Some(until) = self.until.get() else {
             return false;
         };
         let now = Instant::now();
         if now >= until {
-            self.set(Some(now + PASSED_BY));
+            self.set(Some(now + BACKOFF));
         }
         now < until
     }
@@ -78,15 +78,15 @@ impl Reach {
         if before == until {
             return;
         }
-        let mut told = self.told.lock();
+        let mut shared = self.shared.lock();
         if let Some(before) = before {
-            told.remove(&(self.address, before));
+            shared.remove(&(self.address, before));
         }
-        told.extend(until.map(|until| (self.address, until)));
+        shared.extend(until.map(|until| (self.address, until)));
     }
 }
 
-impl Drop for Reach {
+impl Drop for ConnectBackoff {
     fn drop(&mut self) {
         self.set(None);
     }
@@ -98,23 +98,26 @@ mod tests {
 
     #[test]
     fn the_node_knows_for_as_long_as_any_worker_passes_by() {
-        let told = Arc::<PassedBy>::default();
+        let shared = Arc::<ConnectBackoffs>::default();
         let [lower, address, higher] =
             [1, 2, 3].map(|port| SocketAddr::from(([10, 0, 0, 1], port)));
-        let [one, other] = [(); 2].map(|()| Reach::new(address, told.clone()));
+        let [one, other] = [(); 2].map(|()| ConnectBackoff::new(address, shared.clone()));
         let before = Instant::now();
-        one.note(false);
-        one.note(false);
-        other.note(false);
-        let is_passed_by = |address| told.left(address, before).is_some();
+        one.record(false);
+        one.record(false);
+        other.record(false);
+        let is_in_backoff = |address| shared.remaining(address, before).is_some();
         assert_eq!(
-            [lower, address, higher].map(is_passed_by),
+            [lower, address, higher].map(is_in_backoff),
             [false, true, false]
         );
-        assert_eq!(told.left(address, Instant::now() + 2 * PASSED_BY), None);
-        one.note(true);
-        assert!(is_passed_by(address));
+        assert_eq!(
+            shared.remaining(address, Instant::now() + 2 * BACKOFF),
+            None
+        );
+        one.record(true);
+        assert!(is_in_backoff(address));
         drop(other);
-        assert!(told.lock().is_empty());
+        assert!(shared.lock().is_empty());
     }
 }

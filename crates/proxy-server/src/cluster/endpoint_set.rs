@@ -7,32 +7,32 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-use proxy_balance::{Eligible, Groups};
+use proxy_balance::{Eligible, EndpointGroups};
 use proxy_config::compiled::{Cluster, Endpoint};
 
-use super::outlier::counters::Marks;
+use super::outlier::counters::OutlierCounters;
 
 /// What workers serve a cluster by. Immutable: a change makes a new one.
 #[derive(Debug)]
-pub(crate) struct Members {
+pub(crate) struct EndpointSet {
     /// As the config has it.
-    pub(crate) origin: Arc<Cluster>,
+    pub(crate) configured: Arc<Cluster>,
     /// With the endpoints that were found.
     pub(crate) cluster: Arc<Cluster>,
     /// Of the endpoints of that cluster.
-    pub(crate) groups: Groups,
+    pub(crate) groups: EndpointGroups,
     /// Where workers count what outliers are known by, in the order of these endpoints; empty where
     /// nobody looks for outliers.
-    pub(crate) marks: Arc<[Arc<Marks>]>,
+    pub(crate) outlier_counters: Arc<[Arc<OutlierCounters>]>,
     /// Since when each of these endpoints may be chosen; `None`: it may not.
     pub(crate) eligible_since: Box<[Option<Instant>]>,
 }
 
-/// [`Members::eligible_since`]: who could be chosen `before` can be since then.
+/// [`EndpointSet::eligible_since`]: who could be chosen `before` can be since then.
 pub(crate) fn eligible_since(
     cluster: &Cluster,
-    groups: &Groups,
-    before: Option<&Members>,
+    groups: &EndpointGroups,
+    before: Option<&EndpointSet>,
     now: Instant,
 ) -> Box<[Option<Instant>]> {
     // Another host at the same address is another endpoint.
@@ -54,16 +54,16 @@ pub(crate) fn eligible_since(
 
 /// The newest members of a cluster. The lock is taken when they change, never for a request.
 #[derive(Debug, Default)]
-pub(crate) struct Published {
+pub(crate) struct PublishedEndpointSet {
     /// Grows with each change, so that who looks for news takes no lock where there are none.
     version: AtomicU64,
-    newest: Mutex<Option<Arc<Members>>>,
+    newest: Mutex<Option<Arc<EndpointSet>>>,
 }
 
-impl Published {
-    pub(crate) fn publish(&self, members: Arc<Members>) {
+impl PublishedEndpointSet {
+    pub(crate) fn publish(&self, endpoint_set: Arc<EndpointSet>) {
         // Whoever panicked here left what was there before.
-        *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = Some(members);
+        *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = Some(endpoint_set);
         self.version.fetch_add(1, Ordering::Release);
     }
 
@@ -73,7 +73,7 @@ impl Published {
     }
 
     /// The newest ones; `None`: none were worked out yet.
-    pub(crate) fn newest(&self) -> Option<Arc<Members>> {
+    pub(crate) fn newest(&self) -> Option<Arc<EndpointSet>> {
         let newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         newest.clone()
     }

@@ -20,90 +20,97 @@ use std::time::Instant;
 
 use imbl::OrdMap;
 use mesh_health::{Health, HealthView};
-use proxy_balance::{Fitness, Groups};
-use proxy_config::compiled::{Cluster, CompiledConfig, Endpoint, Origin};
+use proxy_balance::{Availability, EndpointGroups};
+use proxy_config::compiled::{Cluster, CompiledConfig, DiscoveryTarget, Endpoint};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::sync::{oneshot, watch as channel};
 
-use crate::cluster::endpoint_set::{Members, eligible_since};
-use crate::cluster::outlier::counters::Bell;
-use crate::cluster::outlier::detector::Watch;
+use crate::cluster::endpoint_set::{EndpointSet, eligible_since};
+use crate::cluster::outlier::counters::ManagerWaker;
+use crate::cluster::outlier::detector::OutlierDetector;
 use crate::cluster::outlier::ejections::Ejections;
 use crate::cluster::shared::ClusterShared;
-use discovery::Found;
-use hold::Passed;
-use queue::{Agenda, Urgency};
-use sweeps::Sweeps;
-pub use updates::Moves;
-pub(crate) use updates::News;
+use discovery::Discovery;
+use hold::Hold;
+use queue::{Priority, RebuildQueue};
+use sweeps::SweepSchedule;
+pub use updates::ClusterUpdates;
+pub(crate) use updates::UpdateLog;
 
 /// What the node shares of the clusters of a config, by their keys. Cloning shares all of it.
 pub(crate) type SharedClusters = OrdMap<Arc<str>, Arc<ClusterShared>>;
 
 /// Works out who may be chosen among these endpoints on a node of this zone.
-type Work = dyn Fn(&Cluster, &Fitness, Option<&str>) -> Groups + Send;
+type BuildGroups = dyn Fn(&Cluster, &Availability, Option<&str>) -> EndpointGroups + Send;
 
 /// The handle of the thread. Dropping it stops nothing: it ends with the last worker.
 #[derive(Debug)]
-pub(crate) struct Upkeep {
-    orders: Arc<Mutex<Orders>>,
+pub(crate) struct ClusterManager {
+    inbox: Arc<Mutex<Inbox>>,
     thread: Thread,
 }
 
 /// What the thread was told and has not seen yet.
 #[derive(Debug, Default)]
-struct Orders {
+struct Inbox {
     health: Option<Arc<HealthView>>,
     config: Option<(Arc<CompiledConfig>, SharedClusters)>,
-    found: BTreeMap<Origin, Arc<[Endpoint]>>,
+    discovered: BTreeMap<DiscoveryTarget, Arc<[Endpoint]>>,
     /// Told when the clusters of the config can be served.
     waiting: Vec<oneshot::Sender<()>>,
 }
 
-impl Upkeep {
+impl ClusterManager {
     /// Starts the thread. `moved` hears which clusters got other members; when nobody listens there
     /// any more, the thread ends.
-    pub(crate) fn start(moved: channel::Sender<News>) -> io::Result<Self> {
-        Self::with(moved, Box::new(Groups::new))
+    pub(crate) fn start(updates: channel::Sender<UpdateLog>) -> io::Result<Self> {
+        Self::start_with(updates, Box::new(EndpointGroups::new))
     }
 
-    fn with(moved: channel::Sender<News>, work: Box<Work>) -> io::Result<Self> {
-        let orders: Arc<Mutex<Orders>> = Arc::default();
-        let heard = orders.clone();
-        let named = thread::Builder::new().name("upkeep".to_owned());
-        let thread = named.spawn(move || Keeper::new(heard, moved, work).run())?;
+    fn start_with(
+        updates: channel::Sender<UpdateLog>,
+        build_groups: Box<BuildGroups>,
+    ) -> io::Result<Self> {
+        let inbox: Arc<Mutex<Inbox>> = Arc::default();
+        let thread_inbox = inbox.clone();
+        let builder = thread::Builder::new().name("upkeep".to_owned());
+        let thread =
+            builder.spawn(move || ManagerThread::new(thread_inbox, updates, build_groups).run())?;
         let thread = thread.thread().clone();
-        Ok(Self { orders, thread })
+        Ok(Self { inbox, thread })
     }
 
     /// Puts a view of health in force, soon.
     pub(crate) fn set_health(&self, view: Arc<HealthView>) {
-        self.order(|orders| orders.health = Some(view));
+        self.submit(|orders| orders.health = Some(view));
     }
 
     /// Puts other endpoints in force, soon: all that there are at each of these origins now.
-    pub(crate) fn set_found(&self, found: impl IntoIterator<Item = (Origin, Arc<[Endpoint]>)>) {
-        self.order(|orders| orders.found.extend(found));
+    pub(crate) fn set_discovered(
+        &self,
+        discovered: impl IntoIterator<Item = (DiscoveryTarget, Arc<[Endpoint]>)>,
+    ) {
+        self.submit(|orders| orders.discovered.extend(discovered));
     }
 
     /// Takes over the clusters of a config, and returns when each of them can be served.
-    pub(crate) async fn adopt(&self, config: &Arc<CompiledConfig>, clusters: &SharedClusters) {
-        let (ready, told) = oneshot::channel();
-        self.order(|orders| {
+    pub(crate) async fn apply(&self, config: &Arc<CompiledConfig>, clusters: &SharedClusters) {
+        let (ready, done) = oneshot::channel();
+        self.submit(|orders| {
             orders.config = Some((config.clone(), clusters.clone()));
             orders.waiting.push(ready);
         });
-        let _ = told.await;
+        let _ = done.await;
     }
 
-    fn order(&self, change: impl FnOnce(&mut Orders)) {
-        change(&mut lock(&self.orders));
+    fn submit(&self, change: impl FnOnce(&mut Inbox)) {
+        change(&mut lock(&self.inbox));
         self.thread.unpark();
     }
 }
 
-impl Drop for Upkeep {
+impl Drop for ClusterManager {
     fn drop(&mut self) {
         // It looks whether there are workers left.
         self.thread.unpark();
@@ -112,211 +119,224 @@ impl Drop for Upkeep {
 
 /// Whoever panicked with it left whole orders: each change of them is one assignment, or a map that
 /// has some more entries.
-fn lock(orders: &Mutex<Orders>) -> MutexGuard<'_, Orders> {
+fn lock(orders: &Mutex<Inbox>) -> MutexGuard<'_, Inbox> {
     orders.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// What the thread knows.
-struct Keeper {
-    orders: Arc<Mutex<Orders>>,
-    moved: channel::Sender<News>,
-    work: Box<Work>,
+struct ManagerThread {
+    inbox: Arc<Mutex<Inbox>>,
+    updates: channel::Sender<UpdateLog>,
+    build_groups: Box<BuildGroups>,
     /// The clusters whose members were published, and the workers have not been told.
-    untold: Vec<Arc<str>>,
+    unannounced: Vec<Arc<str>>,
     waiting: Vec<oneshot::Sender<()>>,
     health: Arc<HealthView>,
     /// Whose clusters are known.
     config: Arc<CompiledConfig>,
-    known: BTreeMap<Arc<str>, Known>,
+    clusters: BTreeMap<Arc<str>, ManagedCluster>,
     /// The clusters where outliers are looked for.
-    sweeps: Sweeps,
-    found: Found,
-    agenda: Agenda,
+    sweeps: SweepSchedule,
+    discovery: Discovery,
+    queue: RebuildQueue,
     /// Rung by workers that saw an endpoint fail too often in a row.
-    bell: Arc<Bell>,
+    waker: Arc<ManagerWaker>,
     rng: SmallRng,
 }
 
 /// A cluster of the config.
-struct Known {
+struct ManagedCluster {
     /// As the config has it.
-    origin: Arc<Cluster>,
+    configured: Arc<Cluster>,
     /// With the endpoints that were found.
     cluster: Arc<Cluster>,
     shared: Arc<ClusterShared>,
     /// Where outliers are looked for.
-    watch: Option<Watch>,
-    passed: Passed,
+    detector: Option<OutlierDetector>,
+    hold: Hold,
 }
 
-impl Keeper {
+impl ManagerThread {
     /// On its own thread, which the bell is to wake.
-    fn new(orders: Arc<Mutex<Orders>>, moved: channel::Sender<News>, work: Box<Work>) -> Self {
+    fn new(
+        orders: Arc<Mutex<Inbox>>,
+        updates: channel::Sender<UpdateLog>,
+        build_groups: Box<BuildGroups>,
+    ) -> Self {
         Self {
-            orders,
-            moved,
-            work,
-            untold: Vec::new(),
+            inbox: orders,
+            updates,
+            build_groups,
+            unannounced: Vec::new(),
             waiting: Vec::new(),
             health: Arc::default(),
             config: Arc::default(),
-            known: BTreeMap::new(),
-            sweeps: Sweeps::default(),
-            found: Found::default(),
-            agenda: Agenda::default(),
-            bell: Bell::here(),
+            clusters: BTreeMap::new(),
+            sweeps: SweepSchedule::default(),
+            discovery: Discovery::default(),
+            queue: RebuildQueue::default(),
+            waker: ManagerWaker::for_current_thread(),
             rng: SmallRng::from_rng(&mut rand::rng()),
         }
     }
 
     fn run(mut self) {
         loop {
-            self.hear();
-            self.look();
-            let next = self.agenda.next();
+            self.process_inbox();
+            self.detect_outliers();
+            let next = self.queue.pop();
             if let Some(key) = &next {
-                self.work_out(key);
+                self.rebuild(key);
             }
             // Workers are woken for all that is quickly done at once, and for each table.
-            if !self.untold.is_empty() && !self.agenda.has_quick() {
-                let untold = self.untold.drain(..);
-                self.moved
-                    .send_modify(|news| untold.for_each(|key| news.add(key)));
+            if !self.unannounced.is_empty() && !self.queue.has_cheap() {
+                let keys = self.unannounced.drain(..);
+                self.updates
+                    .send_modify(|log| keys.for_each(|key| log.add(key)));
             }
-            if !self.agenda.is_awaited() {
+            if !self.queue.blocks_apply() {
                 for ready in self.waiting.drain(..) {
                     let _ = ready.send(());
                 }
             }
             if next.is_none() {
-                if self.moved.is_closed() {
+                if self.updates.is_closed() {
                     return;
                 }
-                self.rest();
+                self.park();
             }
         }
     }
 
     /// Takes in what was ordered, and notes what has to be done for it.
-    fn hear(&mut self) {
-        let orders = std::mem::take(&mut *lock(&self.orders));
+    fn process_inbox(&mut self) {
+        let orders = std::mem::take(&mut *lock(&self.inbox));
         self.waiting.extend(orders.waiting);
         if let Some(view) = orders.health {
             let before = std::mem::replace(&mut self.health, view);
             for change in self.health.clusters.changed_since(&before.clusters) {
-                let Some(known) = self.known.get_mut(change.cluster) else {
+                let Some(known) = self.clusters.get_mut(change.cluster) else {
                     continue;
                 };
-                known.passed.update(&known.cluster, &self.health);
+                known.hold.update(&known.cluster, &self.health);
                 known.release_recovered(&before, &self.health);
-                if known.cluster.probe.is_some() && !known.holds(&self.health) {
-                    self.agenda.add(change.cluster.clone(), known.urgency());
+                if known.cluster.probe.is_some() && !known.is_up_to_date(&self.health) {
+                    self.queue.push(change.cluster.clone(), known.priority());
                 }
             }
         }
-        let mut moved = BTreeSet::new();
-        for (origin, endpoints) in orders.found {
-            if self.found.tell(&origin, endpoints) {
-                moved.extend(self.found.users(&origin));
+        let mut changed = BTreeSet::new();
+        for (origin, endpoints) in orders.discovered {
+            if self.discovery.set(&origin, endpoints) {
+                changed.extend(self.discovery.subscribers(&origin));
             }
         }
         // A cluster that is new takes in what was found with its first look.
         if let Some((config, clusters)) = orders.config {
-            self.follow(config, &clusters);
+            self.apply_config(config, &clusters);
         }
-        for key in moved {
-            self.complete(&key);
+        for key in changed {
+            self.merge_discovered(&key);
         }
     }
 
     /// Takes over what differs from the config before.
-    fn follow(&mut self, config: Arc<CompiledConfig>, clusters: &SharedClusters) {
+    fn apply_config(&mut self, config: Arc<CompiledConfig>, shared_clusters: &SharedClusters) {
         let before = std::mem::replace(&mut self.config, config.clone());
         for change in config.clusters.changed_since(&before.clusters) {
-            let left = change.before.and_then(|left| self.known.remove(&left.key));
-            if let Some(left) = &left {
-                self.found.leave(&left.origin);
-                self.sweeps.set(&left.cluster.key, None);
+            let previous = change
+                .before
+                .and_then(|left| self.clusters.remove(&left.key));
+            if let Some(previous) = &previous {
+                self.discovery.unsubscribe(&previous.configured);
+                self.sweeps.set(&previous.cluster.key, None);
             }
-            if let Some(cluster) = change.now
-                && let Some(shared) = clusters.get(&cluster.key)
+            if let Some(cluster) = change.after
+                && let Some(shared) = shared_clusters.get(&cluster.key)
             {
-                self.enter(cluster, shared, left);
+                self.add_cluster(cluster, shared, previous);
             }
         }
     }
 
     /// A cluster of the config is new, or compiled anew.
-    fn enter(&mut self, cluster: &Arc<Cluster>, shared: &Arc<ClusterShared>, left: Option<Known>) {
-        self.found.enter(cluster);
-        let (watch, passed) = left
-            .map(|left| (left.watch, left.passed))
+    fn add_cluster(
+        &mut self,
+        cluster: &Arc<Cluster>,
+        shared: &Arc<ClusterShared>,
+        previous: Option<ManagedCluster>,
+    ) {
+        self.discovery.subscribe(cluster);
+        let (detector, passed) = previous
+            .map(|left| (left.detector, left.hold))
             .unwrap_or_default();
-        let mut known = Known {
-            origin: cluster.clone(),
-            cluster: self.found.complete(cluster),
+        let mut known = ManagedCluster {
+            configured: cluster.clone(),
+            cluster: self.discovery.merge(cluster),
             shared: shared.clone(),
-            watch,
-            passed,
+            detector,
+            hold: passed,
         };
-        known.passed.update(&known.cluster, &self.health);
-        let urgency = known.urgency().min(Urgency::Awaited);
-        self.agenda.add(cluster.key.clone(), urgency);
-        self.known.insert(cluster.key.clone(), known);
-        self.watch_on(&cluster.key);
+        known.hold.update(&known.cluster, &self.health);
+        let priority = known.priority().min(Priority::BlocksApply);
+        self.queue.push(cluster.key.clone(), priority);
+        self.clusters.insert(cluster.key.clone(), known);
+        self.update_detector(&cluster.key);
     }
 
     /// Looks for outliers among the endpoints that a cluster has now.
-    fn watch_on(&mut self, key: &Arc<str>) {
-        let Some(known) = self.known.get_mut(key) else {
+    fn update_detector(&mut self, key: &Arc<str>) {
+        let Some(known) = self.clusters.get_mut(key) else {
             return;
         };
-        known.watch_on(&self.bell);
-        self.sweeps
-            .set(key, known.watch.as_ref().map(Watch::next_sweep));
+        known.update_detector(&self.waker);
+        self.sweeps.set(
+            key,
+            known.detector.as_ref().map(OutlierDetector::next_sweep),
+        );
     }
 
     /// Takes in what was found for a cluster of the config that is known.
-    fn complete(&mut self, key: &Arc<str>) {
-        let Some(known) = self.known.get_mut(key) else {
+    fn merge_discovered(&mut self, key: &Arc<str>) {
+        let Some(known) = self.clusters.get_mut(key) else {
             return;
         };
-        let cluster = self.found.complete(&known.origin);
+        let cluster = self.discovery.merge(&known.configured);
         if cluster.endpoints == known.cluster.endpoints {
             return;
         }
         known.cluster = cluster;
-        known.passed.update(&known.cluster, &self.health);
-        self.agenda.add(key.clone(), known.urgency());
-        self.watch_on(key);
+        known.hold.update(&known.cluster, &self.health);
+        self.queue.push(key.clone(), known.priority());
+        self.update_detector(key);
     }
 
     /// Looks for outliers where workers rang, or it is time.
-    fn look(&mut self) {
-        let (now, rang) = (Instant::now(), self.bell.rang());
-        let keys = if rang {
+    fn detect_outliers(&mut self) {
+        let (now, was_woken) = (Instant::now(), self.waker.take_woken());
+        let keys = if was_woken {
             self.sweeps.all()
         } else {
             self.sweeps.due(now)
         };
         for key in &keys {
-            let Some(known) = self.known.get_mut(key) else {
+            let Some(known) = self.clusters.get_mut(key) else {
                 continue;
             };
-            let Some(watch) = &mut known.watch else {
+            let Some(watch) = &mut known.detector else {
                 continue;
             };
-            let changed = watch.look(now, &mut self.rng);
+            let changed = watch.detect(now, &mut self.rng);
             self.sweeps.set(key, Some(watch.next_sweep()));
-            watch.tell(&known.cluster, &known.shared);
+            watch.publish(&known.cluster, &known.shared);
             if changed {
-                self.agenda.add(key.clone(), known.urgency());
+                self.queue.push(key.clone(), known.priority());
             }
         }
     }
 
     /// Waits for an order, a bell or the next sweep.
-    fn rest(&self) {
+    fn park(&self) {
         match self.sweeps.next() {
             Some(next) => thread::park_timeout(next.saturating_duration_since(Instant::now())),
             None => thread::park(),
@@ -325,21 +345,25 @@ impl Keeper {
 
     /// Works out a cluster's members and publishes them. A panic ends this work alone: the workers
     /// keep what they have.
-    fn work_out(&mut self, key: &Arc<str>) {
-        let Some(known) = self.known.get(key) else {
+    fn rebuild(&mut self, key: &Arc<str>) {
+        let Some(known) = self.clusters.get(key) else {
             return;
         };
-        if known.is_served() && known.holds(&self.health) {
+        if known.is_published() && known.is_up_to_date(&self.health) {
             // It is as before again.
             return;
         }
-        let work = AssertUnwindSafe(|| {
-            known.members(&self.work, &self.health, self.config.zone.as_deref())
+        let build = AssertUnwindSafe(|| {
+            known.build_endpoint_set(
+                &self.build_groups,
+                &self.health,
+                self.config.zone.as_deref(),
+            )
         });
-        match catch_unwind(work) {
-            Ok(members) => {
-                known.shared.members.publish(Arc::new(members));
-                self.untold.push(key.clone());
+        match catch_unwind(build) {
+            Ok(endpoint_set) => {
+                known.shared.endpoint_set.publish(Arc::new(endpoint_set));
+                self.unannounced.push(key.clone());
             }
             Err(_) => {
                 tracing::error!(cluster = %key, "choosing endpoints panicked; it goes on as before");
@@ -348,83 +372,92 @@ impl Keeper {
     }
 }
 
-impl Known {
+impl ManagedCluster {
     /// Looks for outliers among the endpoints that there are now; what is known of those that stay,
     /// stays.
-    fn watch_on(&mut self, bell: &Arc<Bell>) {
-        let before = self.watch.take();
-        let watched = before.is_some();
-        let workers = (self.shared.workers.len(), bell);
-        self.watch = Watch::over(&self.cluster, before, workers, Instant::now());
-        match &self.watch {
-            Some(watch) => watch.tell(&self.cluster, &self.shared),
-            None if watched => drop(self.shared.ejections.replace(Ejections::default())),
+    fn update_detector(&mut self, waker: &Arc<ManagerWaker>) {
+        let before = self.detector.take();
+        let had_detector = before.is_some();
+        let workers = (self.shared.workers.len(), waker);
+        self.detector = OutlierDetector::new(&self.cluster, before, workers, Instant::now());
+        match &self.detector {
+            Some(watch) => watch.publish(&self.cluster, &self.shared),
+            None if had_detector => drop(self.shared.ejections.replace(Ejections::default())),
             None => {}
         }
     }
 
-    fn urgency(&self) -> Urgency {
+    fn priority(&self) -> Priority {
         if self.cluster.balance.is_hashing() {
-            Urgency::Table
+            Priority::HashTable
         } else {
-            Urgency::Quick
+            Priority::Cheap
         }
     }
 
-    fn fitness(&self, health: &HealthView) -> Fitness {
+    fn fitness(&self, health: &HealthView) -> Availability {
         let ejected = |address| {
-            let watch = self.watch.as_ref();
+            let watch = self.detector.as_ref();
             watch.is_some_and(|watch| watch.is_ejected(address))
         };
         // What a probe saw that is no more is of no account: nobody would correct it.
         let fitness = match &self.cluster.probe {
-            Some(_) => Fitness::new(&self.cluster, health, ejected),
-            None => Fitness::new(&self.cluster, &HealthView::default(), ejected),
+            Some(_) => Availability::new(&self.cluster, health, ejected),
+            None => Availability::new(&self.cluster, &HealthView::default(), ejected),
         };
-        self.passed.apply(&self.cluster, fitness)
+        self.hold.apply(&self.cluster, fitness)
     }
 
     /// Ends the ejections of those that were unhealthy and are not any more, as probes say: they saw
     /// it recover.
     fn release_recovered(&mut self, before: &HealthView, after: &HealthView) {
-        let Some(watch) = &mut self.watch else {
+        let Some(watch) = &mut self.detector else {
             return;
         };
         let mut released = false;
         for endpoint in &self.cluster.endpoints {
             let (key, address) = (&self.cluster.key, endpoint.address);
-            let was_bad = before.health(key, address) == Health::Unhealthy;
-            if was_bad && after.health(key, address) == Health::Healthy {
+            let was_unhealthy = before.health(key, address) == Health::Unhealthy;
+            if was_unhealthy && after.health(key, address) == Health::Healthy {
                 released |= watch.release(address);
             }
         }
         if released {
-            watch.tell(&self.cluster, &self.shared);
+            watch.publish(&self.cluster, &self.shared);
         }
     }
 
     /// Whether what is published is of this config.
-    fn is_served(&self) -> bool {
-        let newest = self.shared.members.newest();
-        newest.is_some_and(|members| Arc::ptr_eq(&members.cluster, &self.cluster))
+    fn is_published(&self) -> bool {
+        let newest = self.shared.endpoint_set.newest();
+        newest.is_some_and(|endpoint_set| Arc::ptr_eq(&endpoint_set.cluster, &self.cluster))
     }
 
     /// Whether what is published is still true.
-    fn holds(&self, health: &HealthView) -> bool {
-        let newest = self.shared.members.newest();
-        newest.is_some_and(|members| members.groups.hold(&self.fitness(health)))
+    fn is_up_to_date(&self, health: &HealthView) -> bool {
+        let newest = self.shared.endpoint_set.newest();
+        newest.is_some_and(|endpoint_set| endpoint_set.groups.is_current(&self.fitness(health)))
     }
 
-    fn members(&self, work: &Work, health: &HealthView, zone: Option<&str>) -> Members {
-        let groups = work(&self.cluster, &self.fitness(health), zone);
-        let before = self.shared.members.newest();
+    fn build_endpoint_set(
+        &self,
+        build_groups: &BuildGroups,
+        health: &HealthView,
+        zone: Option<&str>,
+    ) -> EndpointSet {
+        let groups = build_groups(&self.cluster, &self.fitness(health), zone);
+        let before = self.shared.endpoint_set.newest();
         let since = eligible_since(&self.cluster, &groups, before.as_deref(), Instant::now());
-        Members {
-            origin: self.origin.clone(),
+        EndpointSet {
+            configured: self.configured.clone(),
             cluster: self.cluster.clone(),
             groups,
             eligible_since: since,
-            marks: self.watch.as_ref().map(Watch::marks).unwrap_or_default(),
+            outlier_counters: self
+                .detector
+                .as_ref()
+                .map(OutlierDetector::counters)
+                .unwrap_or_default(),
         }
     }
 }

@@ -15,10 +15,10 @@ use proxy_balance::Ewma;
 use proxy_config::compiled::{self, Connections};
 use tokio::time::Instant;
 
-use super::connect_backoff::{PassedBy, Reach};
+use super::connect_backoff::{ConnectBackoff, ConnectBackoffs};
 use super::pool::client_session::Owner;
 use super::shared::{ClusterShared, Permit};
-use super::upstream::http2::Streams;
+use super::upstream::http2::Http2Pool;
 use crate::net::io::{Reader, Writer, reset};
 use crate::stats::counters::Counter;
 
@@ -26,7 +26,7 @@ use crate::stats::counters::Counter;
 const IDLE_MAX: usize = 512;
 /// A connection that is for one client alone waits for its next request for so long: nobody tells when
 /// that client has left.
-const INTRODUCED_IDLE: Duration = Duration::from_secs(10);
+const PROXY_PROTOCOL_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An upstream address with this worker's connections to it.
 #[derive(Debug)]
@@ -46,10 +46,10 @@ pub(crate) struct Endpoint {
     /// The oldest first.
     idle: RefCell<Vec<Idle>>,
     /// Where HTTP/2 is spoken to it.
-    pub(super) streams: Streams,
+    pub(super) http2: Http2Pool,
     /// Where it is agreed on: the last time it was HTTP/1.1.
     pub(super) speaks_http1: Cell<bool>,
-    pub(crate) reach: Reach,
+    pub(crate) backoff: ConnectBackoff,
     /// Since when the cluster has it no more; requests from before may still use it.
     retired: Cell<Option<Instant>>,
 }
@@ -64,13 +64,13 @@ impl Idle {
     /// Whether it can still take a request, if connections may be idle for `limit`.
     fn is_usable(&self, now: Instant, limit: Duration) -> bool {
         let connection = &self.connection;
-        let limit = match connection.introduced {
+        let limit = match connection.proxied_client {
             None => limit,
-            Some(_) => limit.min(INTRODUCED_IDLE),
+            Some(_) => limit.min(PROXY_PROTOCOL_IDLE_TIMEOUT),
         };
         now - self.since < limit
             && connection.reusable_until.is_none_or(|until| now < until)
-            && !connection.life.is_old(now)
+            && !connection.lifetime.is_expired_at(now)
             && !connection.is_orphan()
             && connection.reader.is_quiet()
     }
@@ -79,8 +79,8 @@ impl Idle {
 /// What an idle connection must have in common with a request to carry it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct PoolKey<'a> {
-    pub(super) introduced: Option<SocketAddr>,
-    pub(super) called: Option<&'a str>,
+    pub(super) proxied_client: Option<SocketAddr>,
+    pub(super) sni: Option<&'a str>,
     pub(super) owner: Option<&'a Owner>,
 }
 
@@ -92,14 +92,14 @@ pub(crate) struct Connection {
     /// Whether it served a request before: if so, the other side may have just closed it.
     pub(crate) reused: bool,
     /// The client that it was introduced as, if the cluster wants to know: it is for that one alone.
-    pub(super) introduced: Option<SocketAddr>,
+    pub(super) proxied_client: Option<SocketAddr>,
     /// The host that the endpoint was called by, if requests say that: it is for that host alone.
-    pub(super) called: Option<Box<str>>,
+    pub(super) sni: Option<Box<str>>,
     /// The client that it is private to, because it may be authenticated as that client.
     pub(crate) owner: Option<Owner>,
     /// When the endpoint is about to close it, if its last response announced that.
     pub(crate) reusable_until: Option<Instant>,
-    pub(super) life: Life,
+    pub(super) lifetime: Lifetime,
     /// Counts it for the node and for this worker until it is closed.
     pub(crate) _permit: Permit,
     pub(super) _active: OpenConnection,
@@ -108,8 +108,8 @@ pub(crate) struct Connection {
 impl Connection {
     fn key(&self) -> PoolKey<'_> {
         PoolKey {
-            introduced: self.introduced,
-            called: self.called.as_deref(),
+            proxied_client: self.proxied_client,
+            sni: self.sni.as_deref(),
             owner: self.owner.as_ref(),
         }
     }
@@ -124,53 +124,53 @@ impl Connection {
     }
 
     /// Closes it while nothing flows.
-    pub(super) fn give_up(self) {
-        self.say_end();
+    pub(super) fn close(self) {
+        self.send_close_notify();
     }
 
-    fn say_end(&self) {
-        self.writer.say_end();
+    fn send_close_notify(&self) {
+        self.writer.send_close_notify();
     }
 }
 
 /// How long a connection may be used.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Life {
+pub(super) struct Lifetime {
     /// Requests that it may still carry, if there is a limit.
     requests: Option<u32>,
     /// When it is too old, if ever.
     until: Option<Instant>,
 }
 
-impl Life {
+impl Lifetime {
     /// That of a connection which is made now.
     pub(super) fn new(connections: &Connections) -> Self {
-        let most = connections.max_duration;
+        let max_duration = connections.max_duration;
         Self {
             requests: connections.max_requests,
-            until: most.and_then(|most| Instant::now().checked_add(most)),
+            until: max_duration.and_then(|duration| Instant::now().checked_add(duration)),
         }
     }
 
     /// Takes in that a request ended on it. Whether it may be used once more.
-    pub(super) fn goes_on(&mut self, now: Instant) -> bool {
+    pub(super) fn finish_request(&mut self, now: Instant) -> bool {
         self.requests = self.requests.map(|left| left.saturating_sub(1));
-        self.requests != Some(0) && !self.is_old(now)
+        self.requests != Some(0) && !self.is_expired_at(now)
     }
 
     /// Takes in that a request begins on it, beside others. Whether one more may.
-    pub(super) fn begins(&mut self) -> bool {
+    pub(super) fn start_request(&mut self) -> bool {
         self.requests = self.requests.map(|left| left.saturating_sub(1));
         self.requests != Some(0)
     }
 
-    pub(super) fn is_old(self, now: Instant) -> bool {
+    pub(super) fn is_expired_at(self, now: Instant) -> bool {
         self.until.is_some_and(|until| until <= now)
     }
 
     /// The clock is read only where there is a limit.
-    pub(super) fn is_over(self) -> bool {
-        self.until.is_some() && self.is_old(Instant::now())
+    pub(super) fn is_expired(self) -> bool {
+        self.until.is_some() && self.is_expired_at(Instant::now())
     }
 }
 
@@ -216,7 +216,11 @@ impl Drop for Endpoint {
 }
 
 impl Endpoint {
-    pub(crate) fn new(endpoint: &compiled::Endpoint, ewma: Ewma, told: Arc<PassedBy>) -> Self {
+    pub(crate) fn new(
+        endpoint: &compiled::Endpoint,
+        ewma: Ewma,
+        backoffs: Arc<ConnectBackoffs>,
+    ) -> Self {
         Self {
             address: endpoint.address,
             socket: endpoint.socket.clone(),
@@ -226,9 +230,9 @@ impl Endpoint {
             ewma: Cell::new(ewma),
             eligible_since: Cell::new(None),
             idle: RefCell::new(Vec::new()),
-            streams: Streams::default(),
+            http2: Http2Pool::default(),
             speaks_http1: Cell::new(false),
-            reach: Reach::new(endpoint.address, told),
+            backoff: ConnectBackoff::new(endpoint.address, backoffs),
             retired: Cell::new(None),
         }
     }
@@ -239,7 +243,7 @@ impl Endpoint {
     }
 
     /// Whether the balancer may choose it, as far as is known now.
-    pub(crate) fn may_be_chosen(&self) -> bool {
+    pub(crate) fn is_eligible(&self) -> bool {
         self.eligible_since.get().is_some()
     }
 
@@ -264,25 +268,25 @@ impl Endpoint {
                 found.connection.reused = true;
                 return Some(found.connection);
             }
-            found.connection.give_up();
+            found.connection.close();
         }
     }
 
     /// Whether it has a connection that others can use, by a name of which this is true.
-    pub(super) fn has_connection(&self, is_it: impl Fn(Option<&str>) -> bool) -> bool {
+    pub(super) fn has_connection(&self, matches_sni: impl Fn(Option<&str>) -> bool) -> bool {
         let idle = self.idle.borrow();
-        let mut idle = idle.iter().map(|one| one.connection.called.as_deref());
-        idle.any(&is_it) || self.streams.has_any(is_it)
+        let mut idle = idle.iter().map(|one| one.connection.sni.as_deref());
+        idle.any(&matches_sni) || self.http2.has_any(matches_sni)
     }
 
     /// Keeps a connection for later.
     pub(super) fn put(&self, mut connection: Connection, now: Instant) {
         connection.reader.shrink();
         let mut idle = self.idle.borrow_mut();
-        let is_for_one = |connection: &Connection| connection.key() != PoolKey::default();
-        if idle.len() >= IDLE_MAX && (is_for_one(&connection) || is_for_one(&idle[0].connection)) {
+        let is_private = |connection: &Connection| connection.key() != PoolKey::default();
+        if idle.len() >= IDLE_MAX && (is_private(&connection) || is_private(&idle[0].connection)) {
             // Who the oldest is for has most likely left.
-            idle.remove(0).connection.give_up();
+            idle.remove(0).connection.close();
         }
         if idle.len() < IDLE_MAX && self.retired.get().is_none() {
             idle.push(Idle {
@@ -290,26 +294,26 @@ impl Endpoint {
                 since: now,
             });
         } else {
-            connection.give_up();
+            connection.close();
         }
     }
 
     /// Closes the idle connections that are unused for longer than `limit`, are too old, or were closed by the other side.
     pub(super) fn sweep(&self, now: Instant, limit: Duration) {
-        self.keep_idle(|idle| idle.is_usable(now, limit));
-        self.streams.sweep(now, limit);
+        self.retain_idle(|idle| idle.is_usable(now, limit));
+        self.http2.sweep(now, limit);
     }
 
     /// Closes the idle private connections of clients that have disconnected.
     pub(super) fn close_orphans(&self) {
-        self.keep_idle(|idle| !idle.connection.is_orphan());
+        self.retain_idle(|idle| !idle.connection.is_orphan());
     }
 
-    fn keep_idle(&self, keeps: impl Fn(&Idle) -> bool) {
+    fn retain_idle(&self, keeps: impl Fn(&Idle) -> bool) {
         self.idle.borrow_mut().retain(|idle| {
             let stays = keeps(idle);
             if !stays {
-                idle.connection.say_end();
+                idle.connection.send_close_notify();
             }
             stays
         });
@@ -318,9 +322,9 @@ impl Endpoint {
     /// Closes all idle connections.
     pub(crate) fn clear(&self) {
         for idle in self.idle.borrow_mut().drain(..) {
-            idle.connection.give_up();
+            idle.connection.close();
         }
-        self.streams.close_all_idle();
+        self.http2.close_all_idle();
     }
 
     /// Closes all connections as soon as what is under way on them is over: nobody would sweep them any more. Those of
@@ -328,23 +332,23 @@ impl Endpoint {
     pub(super) fn retire(&self) {
         self.retired.set(Some(Instant::now()));
         self.clear();
-        self.streams.clear();
+        self.http2.clear();
     }
 
     /// Closes one idle connection, the oldest; whether there was one.
     pub(super) fn close_oldest(&self) -> bool {
         let mut idle = self.idle.borrow_mut();
         if idle.is_empty() {
-            return self.streams.close_idle();
+            return self.http2.close_idle();
         }
-        idle.remove(0).connection.give_up();
+        idle.remove(0).connection.close();
         true
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use proxy_config::compiled::{Endpoint as Compiled, Labels, Limits, Source};
+    use proxy_config::compiled::{Endpoint as Compiled, EndpointSource, Labels, Limits};
     use tokio::net::{TcpSocket, TcpStream};
 
     use super::*;
@@ -366,7 +370,7 @@ mod tests {
                 priority: 0,
                 labels: Labels::default(),
                 hostname: None,
-                source: Source::Config,
+                source: EndpointSource::Config,
             },
             Ewma::new(&[], Instant::now().into_std()),
             Arc::default(),
@@ -386,12 +390,12 @@ mod tests {
                 reader,
                 writer,
                 reused: false,
-                introduced: None,
-                called: Some(host.to_string().into()),
+                proxied_client: None,
+                sni: Some(host.to_string().into()),
                 owner: None,
                 reusable_until: None,
-                life: Life::new(&Connections::default()),
-                _permit: shared.connection(&limits).unwrap(),
+                lifetime: Lifetime::new(&Connections::default()),
+                _permit: shared.connection_permit(&limits).unwrap(),
                 _active: OpenConnection::new(shared.clone(), 0),
             };
             endpoint.put(connection, Instant::now());
@@ -399,7 +403,7 @@ mod tests {
         let is_kept = |host: usize| {
             let host = host.to_string();
             let key = PoolKey {
-                called: Some(&host),
+                sni: Some(&host),
                 ..PoolKey::default()
             };
             endpoint.take(key, Duration::MAX).is_some()

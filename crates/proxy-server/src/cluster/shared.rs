@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use proxy_config::compiled::Limits;
-use tls::Calling;
+use tls::ClientContext;
 
-use super::connect_backoff::PassedBy;
-use super::endpoint_set::Published;
-use super::outlier::ejections::Told;
+use super::connect_backoff::ConnectBackoffs;
+use super::endpoint_set::PublishedEndpointSet;
+use super::outlier::ejections::SharedEjections;
 use crate::stats::counters::ClusterCounters;
 
 /// A cluster's numbers, shared by all workers and kept over config changes.
@@ -19,11 +19,11 @@ use crate::stats::counters::ClusterCounters;
 pub(crate) struct ClusterShared {
     /// By the number of the worker.
     pub(crate) workers: Box<[ClusterCounters]>,
-    pub(crate) members: Published,
-    pub(crate) ejections: Told,
-    pub(crate) passed_by: Arc<PassedBy>,
+    pub(crate) endpoint_set: PublishedEndpointSet,
+    pub(crate) ejections: SharedEjections,
+    pub(crate) connect_backoffs: Arc<ConnectBackoffs>,
     /// How its endpoints are called with TLS. The lock is taken for new connections only.
-    calling: Mutex<Option<Arc<Calling>>>,
+    connector: Mutex<Option<Arc<ClientContext>>>,
     connections: AtomicU32,
     pending: AtomicU32,
     starving: AtomicU32,
@@ -34,7 +34,7 @@ pub(crate) struct ClusterShared {
 
 /// What a [`Permit`] is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Use {
+enum Resource {
     Connection,
     Pending,
     Starving,
@@ -48,17 +48,17 @@ enum Use {
 pub(crate) struct Permit {
     shared: Arc<ClusterShared>,
     /// `None` once it is released.
-    held: Option<Use>,
+    held: Option<Resource>,
 }
 
 impl ClusterShared {
     pub(crate) fn new(workers: usize) -> Self {
         Self {
             workers: (0..workers).map(|_| ClusterCounters::default()).collect(),
-            members: Published::default(),
-            ejections: Told::default(),
-            passed_by: Arc::default(),
-            calling: Mutex::default(),
+            endpoint_set: PublishedEndpointSet::default(),
+            ejections: SharedEjections::default(),
+            connect_backoffs: Arc::default(),
+            connector: Mutex::default(),
             connections: AtomicU32::new(0),
             pending: AtomicU32::new(0),
             starving: AtomicU32::new(0),
@@ -69,50 +69,53 @@ impl ClusterShared {
     }
 
     /// How its endpoints are called with TLS, if that could be loaded.
-    pub(crate) fn calling(&self) -> Option<Arc<Calling>> {
-        let calling = self.calling.lock();
-        calling.unwrap_or_else(PoisonError::into_inner).clone()
+    pub(crate) fn connector(&self) -> Option<Arc<ClientContext>> {
+        let connector = self.connector.lock();
+        connector.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// From now on they are called so.
-    pub(crate) fn set_calling(&self, calling: Arc<Calling>) {
-        let mut known = self.calling.lock().unwrap_or_else(PoisonError::into_inner);
-        *known = Some(calling);
+    pub(crate) fn set_connector(&self, connector: Arc<ClientContext>) {
+        let mut current = self
+            .connector
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        *current = Some(connector);
     }
 
     /// A place among the connections; `None` at the limit.
-    pub(crate) fn connection(self: &Arc<Self>, limits: &Limits) -> Option<Permit> {
-        self.acquire(Use::Connection, limits.connections)
+    pub(crate) fn connection_permit(self: &Arc<Self>, limits: &Limits) -> Option<Permit> {
+        self.acquire(Resource::Connection, limits.connections)
     }
 
     /// A place among the requests that wait for a connection; `None` at the limit.
-    pub(crate) fn pending(self: &Arc<Self>, limits: &Limits) -> Option<Permit> {
-        self.acquire(Use::Pending, limits.pending)
+    pub(crate) fn pending_permit(self: &Arc<Self>, limits: &Limits) -> Option<Permit> {
+        self.acquire(Resource::Pending, limits.pending)
     }
 
     /// A place among the retries, which is held from the decision (so back-off counts) to the end
     /// of the try; `None` when the budget is used up.
-    pub(crate) fn retry(self: &Arc<Self>, limits: &Limits) -> Option<Permit> {
+    pub(crate) fn retry_permit(self: &Arc<Self>, limits: &Limits) -> Option<Permit> {
         let workers = self.workers.iter();
         let active: u64 = workers.map(|worker| worker.requests_active.read()).sum();
         let share = active.saturating_mul(u64::from(limits.retry_budget)) / 100;
         let share = u32::try_from(share).unwrap_or(u32::MAX);
-        self.acquire(Use::Retry, share.max(limits.retries))
+        self.acquire(Resource::Retry, share.max(limits.retries))
     }
 
     /// A place among the requests under way; `None` at the limit.
-    pub(crate) fn request(self: &Arc<Self>, limits: &Limits) -> Option<Permit> {
-        self.acquire(Use::Request, limits.requests)
+    pub(crate) fn request_permit(self: &Arc<Self>, limits: &Limits) -> Option<Permit> {
+        self.acquire(Resource::Request, limits.requests)
     }
 
     /// A permit for a tunnel; `None` if there are `max` already.
-    pub(crate) fn tunnel(self: &Arc<Self>, max: u32) -> Option<Permit> {
-        self.acquire(Use::Tunnel, max)
+    pub(crate) fn tunnel_permit(self: &Arc<Self>, max: u32) -> Option<Permit> {
+        self.acquire(Resource::Tunnel, max)
     }
 
     /// Counts a request that waits because the limit of connections is reached.
     pub(crate) fn starve(self: &Arc<Self>) -> Option<Permit> {
-        self.acquire(Use::Starving, u32::MAX)
+        self.acquire(Resource::Starving, u32::MAX)
     }
 
     /// How many requests of the node wait because of that limit.
@@ -122,29 +125,29 @@ impl ClusterShared {
 
     /// Connections, waiting requests and retries, for metrics.
     pub(crate) fn in_use(&self) -> [u32; 3] {
-        [Use::Connection, Use::Pending, Use::Retry]
-            .map(|held| self.number(held).load(Ordering::Relaxed))
+        [Resource::Connection, Resource::Pending, Resource::Retry]
+            .map(|held| self.counter(held).load(Ordering::Relaxed))
     }
 
-    fn number(&self, held: Use) -> &AtomicU32 {
-        match held {
-            Use::Connection => &self.connections,
-            Use::Pending => &self.pending,
-            Use::Starving => &self.starving,
-            Use::Retry => &self.retries,
-            Use::Request => &self.requests,
-            Use::Tunnel => &self.tunnels,
+    fn counter(&self, resource: Resource) -> &AtomicU32 {
+        match resource {
+            Resource::Connection => &self.connections,
+            Resource::Pending => &self.pending,
+            Resource::Starving => &self.starving,
+            Resource::Retry => &self.retries,
+            Resource::Request => &self.requests,
+            Resource::Tunnel => &self.tunnels,
         }
     }
 
-    fn acquire(self: &Arc<Self>, held: Use, max: u32) -> Option<Permit> {
+    fn acquire(self: &Arc<Self>, resource: Resource, max: u32) -> Option<Permit> {
         let below = |now: u32| (now < max).then(|| now + 1);
-        self.number(held)
+        self.counter(resource)
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, below)
             .ok()?;
         Some(Permit {
             shared: self.clone(),
-            held: Some(held),
+            held: Some(resource),
         })
     }
 }
@@ -153,7 +156,7 @@ impl Permit {
     /// Gives it back before it is dropped.
     pub(super) fn release(&mut self) {
         if let Some(held) = self.held.take() {
-            self.shared.number(held).fetch_sub(1, Ordering::Relaxed);
+            self.shared.counter(held).fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
@@ -183,13 +186,13 @@ mod tests {
     #[test]
     fn permits_end_at_the_limit_and_come_back() {
         let shared = shared();
-        let first = shared.connection(&LIMITS).unwrap();
-        let _second = shared.connection(&LIMITS).unwrap();
-        assert!(shared.connection(&LIMITS).is_none());
+        let first = shared.connection_permit(&LIMITS).unwrap();
+        let _second = shared.connection_permit(&LIMITS).unwrap();
+        assert!(shared.connection_permit(&LIMITS).is_none());
         drop(first);
-        assert!(shared.connection(&LIMITS).is_some());
-        let _pending = shared.pending(&LIMITS).unwrap();
-        assert!(shared.pending(&LIMITS).is_none());
+        assert!(shared.connection_permit(&LIMITS).is_some());
+        let _pending = shared.pending_permit(&LIMITS).unwrap();
+        assert!(shared.pending_permit(&LIMITS).is_none());
         // It may wait for something else than the limit of connections.
         assert_eq!((shared.starving(), shared.in_use()), (0, [1, 1, 0]));
         let _starving = shared.starve();
@@ -201,7 +204,7 @@ mod tests {
         let shared = shared();
         let held = || {
             let mut held = Vec::new();
-            while let Some(permit) = shared.retry(&LIMITS) {
+            while let Some(permit) = shared.retry_permit(&LIMITS) {
                 held.push(permit);
             }
             held.len()

@@ -14,27 +14,27 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use proxy_balance::{Balancer, Ewma, Groups};
+use proxy_balance::{Balancer, EndpointGroups, Ewma};
 use proxy_config::compiled::{Cluster, UpstreamHttp};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::cluster::endpoint_set::Members;
-use crate::cluster::outlier::counters::Marks;
+use crate::cluster::endpoint_set::EndpointSet;
+use crate::cluster::outlier::counters::OutlierCounters;
 use crate::cluster::pool::{Connection, Endpoint};
 use crate::cluster::shared::{ClusterShared, Permit};
 use crate::stats::counters::ClusterCounters;
 
 /// A cluster has as many requests under way as it may have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Full;
+pub(crate) struct Overflow;
 
 /// A cluster in one worker. A change of its config or endpoints makes a new one that takes over the
 /// endpoints which stay; requests under way finish with the one that they started with.
 #[derive(Debug)]
 pub(crate) struct Upstream {
     /// As the config has it.
-    pub(crate) origin: Arc<Cluster>,
+    pub(crate) configured: Arc<Cluster>,
     /// With the endpoints that were found.
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) shared: Arc<ClusterShared>,
@@ -43,16 +43,16 @@ pub(crate) struct Upstream {
     worker: usize,
     /// By the number of the group.
     balancers: RefCell<Box<[Balancer]>>,
-    pub(super) groups: RefCell<Groups>,
+    pub(super) groups: RefCell<EndpointGroups>,
     /// By endpoint, where outliers are looked for.
-    marks: Arc<[Arc<Marks>]>,
+    outlier_counters: Arc<[Arc<OutlierCounters>]>,
     /// The version of the members that it serves by.
     version: Cell<u64>,
     /// Since when the youngest of the eligible endpoints is eligible.
     youngest_since: Cell<Option<Instant>>,
     /// When what is under way to it is cut, once the config has it no more. The same for all that take each other's
     /// place.
-    pub(crate) gone: Rc<Cell<Option<Instant>>>,
+    pub(crate) drain_deadline: Rc<Cell<Option<Instant>>>,
     /// Requests of this worker that wait for a connection.
     waiting: Cell<u32>,
     freed: Notify,
@@ -67,30 +67,36 @@ impl Upstream {
         previous: Option<&Self>,
     ) -> Option<Self> {
         // In this order: if they change in between, they are taken again.
-        let version = shared.members.version();
-        let members = shared.members.newest()?;
-        Some(Self::of(&members, version, (shared, worker), previous))
+        let version = shared.endpoint_set.version();
+        let endpoint_set = shared.endpoint_set.newest()?;
+        Some(Self::from_endpoint_set(
+            &endpoint_set,
+            version,
+            (shared, worker),
+            previous,
+        ))
     }
 
     /// The same cluster with other members.
-    fn with(&self, members: &Members, version: u64) -> Self {
-        Self::of(
-            members,
+    fn with_endpoint_set(&self, endpoint_set: &EndpointSet, version: u64) -> Self {
+        Self::from_endpoint_set(
+            endpoint_set,
             version,
             (self.shared.clone(), self.worker),
             Some(self),
         )
     }
 
-    fn of(
-        members: &Members,
+    fn from_endpoint_set(
+        endpoint_set: &EndpointSet,
         version: u64,
         (shared, worker): (Arc<ClusterShared>, usize),
         previous: Option<&Self>,
     ) -> Self {
-        let cluster = members.cluster.clone();
+        let cluster = endpoint_set.cluster.clone();
         let now = Instant::now();
-        let gone = previous.map_or_else(Rc::default, |previous| previous.gone.clone());
+        let drain_deadline =
+            previous.map_or_else(Rc::default, |previous| previous.drain_deadline.clone());
         // What is spoken to an endpoint does not change within a connection.
         let previous = previous.filter(|previous| {
             let known = &previous.cluster;
@@ -108,7 +114,7 @@ impl Upstream {
             // Its connections were made to who has that name.
             let kept = kept.filter(|kept| kept.hostname == endpoint.hostname);
             let kept = kept.map(|kept| Rc::clone(kept));
-            let new = || Endpoint::new(endpoint, unmeasured, shared.passed_by.clone());
+            let new = || Endpoint::new(endpoint, unmeasured, shared.connect_backoffs.clone());
             kept.unwrap_or_else(|| Rc::new(new()))
         });
         let endpoints = endpoints.collect();
@@ -116,30 +122,30 @@ impl Upstream {
         // all turns begin with the same one where endpoints change often.
         let seed = (worker as u64) ^ version.rotate_left(32);
         let balancer = |_| Balancer::new(&cluster, seed);
-        let balancers = members.groups.iter().map(balancer).collect();
+        let balancers = endpoint_set.groups.iter().map(balancer).collect();
         let upstream = Self {
-            origin: members.origin.clone(),
+            configured: endpoint_set.configured.clone(),
             cluster,
             shared,
             endpoints,
             worker,
             balancers: RefCell::new(balancers),
-            groups: RefCell::new(members.groups.clone()),
-            marks: members.marks.clone(),
+            groups: RefCell::new(endpoint_set.groups.clone()),
+            outlier_counters: endpoint_set.outlier_counters.clone(),
             version: Cell::new(version),
             youngest_since: Cell::new(None),
-            gone,
+            drain_deadline,
             waiting: Cell::new(0),
             freed: Notify::new(),
         };
-        upstream.take_ages(members);
+        upstream.update_ages(endpoint_set);
         upstream
     }
 
     /// This one takes the place of `before`, whose other endpoints are no more.
-    pub(crate) fn replace(&self, before: &Self) {
-        let stay: HashSet<_> = self.endpoints.iter().map(Rc::as_ptr).collect();
-        let gone = |endpoint: &&Rc<Endpoint>| !stay.contains(&Rc::as_ptr(endpoint));
+    pub(crate) fn take_over_from(&self, before: &Self) {
+        let kept: HashSet<_> = self.endpoints.iter().map(Rc::as_ptr).collect();
+        let gone = |endpoint: &&Rc<Endpoint>| !kept.contains(&Rc::as_ptr(endpoint));
         let gone = before.endpoints.iter().filter(gone);
         gone.for_each(|endpoint| endpoint.retire());
     }
@@ -150,25 +156,25 @@ impl Upstream {
     }
 
     /// A place among the requests under way, where they have a limit; none is left: that is counted.
-    pub(crate) fn room(&self) -> Result<Option<Permit>, Full> {
+    pub(crate) fn request_permit(&self) -> Result<Option<Permit>, Overflow> {
         // Over HTTP/1.1 each takes a connection, and those have a limit of their own.
         if self.cluster.http == UpstreamHttp::H1 {
             return Ok(None);
         }
-        let place = self.shared.request(&self.cluster.limits);
-        if place.is_none() {
-            self.counters().request_overflows.increment();
-        }
-        place.map(Some).ok_or(Full)
-    }
-
-    /// A permit for one more tunnel; an overflow is counted.
-    pub(crate) fn tunnel_permit(&self) -> Result<Permit, Full> {
-        let permit = self.shared.tunnel(self.cluster.tunnels.max);
+        let permit = self.shared.request_permit(&self.cluster.limits);
         if permit.is_none() {
             self.counters().request_overflows.increment();
         }
-        permit.ok_or(Full)
+        permit.map(Some).ok_or(Overflow)
+    }
+
+    /// A permit for one more tunnel; an overflow is counted.
+    pub(crate) fn tunnel_permit(&self) -> Result<Permit, Overflow> {
+        let permit = self.shared.tunnel_permit(self.cluster.tunnels.max);
+        if permit.is_none() {
+            self.counters().request_overflows.increment();
+        }
+        permit.ok_or(Overflow)
     }
 
     /// The connection with this permit has become a tunnel, and may no longer count as a connection.
@@ -188,9 +194,9 @@ impl Upstream {
     /// worker is waiting for one (the limit is the node's, the pool is ours), or when it has served
     /// its time.
     pub(crate) fn release(&self, endpoint: &Endpoint, mut connection: Connection, now: Instant) {
-        let spent = !connection.life.goes_on(now);
-        if spent || self.shared.starving() > self.waiting.get() {
-            connection.give_up();
+        let is_expired = !connection.lifetime.finish_request(now);
+        if is_expired || self.shared.starving() > self.waiting.get() {
+            connection.close();
         } else {
             endpoint.put(connection, now);
         }

@@ -10,33 +10,33 @@ use slab::Slab;
 
 /// Those of one worker.
 #[derive(Debug, Default)]
-pub(crate) struct UnderWay {
+pub(crate) struct InFlightRequests {
     wakers: RefCell<Slab<Waker>>,
     /// How often all were woken.
-    calls: Cell<u32>,
+    generation: Cell<u32>,
 }
 
 /// The place of one, from the first time that it waits on.
 #[derive(Debug)]
 pub(crate) struct Entry<'a> {
-    all: &'a UnderWay,
-    place: Option<usize>,
-    heard: u32,
+    all: &'a InFlightRequests,
+    key: Option<usize>,
+    seen_generation: u32,
 }
 
-impl UnderWay {
+impl InFlightRequests {
     /// One that began.
     pub(crate) fn enter(&self) -> Entry<'_> {
         Entry {
             all: self,
-            place: None,
-            heard: self.calls.get(),
+            key: None,
+            seen_generation: self.generation.get(),
         }
     }
 
     /// Lets all look at their limits.
     pub(crate) fn wake_all(&self) {
-        self.calls.set(self.calls.get().wrapping_add(1));
+        self.generation.set(self.generation.get().wrapping_add(1));
         for (_, waker) in &*self.wakers.borrow() {
             waker.wake_by_ref();
         }
@@ -45,24 +45,24 @@ impl UnderWay {
 
 impl Entry<'_> {
     /// Whether all were woken since this was asked last.
-    pub(crate) fn is_called(&mut self) -> bool {
-        let calls = self.all.calls.get();
-        std::mem::replace(&mut self.heard, calls) != calls
+    pub(crate) fn was_woken(&mut self) -> bool {
+        let generation = self.all.generation.get();
+        std::mem::replace(&mut self.seen_generation, generation) != generation
     }
 
     /// It waits, and is to be woken by this.
-    pub(crate) fn wait(&mut self, waker: &Waker) {
+    pub(crate) fn register(&mut self, waker: &Waker) {
         let mut all = self.all.wakers.borrow_mut();
-        match self.place {
-            Some(place) => all[place].clone_from(waker),
-            None => self.place = Some(all.insert(waker.clone())),
+        match self.key {
+            Some(key) => all[key].clone_from(waker),
+            None => self.key = Some(all.insert(waker.clone())),
         }
     }
 }
 
 impl Drop for Entry<'_> {
     fn drop(&mut self) {
-        if let Some(place) = self.place {
+        if let Some(place) = self.key {
             self.all.wakers.borrow_mut().remove(place);
         }
     }

@@ -13,39 +13,39 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proxy_config::compiled::{
-    ClientTimes, Clients, ConnectionKeepalive, Defaults, Listener, Protocol,
+    ClientSettings, ClientTimeouts, ConnectionKeepalive, Defaults, Listener, Protocol,
 };
-use tls::Listening;
+use tls::ServerContext;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::context::client_policy::Terms;
-use crate::context::parking::Resting;
+use crate::context::client_policy::ClientPolicy;
+use crate::context::parking::ParkedConnections;
 use crate::context::routing::Routing;
-use crate::context::worker::{Room, Worker};
+use crate::context::worker::{ConnectionPermit, Worker};
 use crate::downstream::handshake::prepare;
 use crate::downstream::tcp;
 use crate::http;
-use crate::http::Told;
-use crate::net::bind::Bound;
+use crate::http::OverloadPermit;
+use crate::net::bind::ListenSocket;
 use crate::net::io::Stream;
 use crate::net::timer::earlier;
 use crate::stats::counters::ListenerCounters;
-use crate::stats::flags::Flag;
+use crate::stats::flags::ResponseFlag;
 
 /// The first pause after the system refused a connection (out of files or memory); it doubles.
 const ACCEPT_PAUSE_MIN: Duration = Duration::from_millis(10);
 /// The longest such pause.
 const ACCEPT_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// After the drain time a connection gets so long to end by itself.
-pub(crate) const LAST_WORDS: Duration = Duration::from_millis(100);
+pub(crate) const DRAIN_GRACE: Duration = Duration::from_millis(100);
 
 /// What is served at an address right now, the same for all workers.
 #[derive(Debug, Clone)]
-pub(crate) struct Serving {
-    pub(crate) listener: Arc<Listener>,
+pub(crate) struct ActiveListener {
+    pub(crate) config: Arc<Listener>,
     /// Where it is bound.
     pub(crate) address: SocketAddr,
     /// The listener's name.
@@ -53,10 +53,10 @@ pub(crate) struct Serving {
     /// Kept over config changes.
     pub(crate) counters: Arc<[ListenerCounters]>,
     /// Its certificates, if it speaks TLS.
-    pub(crate) tls: Option<Arc<Listening>>,
+    pub(crate) acceptor: Option<Arc<ServerContext>>,
 }
 
-impl Serving {
+impl ActiveListener {
     /// The counters of the worker of this number.
     pub(crate) fn counters(&self, worker: usize) -> &ListenerCounters {
         &self.counters[worker]
@@ -65,126 +65,127 @@ impl Serving {
 
 /// A listener in one worker.
 #[derive(Debug)]
-pub(crate) struct Slot {
+pub(crate) struct WorkerListener {
     /// The worker's number.
     pub(crate) worker: usize,
     /// Counted by this worker alone: the shared count would travel between the cores' caches.
-    serving: RefCell<Rc<Serving>>,
+    active: RefCell<Rc<ActiveListener>>,
     /// Those that everybody who is connected came in on, or stricter ones.
-    terms: RefCell<Terms>,
+    client_policy: RefCell<ClientPolicy>,
     /// Where its drain goes by what was in force before: that.
-    routing: RefCell<Option<Rc<Routing>>>,
-    drain_began: Cell<Option<Instant>>,
-    cut_at: Cell<Option<Instant>>,
+    drain_routing: RefCell<Option<Rc<Routing>>>,
+    drain_started: Cell<Option<Instant>>,
+    drain_deadline: Cell<Option<Instant>>,
     /// Wakes the connections when a drain begins, its end comes nearer, or it is called off.
-    pub(crate) drain: Notify,
+    pub(crate) drain_changed: Notify,
     /// How often it did.
-    told: Cell<u32>,
+    drain_version: Cell<u32>,
     /// Those without a request for a while.
-    pub(crate) resting: Resting,
+    pub(crate) parked: ParkedConnections,
 }
 
-impl Slot {
-    pub(crate) fn new(worker: usize, serving: Serving) -> Self {
+impl WorkerListener {
+    pub(crate) fn new(worker: usize, active: ActiveListener) -> Self {
         Self {
             worker,
-            terms: RefCell::new(Terms::of(&serving)),
-            serving: RefCell::new(Rc::new(serving)),
-            routing: RefCell::default(),
-            drain_began: Cell::new(None),
-            cut_at: Cell::new(None),
-            drain: Notify::new(),
-            told: Cell::new(0),
-            resting: Resting::default(),
+            client_policy: RefCell::new(ClientPolicy::of(&active)),
+            active: RefCell::new(Rc::new(active)),
+            drain_routing: RefCell::default(),
+            drain_started: Cell::new(None),
+            drain_deadline: Cell::new(None),
+            drain_changed: Notify::new(),
+            drain_version: Cell::new(0),
+            parked: ParkedConnections::default(),
         }
     }
 
     /// What is served right now.
-    pub(crate) fn serving(&self) -> Rc<Serving> {
-        self.serving.borrow().clone()
+    pub(crate) fn active(&self) -> Rc<ActiveListener> {
+        self.active.borrow().clone()
     }
 
     /// Whether all who are connected would be let in by this. Else they may not see what only others are meant to.
-    pub(crate) fn may_serve(&self, serving: &Serving) -> bool {
-        Terms::of(serving).cover(&self.terms.borrow())
+    pub(crate) fn admits_existing_clients(&self, active: &ActiveListener) -> bool {
+        ClientPolicy::of(active).admits_clients_of(&self.client_policy.borrow())
     }
 
     /// From the next request on, serve this.
-    pub(crate) fn replace(&self, serving: &Serving) {
-        self.terms.replace(Terms::of(serving));
-        self.serving.replace(Rc::new(serving.clone()));
+    pub(crate) fn replace(&self, active: &ActiveListener) {
+        self.client_policy.replace(ClientPolicy::of(active));
+        self.active.replace(Rc::new(active.clone()));
     }
 
     /// It is about to close, and goes on by this.
-    pub(crate) fn keep(&self, routing: &Rc<Routing>) {
-        self.routing.replace(Some(routing.clone()));
+    pub(crate) fn pin_routing(&self, routing: &Rc<Routing>) {
+        self.drain_routing.replace(Some(routing.clone()));
     }
 
     /// What it goes by in the place of what is in force, if it does.
-    pub(crate) fn kept(&self) -> Option<Rc<Routing>> {
-        self.routing.borrow().clone()
+    pub(crate) fn pinned_routing(&self) -> Option<Rc<Routing>> {
+        self.drain_routing.borrow().clone()
     }
 
     /// Whether files changed by which clients are let in.
-    pub(crate) fn has_newer_terms(&self) -> bool {
-        Terms::of(&self.serving()).are_newer(&self.terms.borrow())
+    pub(crate) fn has_reloaded_client_cas(&self) -> bool {
+        ClientPolicy::of(&self.active()).is_reloaded_since(&self.client_policy.borrow())
     }
 
     /// When the listener closed, if it did.
-    pub(crate) fn drain_began(&self) -> Option<Instant> {
-        self.drain_began.get()
+    pub(crate) fn drain_started(&self) -> Option<Instant> {
+        self.drain_started.get()
     }
 
     /// When the time of its drain is over, if it closed: requests end then, and are logged.
-    pub(crate) fn cut_at(&self) -> Option<Instant> {
-        self.cut_at.get()
+    pub(crate) fn drain_deadline(&self) -> Option<Instant> {
+        self.drain_deadline.get()
     }
 
     /// It closed now, and what is under way has so long.
-    pub(crate) fn begin_drain(&self, limit: Duration) {
-        self.drain_began.set(Some(Instant::now()));
-        self.hasten(limit);
-        self.resting.call_all();
+    pub(crate) fn start_drain(&self, limit: Duration) {
+        self.drain_started.set(Some(Instant::now()));
+        self.shorten_drain(limit);
+        self.parked.evict_all();
     }
 
     /// Its address is served again, by this. Calls the drain off if there is time left, and all who are still
     /// connected would be let in; whether it did.
-    pub(crate) fn resume(&self, serving: &Serving) -> bool {
-        let is_in_time = self.cut_at().is_none_or(|at| Instant::now() < at);
-        let resumes = is_in_time && self.may_serve(serving);
-        if resumes {
-            self.drain_began.set(None);
-            self.cut_at.set(None);
-            self.routing.replace(None);
-            self.replace(serving);
-            self.tell();
+    pub(crate) fn cancel_drain(&self, active: &ActiveListener) -> bool {
+        let is_in_time = self.drain_deadline().is_none_or(|at| Instant::now() < at);
+        let is_cancelled = is_in_time && self.admits_existing_clients(active);
+        if is_cancelled {
+            self.drain_started.set(None);
+            self.drain_deadline.set(None);
+            self.drain_routing.replace(None);
+            self.replace(active);
+            self.notify_drain_changed();
         }
-        resumes
+        is_cancelled
     }
 
     /// What is under way has no longer than this from now on.
-    pub(crate) fn hasten(&self, limit: Duration) {
-        self.cut_at.set(earlier(
-            self.cut_at.get(),
+    pub(crate) fn shorten_drain(&self, limit: Duration) {
+        self.drain_deadline.set(earlier(
+            self.drain_deadline.get(),
             Instant::now().checked_add(limit),
         ));
-        self.tell();
+        self.notify_drain_changed();
     }
 
-    fn tell(&self) {
-        self.told.set(self.told.get().wrapping_add(1));
-        self.drain.notify_waiters();
+    fn notify_drain_changed(&self) {
+        self.drain_version
+            .set(self.drain_version.get().wrapping_add(1));
+        self.drain_changed.notify_waiters();
     }
 
     /// Runs `work`, which any news of a drain wakes, wherever it waits. That costs a poll one comparison.
-    pub(crate) async fn heeded<F: Future>(&self, mut work: Pin<&mut F>) -> F::Output {
-        let mut news = pin!(self.drain.notified());
-        let mut heard = None;
+    pub(crate) async fn wake_on_drain<F: Future>(&self, mut work: Pin<&mut F>) -> F::Output {
+        let mut changed = pin!(self.drain_changed.notified());
+        let mut seen_version = None;
         poll_fn(|cx| {
-            let told = self.told.get();
-            if heard.replace(told) != Some(told) {
-                news.set(self.drain.notified());
-                let _ = news.as_mut().poll(cx);
+            let version = self.drain_version.get();
+            if seen_version.replace(version) != Some(version) {
+                changed.set(self.drain_changed.notified());
+                let _ = changed.as_mut().poll(cx);
             }
             work.as_mut().poll(cx)
         })
@@ -192,11 +193,11 @@ impl Slot {
     }
 
     /// Waits until all has ended, or the time of the drain is over; whether all has ended.
-    pub(crate) async fn drained(&self, ended: impl Future<Output = ()>) -> bool {
+    pub(crate) async fn wait_drained(&self, ended: impl Future<Output = ()>) -> bool {
         let mut ended = pin!(ended);
         loop {
-            let is_cut = async {
-                match self.cut_at.get() {
+            let deadline = async {
+                match self.drain_deadline.get() {
                     Some(at) => sleep_until(at).await,
                     None => std::future::pending().await,
                 }
@@ -205,30 +206,30 @@ impl Slot {
                 biased;
                 () = &mut ended => return true,
                 // It may have come nearer, or be called off.
-                () = self.drain.notified() => {}
-                () = is_cut => return false,
+                () = self.drain_changed.notified() => {}
+                () = deadline => return false,
             }
         }
     }
 
     /// Calls those who have rested for as long as they may.
-    pub(crate) fn end_rests(&self, now: Instant, defaults: &Defaults) {
-        if let Some(limit) = now.checked_sub(self.times(defaults).idle) {
-            self.resting.call_until(limit);
+    pub(crate) fn expire_parked(&self, now: Instant, defaults: &Defaults) {
+        if let Some(limit) = now.checked_sub(self.timeouts(defaults).idle) {
+            self.parked.evict_until(limit);
         }
     }
 
     /// How long its clients may take.
-    pub(crate) fn times(&self, defaults: &Defaults) -> ClientTimes {
-        match &self.serving().listener.protocol {
-            Protocol::Http(http) => http.clients.times(defaults),
-            _ => Clients::default().times(defaults),
+    pub(crate) fn timeouts(&self, defaults: &Defaults) -> ClientTimeouts {
+        match &self.active().config.protocol {
+            Protocol::Http(http) => http.clients.timeouts(defaults),
+            _ => ClientSettings::default().timeouts(defaults),
         }
     }
 
     /// How many proxies in front of it are believed.
     pub(crate) fn trusted_hops(&self, defaults: &Defaults) -> u32 {
-        match &self.serving().listener.protocol {
+        match &self.active().config.protocol {
             Protocol::Http(http) => http.clients.trusted_hops(defaults),
             _ => 0,
         }
@@ -236,7 +237,7 @@ impl Slot {
 
     /// When its clients of HTTP/2 are asked whether they are still there, if ever.
     pub(crate) fn keepalive(&self) -> Option<ConnectionKeepalive> {
-        match &self.serving().listener.protocol {
+        match &self.active().config.protocol {
             Protocol::Http(http) => http.clients.keepalive,
             _ => None,
         }
@@ -244,94 +245,94 @@ impl Slot {
 
     /// Whether the listener closed.
     pub(crate) fn is_draining(&self) -> bool {
-        self.drain_began.get().is_some()
+        self.drain_started.get().is_some()
     }
 }
 
 /// An order to close.
 #[derive(Debug)]
-pub(crate) struct Close {
+pub(crate) struct CloseCommand {
     /// The time for what is under way.
-    pub(crate) limit: Duration,
+    pub(crate) drain_timeout: Duration,
     /// Whether the socket is to stay open, for others to accept from.
-    pub(crate) hands_over: bool,
+    pub(crate) keep_socket: bool,
     /// Told when the socket is closed, or given it; connections may still be draining.
-    pub(crate) closed: oneshot::Sender<Option<Bound>>,
+    pub(crate) closed: oneshot::Sender<Option<ListenSocket>>,
 }
 
 /// Accepts and serves until it is told to close, then drains.
 pub(crate) async fn run(
     worker: Rc<Worker>,
-    slot: Rc<Slot>,
+    listener: Rc<WorkerListener>,
     socket: TcpListener,
-    close: oneshot::Receiver<Close>,
+    close: oneshot::Receiver<CloseCommand>,
 ) {
     let mut connections = JoinSet::new();
-    let close = accept(&worker, &slot, &socket, &mut connections, close).await;
-    let left = if close.hands_over {
+    let close = accept(&worker, &listener, &socket, &mut connections, close).await;
+    let kept_socket = if close.keep_socket {
         // Who waits in its queue comes in on the terms of those others.
-        socket.into_std().ok().map(Bound::Tcp)
+        socket.into_std().ok().map(ListenSocket::Tcp)
     } else {
-        take_queue(&worker, &slot, socket, &mut connections);
+        accept_backlog(&worker, &listener, socket, &mut connections);
         None
     };
-    slot.begin_drain(close.limit);
-    let _ = close.closed.send(left);
-    if slot.drained(all_ended(&mut connections)).await {
+    listener.start_drain(close.drain_timeout);
+    let _ = close.closed.send(kept_socket);
+    if listener.wait_drained(join_all(&mut connections)).await {
         return;
     }
     // Who has a story to tell tells it.
-    if timeout(LAST_WORDS, all_ended(&mut connections))
+    if timeout(DRAIN_GRACE, join_all(&mut connections))
         .await
         .is_err()
     {
         tracing::info!(
-            listener = &*slot.serving().label,
+            listener = &*listener.active().label,
             connections = connections.len(),
             "the drain time is over; closing what is left"
         );
-        let counters = &slot.serving().counters[slot.worker];
-        counters.flags[Flag::DrainTimeout.index()].add(connections.len() as u64);
+        let counters = &listener.active().counters[listener.worker];
+        counters.flags[ResponseFlag::DrainTimeout.index()].add(connections.len() as u64);
         connections.shutdown().await;
     }
 }
 
-pub(crate) async fn all_ended(connections: &mut JoinSet<()>) {
+pub(crate) async fn join_all(connections: &mut JoinSet<()>) {
     while let Some(ended) = connections.join_next().await {
-        note(ended);
+        log_panic(ended);
     }
 }
 
 /// Accepts until there is an order to close. Without anybody who could give one it goes on.
 async fn accept(
     worker: &Rc<Worker>,
-    slot: &Rc<Slot>,
+    listener: &Rc<WorkerListener>,
     socket: &TcpListener,
     connections: &mut JoinSet<()>,
-    mut close: oneshot::Receiver<Close>,
-) -> Close {
+    mut close: oneshot::Receiver<CloseCommand>,
+) -> CloseCommand {
     let mut pause = ACCEPT_PAUSE_MIN;
     let mut orphaned = false;
     loop {
         tokio::select! {
             biased;
-            order = &mut close, if !orphaned => match order {
-                Ok(order) => return order,
+            command = &mut close, if !orphaned => match command {
+                Ok(command) => return command,
                 Err(_) => orphaned = true,
             },
-            Some(ended) = connections.join_next(), if !connections.is_empty() => note(ended),
+            Some(ended) = connections.join_next(), if !connections.is_empty() => log_panic(ended),
             accepted = socket.accept() => match accepted {
                 Ok((stream, peer)) => {
                     pause = ACCEPT_PAUSE_MIN;
-                    if worker.make_room() {
-                        serve(worker, slot, stream, peer, connections);
+                    if worker.make_capacity() {
+                        serve(worker, listener, stream, peer, connections);
                     } else {
-                        turn_away(worker, slot, stream, peer, connections);
+                        reject_overloaded(worker, listener, stream, peer, connections);
                     }
                 }
-                Err(error) if is_of_connection(&error) => {}
+                Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
-                    tracing::warn!(%error, listener = &*slot.serving().label, "cannot accept; \
+                    tracing::warn!(%error, listener = &*listener.active().label, "cannot accept; \
                         raise the limit of open files (ulimit -n) if it is reached");
                     sleep(pause).await;
                     pause = (pause * 2).min(ACCEPT_PAUSE_MAX);
@@ -342,7 +343,7 @@ async fn accept(
 }
 
 /// Errors of the one connection that was being accepted, not of accepting.
-fn is_of_connection(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::ConnectionAborted
@@ -353,9 +354,9 @@ fn is_of_connection(error: &io::Error) -> bool {
 }
 
 /// Closes the socket, but takes what the kernel accepted before: those clients are connected.
-fn take_queue(
+fn accept_backlog(
     worker: &Rc<Worker>,
-    slot: &Rc<Slot>,
+    listener: &Rc<WorkerListener>,
     socket: TcpListener,
     connections: &mut JoinSet<()>,
 ) {
@@ -369,14 +370,14 @@ fn take_queue(
             .set_nonblocking(true)
             .and_then(|()| TcpStream::from_std(stream));
         if let Ok(stream) = stream {
-            serve(worker, slot, stream, peer, connections);
+            serve(worker, listener, stream, peer, connections);
         }
     }
 }
 
 fn serve(
     worker: &Rc<Worker>,
-    slot: &Rc<Slot>,
+    listener: &Rc<WorkerListener>,
     stream: TcpStream,
     peer: SocketAddr,
     connections: &mut JoinSet<()>,
@@ -384,59 +385,64 @@ fn serve(
     // Small pieces of an answer must not wait for acknowledgements. If it fails, the connection is
     // gone, and the first read will tell.
     let _ = stream.set_nodelay(true);
-    let (room, slot) = (worker.enter(), slot.clone());
-    let serving = slot.serving();
-    if serving.listener.tls.is_some() || serving.listener.proxy_protocol.is_some() {
-        connections.spawn_local(serve_prepared(room, slot, stream, peer));
+    let (room, listener) = (worker.connection_permit(), listener.clone());
+    let active = listener.active();
+    if active.config.tls.is_some() || active.config.proxy_protocol.is_some() {
+        connections.spawn_local(serve_prepared(room, listener, stream, peer));
         return;
     }
     let stream = Stream::from(stream);
-    let is_http = matches!(serving.listener.protocol, Protocol::Http(_));
+    let is_http = matches!(active.config.protocol, Protocol::Http(_));
     if is_http {
         // A task lies at a multiple of 128 bytes, for which the allocator takes up to so many more; a box in
         // it does not.
-        connections.spawn_local(Box::pin(http::serve(room, slot, stream, peer)));
+        connections.spawn_local(Box::pin(http::serve(room, listener, stream, peer)));
     } else {
-        connections.spawn_local(tcp::serve(room, slot, stream, peer));
+        connections.spawn_local(tcp::serve(room, listener, stream, peer));
     }
 }
 
 /// Sends a client away. Only one of HTTP can be told why, and not too many at a time.
-fn turn_away(
+fn reject_overloaded(
     worker: &Rc<Worker>,
-    slot: &Rc<Slot>,
+    listener: &Rc<WorkerListener>,
     stream: TcpStream,
     peer: SocketAddr,
     connections: &mut JoinSet<()>,
 ) {
-    let serving = slot.serving();
-    serving.counters(slot.worker).flags[Flag::Overload.index()].increment();
-    if matches!(serving.listener.protocol, Protocol::Http(_))
-        && let Some(told) = Told::new(worker)
+    let active = listener.active();
+    active.counters(listener.worker).flags[ResponseFlag::Overload.index()].increment();
+    if matches!(active.config.protocol, Protocol::Http(_))
+        && let Some(rejection) = OverloadPermit::new(worker)
     {
-        connections.spawn_local(told.tell(slot.clone(), stream, peer));
+        connections.spawn_local(rejection.reject(listener.clone(), stream, peer));
     }
 }
 
 /// Serves a connection that begins with something else than its protocol.
-async fn serve_prepared(room: Room, slot: Rc<Slot>, stream: TcpStream, peer: SocketAddr) {
+async fn serve_prepared(
+    room: ConnectionPermit,
+    listener: Rc<WorkerListener>,
+    stream: TcpStream,
+    peer: SocketAddr,
+) {
     // Only what an idle connection needs has its place in here.
-    let prepared = Box::pin(prepare(&room, &slot, stream, peer)).await;
+    let prepared = Box::pin(prepare(&room, &listener, stream, peer)).await;
     let Some((stream, peer)) = prepared else {
         return;
     };
-    match slot.serving().listener.protocol {
-        Protocol::Http(_) => http::serve(room, slot, stream, peer).await,
+    match listener.active().config.protocol {
+        Protocol::Http(_) => http::serve(room, listener, stream, peer).await,
         // The socket is one of TCP; the listener became another one.
         Protocol::Udp(_) => {}
         Protocol::Tcp(_) | Protocol::TlsPassthrough(_) => {
-            Box::pin(tcp::serve(room, slot, stream, peer)).await;
+            Box::pin(tcp::serve(room, listener, stream, peer)).await;
         }
     }
 }
 
 /// A connection ended. A panic there is a fault of ours and has cost that connection only.
-pub(crate) fn note(ended: Result<(), JoinError>) {
+pub(crate) fn log_panic(ended: Result<(), JoinError>) {
     if let Err(error) = ended
         && error.is_panic()
     {

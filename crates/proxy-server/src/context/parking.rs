@@ -11,67 +11,61 @@ use tokio::time::Instant;
 
 /// Who rests at one listener of one worker.
 #[derive(Debug, Default)]
-pub(crate) struct Resting {
+pub(crate) struct ParkedConnections {
     /// By when the last request ended, and a number that nobody else has.
-    all: RefCell<BTreeMap<Place, Waker>>,
-    numbers: Cell<u64>,
+    wakers: RefCell<BTreeMap<Key, Waker>>,
+    next_id: Cell<u64>,
 }
 
-type Place = (Instant, u64);
+type Key = (Instant, u64);
 
 /// The place of one that rests.
 #[derive(Debug)]
-pub(crate) struct Seat<'a> {
-    resting: &'a Resting,
-    place: Place,
+pub(crate) struct ParkingTicket<'a> {
+    parked: &'a ParkedConnections,
+    key: Key,
 }
 
-impl Resting {
+impl ParkedConnections {
     /// A place for one that has had no request since then.
-    pub(crate) fn sit_down(&self, since: Instant) -> Seat<'_> {
-        let place = (since, self.numbers.get());
-        self.numbers.set(place.1 + 1);
-        self.all.borrow_mut().insert(place, Waker::noop().clone());
-        Seat {
-            resting: self,
-            place,
-        }
+    pub(crate) fn park(&self, since: Instant) -> ParkingTicket<'_> {
+        let key = (since, self.next_id.get());
+        self.next_id.set(key.1 + 1);
+        self.wakers.borrow_mut().insert(key, Waker::noop().clone());
+        ParkingTicket { parked: self, key }
     }
 
     /// Since when the one has rested that has for longest.
-    pub(crate) fn longest(&self) -> Option<Instant> {
-        self.all
-            .borrow()
-            .first_key_value()
-            .map(|(place, _)| place.0)
+    pub(crate) fn oldest(&self) -> Option<Instant> {
+        self.wakers.borrow().first_key_value().map(|(key, _)| key.0)
     }
 
     /// Calls the one that has rested longest.
-    pub(crate) fn call_one(&self) {
-        let first = self.all.borrow_mut().pop_first();
+    pub(crate) fn evict_oldest(&self) {
+        let first = self.wakers.borrow_mut().pop_first();
         if let Some((_, waker)) = first {
             waker.wake();
         }
     }
 
     /// Calls all who have rested since then or for longer.
-    pub(crate) fn call_until(&self, limit: Instant) {
-        while self.longest().is_some_and(|since| since <= limit) {
-            self.call_one();
+    pub(crate) fn evict_until(&self, cutoff: Instant) {
+        while self.oldest().is_some_and(|since| since <= cutoff) {
+            self.evict_oldest();
         }
     }
 
     /// Calls everybody.
-    pub(crate) fn call_all(&self) {
-        let all = self.all.take();
+    pub(crate) fn evict_all(&self) {
+        let all = self.wakers.take();
         all.into_values().for_each(Waker::wake);
     }
 }
 
-impl Seat<'_> {
+impl ParkingTicket<'_> {
     /// Ready once it was called.
-    pub(crate) fn poll_called(&self, cx: &Context<'_>) -> Poll<()> {
-        match self.resting.all.borrow_mut().get_mut(&self.place) {
+    pub(crate) fn poll_evicted(&self, cx: &Context<'_>) -> Poll<()> {
+        match self.parked.wakers.borrow_mut().get_mut(&self.key) {
             Some(waker) => {
                 waker.clone_from(cx.waker());
                 Poll::Pending
@@ -81,9 +75,9 @@ impl Seat<'_> {
     }
 }
 
-impl Drop for Seat<'_> {
+impl Drop for ParkingTicket<'_> {
     fn drop(&mut self) {
-        self.resting.all.borrow_mut().remove(&self.place);
+        self.parked.wakers.borrow_mut().remove(&self.key);
     }
 }
 
@@ -95,24 +89,27 @@ mod tests {
 
     #[test]
     fn the_longest_goes_first_and_nobody_takes_anothers_place() {
-        let (resting, now) = (Resting::default(), Instant::now());
+        let (resting, now) = (ParkedConnections::default(), Instant::now());
         let mut cx = Context::from_waker(Waker::noop());
         let at = |seconds| now + Duration::from_secs(seconds);
-        let seats = [3, 1, 1, 2, 9].map(|seconds| resting.sit_down(at(seconds)));
-        let called =
-            |cx: &mut Context<'_>| seats.each_ref().map(|seat| seat.poll_called(cx).is_ready());
+        let tickets = [3, 1, 1, 2, 9].map(|seconds| resting.park(at(seconds)));
+        let evicted = |cx: &mut Context<'_>| {
+            tickets
+                .each_ref()
+                .map(|ticket| ticket.poll_evicted(cx).is_ready())
+        };
 
-        resting.call_one();
-        assert_eq!(called(&mut cx), [false, true, false, false, false]);
+        resting.evict_oldest();
+        assert_eq!(evicted(&mut cx), [false, true, false, false, false]);
         // Another one whose last request ended just then.
-        let other = resting.sit_down(at(1));
-        assert!(seats[1].poll_called(&cx).is_ready() && other.poll_called(&cx).is_pending());
-        resting.call_until(at(2));
-        assert_eq!(called(&mut cx), [false, true, true, true, false]);
-        assert_eq!(resting.longest(), Some(at(3)));
+        let other = resting.park(at(1));
+        assert!(tickets[1].poll_evicted(&cx).is_ready() && other.poll_evicted(&cx).is_pending());
+        resting.evict_until(at(2));
+        assert_eq!(evicted(&mut cx), [false, true, true, true, false]);
+        assert_eq!(resting.oldest(), Some(at(3)));
         drop(other);
-        resting.call_all();
-        assert_eq!(called(&mut cx), [true; 5]);
-        assert_eq!(resting.longest(), None);
+        resting.evict_all();
+        assert_eq!(evicted(&mut cx), [true; 5]);
+        assert_eq!(resting.oldest(), None);
     }
 }

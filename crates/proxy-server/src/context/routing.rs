@@ -13,8 +13,8 @@ use proxy_config::compiled::{Cluster, CompiledConfig};
 use tokio::time::Instant;
 
 use crate::cluster::{SharedClusters, Upstream};
-use crate::context::listener::Serving;
-use crate::net::bind::Place;
+use crate::context::listener::ActiveListener;
+use crate::net::bind::BindAddress;
 
 /// What all workers are given.
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ pub(crate) struct Snapshot {
     pub(crate) config: Arc<CompiledConfig>,
     pub(crate) clusters: SharedClusters,
     /// By where it is bound.
-    pub(crate) serving: BTreeMap<Place, Serving>,
+    pub(crate) listeners: BTreeMap<BindAddress, ActiveListener>,
 }
 
 /// The config as a worker sees it.
@@ -32,15 +32,15 @@ pub(crate) struct Routing {
     clusters: SharedClusters,
     worker: usize,
     /// The same for all configs of a worker.
-    used: Rc<RefCell<Used>>,
-    ends: Rc<Ends>,
+    upstreams: Rc<RefCell<Upstreams>>,
+    drain_deadlines: Rc<DrainDeadlines>,
     /// How many clusters are told who their clients are.
-    introducing: usize,
+    proxy_protocol_clusters: usize,
 }
 
 /// The clusters of the newest config that a worker has had requests for.
 #[derive(Debug, Default, Clone)]
-struct Used {
+struct Upstreams {
     config: Arc<CompiledConfig>,
     by_key: HashMap<Arc<str>, Rc<Upstream>>,
     /// By the address of the compiled cluster, which the upstream keeps alive: a route is one
@@ -51,16 +51,16 @@ struct Used {
 /// When what is under way to each cluster is cut, by its key: no time while the config has it. One for all configs of a
 /// worker, so that a cluster that comes back calls its drain off, whichever of them a request began with.
 #[derive(Debug, Default)]
-struct Ends(RefCell<HashMap<Arc<str>, End>>);
+struct DrainDeadlines(RefCell<HashMap<Arc<str>, DrainDeadline>>);
 
-type End = Rc<Cell<Option<Instant>>>;
+type DrainDeadline = Rc<Cell<Option<Instant>>>;
 
-impl Ends {
-    fn of(&self, key: &Arc<str>) -> End {
+impl DrainDeadlines {
+    fn get(&self, key: &Arc<str>) -> DrainDeadline {
         self.0.borrow_mut().entry(key.clone()).or_default().clone()
     }
 
-    fn call_off(&self, key: &str) {
+    fn cancel(&self, key: &str) {
         if let Some(end) = self.0.borrow().get(key) {
             end.set(None);
         }
@@ -68,33 +68,34 @@ impl Ends {
 
     /// Forgets those that nobody goes by, nor may yet.
     fn sweep(&self, now: Instant) {
-        let mut ends = self.0.borrow_mut();
-        ends.retain(|_, end| Rc::strong_count(end) > 1 || end.get().is_some_and(|at| now < at));
+        let mut deadlines = self.0.borrow_mut();
+        deadlines
+            .retain(|_, end| Rc::strong_count(end) > 1 || end.get().is_some_and(|at| now < at));
     }
 }
 
-impl Used {
+impl Upstreams {
     fn put(&mut self, upstream: Upstream) -> Rc<Upstream> {
         let upstream = Rc::new(upstream);
-        let (key, origin) = (upstream.cluster.key.clone(), address(&upstream.origin));
+        let (key, pointer) = (upstream.cluster.key.clone(), address(&upstream.configured));
         if let Some(before) = self.by_key.insert(key, upstream.clone()) {
-            self.by_pointer.remove(&address(&before.origin));
-            upstream.replace(&before);
+            self.by_pointer.remove(&address(&before.configured));
+            upstream.take_over_from(&before);
         }
-        self.by_pointer.insert(origin, upstream.clone());
+        self.by_pointer.insert(pointer, upstream.clone());
         upstream
     }
 
     fn remove(&mut self, key: &str) {
         if let Some(gone) = self.by_key.remove(key) {
-            self.by_pointer.remove(&address(&gone.origin));
+            self.by_pointer.remove(&address(&gone.configured));
             gone.retire();
         }
     }
 
     /// Takes other members of a cluster over, if there are any.
-    fn follow(&mut self, key: &str) {
-        let next = self.by_key.get(key).and_then(|upstream| upstream.follow());
+    fn refresh(&mut self, key: &str) {
+        let next = self.by_key.get(key).and_then(|upstream| upstream.refresh());
         if let Some(next) = next {
             self.put(next);
         }
@@ -108,31 +109,32 @@ fn address(cluster: &Arc<Cluster>) -> usize {
 impl Routing {
     /// That of another config. Clusters that were used and are still there keep their connections.
     pub(crate) fn new(snapshot: &Snapshot, worker: usize, previous: &Self) -> Self {
-        let mut used = previous.used.borrow_mut();
+        let mut used = previous.upstreams.borrow_mut();
         used.config = snapshot.config.clone();
-        let mut introducing = previous.introducing;
-        let introduces = |cluster: &&Arc<Cluster>| cluster.proxy_protocol.is_some();
+        let mut proxy_protocol_clusters = previous.proxy_protocol_clusters;
+        let sends_header = |cluster: &&Arc<Cluster>| cluster.proxy_protocol.is_some();
         for change in snapshot
             .config
             .clusters
             .changed_since(&previous.config.clusters)
         {
-            introducing += usize::from(change.now.as_ref().is_some_and(introduces));
-            introducing -= usize::from(change.before.as_ref().is_some_and(introduces));
-            if let Some(now) = change.now {
-                previous.ends.call_off(&now.key);
+            proxy_protocol_clusters += usize::from(change.after.as_ref().is_some_and(sends_header));
+            proxy_protocol_clusters -=
+                usize::from(change.before.as_ref().is_some_and(sends_header));
+            if let Some(now) = change.after {
+                previous.drain_deadlines.cancel(&now.key);
             }
             let Some(before) = change.before else {
                 continue;
             };
-            if change.now.is_none() {
+            if change.after.is_none() {
                 let end = Instant::now().checked_add(snapshot.config.defaults.drain_timeout);
-                previous.ends.of(&before.key).set(end);
+                previous.drain_deadlines.get(&before.key).set(end);
             }
             let Some(known) = used.by_key.get(&before.key).cloned() else {
                 continue;
             };
-            let shared = change.now.and_then(|now| snapshot.clusters.get(&now.key));
+            let shared = change.after.and_then(|now| snapshot.clusters.get(&now.key));
             match shared.and_then(|shared| Upstream::new(shared.clone(), worker, Some(&known))) {
                 Some(next) => drop(used.put(next)),
                 None => used.remove(&before.key),
@@ -142,33 +144,33 @@ impl Routing {
             config: snapshot.config.clone(),
             clusters: snapshot.clusters.clone(),
             worker,
-            used: previous.used.clone(),
-            ends: previous.ends.clone(),
-            introducing,
+            upstreams: previous.upstreams.clone(),
+            drain_deadlines: previous.drain_deadlines.clone(),
+            proxy_protocol_clusters,
         }
     }
 
     /// The same for those who go on by it when another config is in force: their clusters stay as they are now.
-    pub(crate) fn apart(&self) -> Self {
-        let used = self.used.borrow().clone();
+    pub(crate) fn detached(&self) -> Self {
+        let used = self.upstreams.borrow().clone();
         Self {
             config: self.config.clone(),
             clusters: self.clusters.clone(),
             worker: self.worker,
-            used: Rc::new(RefCell::new(used)),
-            ends: self.ends.clone(),
-            introducing: self.introducing,
+            upstreams: Rc::new(RefCell::new(used)),
+            drain_deadlines: self.drain_deadlines.clone(),
+            proxy_protocol_clusters: self.proxy_protocol_clusters,
         }
     }
 
     /// Whether there is a cluster that is told who its clients are.
-    pub(crate) fn introduces(&self) -> bool {
-        self.introducing > 0
+    pub(crate) fn sends_proxy_protocol(&self) -> bool {
+        self.proxy_protocol_clusters > 0
     }
 
     /// This worker's state of a route's cluster.
     pub(crate) fn upstream(&self, cluster: &Arc<Cluster>) -> Option<Rc<Upstream>> {
-        let used = self.used.borrow();
+        let used = self.upstreams.borrow();
         let found = used.by_pointer.get(&address(cluster));
         let found = found.or_else(|| used.by_key.get(&cluster.key)).cloned();
         drop(used);
@@ -179,8 +181,8 @@ impl Routing {
     fn first_use(&self, cluster: &Arc<Cluster>) -> Option<Rc<Upstream>> {
         let shared = self.clusters.get(&cluster.key)?.clone();
         let mut upstream = Upstream::new(shared, self.worker, None)?;
-        upstream.gone = self.ends.of(&cluster.key);
-        let mut used = self.used.borrow_mut();
+        upstream.drain_deadline = self.drain_deadlines.get(&cluster.key);
+        let mut used = self.upstreams.borrow_mut();
         if Arc::ptr_eq(&used.config, &self.config) {
             Some(used.put(upstream))
         } else {
@@ -190,23 +192,23 @@ impl Routing {
     }
 
     /// Other endpoints of these clusters may be chosen now; of any, if it is not known of which.
-    pub(crate) fn follow(&self, moved: Option<&[Arc<str>]>) {
-        let mut used = self.used.borrow_mut();
-        match moved {
-            Some(keys) => keys.iter().for_each(|key| used.follow(key)),
+    pub(crate) fn refresh(&self, updated: Option<&[Arc<str>]>) {
+        let mut used = self.upstreams.borrow_mut();
+        match updated {
+            Some(keys) => keys.iter().for_each(|key| used.refresh(key)),
             None => {
                 let all: Vec<_> = used.by_key.keys().cloned().collect();
-                all.iter().for_each(|key| used.follow(key));
+                all.iter().for_each(|key| used.refresh(key));
             }
         }
     }
 
     /// Closes idle connections that are too old, and forgets drains that are over.
     pub(crate) fn sweep(&self, now: Instant) {
-        for upstream in self.used.borrow().by_key.values() {
+        for upstream in self.upstreams.borrow().by_key.values() {
             upstream.sweep(now);
         }
-        self.ends.sweep(now);
+        self.drain_deadlines.sweep(now);
     }
 }
 

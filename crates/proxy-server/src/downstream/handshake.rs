@@ -9,46 +9,46 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use proxy_config::compiled::ProxyProtocol;
-use tls::{BreachClass, Listening};
+use tls::{ServerContext, TlsErrorKind};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::context::{Slot, Worker};
-use crate::net::io::{HandshakeFault, Stream};
-use crate::net::proxy_protocol::{Beginning, beginning};
+use crate::context::{Worker, WorkerListener};
+use crate::net::io::{HandshakeError, Stream};
+use crate::net::proxy_protocol::{ProxyHeader, parse_header};
 use crate::stats::counters::ListenerCounters;
 
 /// The first byte of a record with a handshake (RFC 8446, 5.1); no request of HTTP begins so.
 const CONTENT_HANDSHAKE: u8 = 22;
 /// Room for the first bytes of a connection: most requests and handshakes need no more.
-const FIRST_BYTES: usize = 2 * 1024;
+const INITIAL_BUFFER_BYTES: usize = 2 * 1024;
 
 /// Why there was no TLS connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HandshakeFailure {
-    Breach(BreachClass),
+    Tls(TlsErrorKind),
     Closed,
-    Late,
+    TimedOut,
 }
 
 impl HandshakeFailure {
     /// So many there are.
-    pub(crate) const COUNT: usize = BreachClass::ALL.len() + 2;
+    pub(crate) const COUNT: usize = TlsErrorKind::ALL.len() + 2;
 
     /// Its place among them.
     pub(crate) fn index(self) -> usize {
         match self {
-            Self::Breach(class) => class as usize,
+            Self::Tls(class) => class as usize,
             Self::Closed => Self::COUNT - 2,
-            Self::Late => Self::COUNT - 1,
+            Self::TimedOut => Self::COUNT - 1,
         }
     }
 
     /// Words for labels, in the order of their places.
     pub(crate) fn labels() -> impl Iterator<Item = &'static str> {
-        let breaches = BreachClass::ALL.into_iter().map(BreachClass::label);
-        breaches.chain(["closed", "timeout"])
+        let classes = TlsErrorKind::ALL.into_iter().map(TlsErrorKind::label);
+        classes.chain(["closed", "timeout"])
     }
 }
 
@@ -56,117 +56,118 @@ impl HandshakeFailure {
 /// The address is that of the client, whoever passed its connection on.
 pub(crate) async fn prepare(
     worker: &Worker,
-    slot: &Slot,
+    listener: &WorkerListener,
     mut stream: TcpStream,
     mut peer: SocketAddr,
 ) -> Option<(Stream, SocketAddr)> {
-    let serving = slot.serving();
-    let counters = serving.counters(slot.worker);
-    let mut ahead = BytesMut::new();
-    let introductions = serving.listener.proxy_protocol.as_ref();
-    let is_trusted = introductions.is_none_or(|it| it.trusts(peer.ip()));
-    let mode = introductions.map(|it| it.mode);
+    let active = listener.active();
+    let counters = active.counters(listener.worker);
+    let mut read_ahead = BytesMut::new();
+    let settings = active.config.proxy_protocol.as_ref();
+    let is_trusted = settings.is_none_or(|it| it.trusts(peer.ip()));
+    let mode = settings.map(|it| it.mode);
     if !is_trusted && mode == Some(ProxyProtocol::Required) {
         tracing::debug!(%peer, "a connection is of none who may speak for others");
-        counters.proxy_protocol_refused.increment();
+        counters.proxy_protocol_rejected.increment();
         return None;
     }
     // Whoever is not trusted speaks for itself, whatever it begins with.
     if let Some(mode) = mode.filter(|_| is_trusted) {
-        let limit = worker.routing().config.defaults.head_timeout;
-        let introduced = introduce(&mut stream, &mut ahead, mode);
-        match timeout(limit, introduced).await {
+        let head_timeout = worker.routing().config.defaults.head_timeout;
+        let header = read_proxy_header(&mut stream, &mut read_ahead, mode);
+        match timeout(head_timeout, header).await {
             Ok(Ok(source)) => peer = source.unwrap_or(peer),
-            Ok(Err(Unintroduced::Gone)) => return None,
-            Ok(Err(Unintroduced::Refused)) | Err(_) => {
+            Ok(Err(ProxyHeaderError::Closed)) => return None,
+            Ok(Err(ProxyHeaderError::Rejected)) | Err(_) => {
                 tracing::debug!(%peer, "a connection does not begin with the PROXY protocol");
-                counters.proxy_protocol_refused.increment();
+                counters.proxy_protocol_rejected.increment();
                 return None;
             }
         }
     }
-    match (&serving.tls, &serving.listener.tls) {
-        (Some(listening), Some(tls)) => {
+    match (&active.acceptor, &active.config.tls) {
+        (Some(acceptor), Some(tls)) => {
             let limit = tls.handshake_timeout;
-            if tls.is_optional && !begins_with_tls(&mut stream, &mut ahead, limit, counters).await?
+            if tls.is_optional
+                && !starts_with_tls(&mut stream, &mut read_ahead, limit, counters).await?
             {
-                return Some((Stream::with_ahead(stream, ahead), peer));
+                return Some((Stream::with_read_ahead(stream, read_ahead), peer));
             }
-            let terms = (listening, tls.handshake_timeout);
-            let secured = secure(stream, &ahead, peer, terms, counters).await?;
-            Some((secured, peer))
+            let terms = (acceptor, tls.handshake_timeout);
+            let tls_stream = accept_tls(stream, &read_ahead, peer, terms, counters).await?;
+            Some((tls_stream, peer))
         }
-        (_, None) => Some((Stream::with_ahead(stream, ahead), peer)),
+        (_, None) => Some((Stream::with_read_ahead(stream, read_ahead), peer)),
         // Its certificates are not there, for whatever reason: nobody comes in, least of all without TLS.
         (None, Some(_)) => None,
     }
 }
 
 /// Why nobody is introduced by a PROXY header.
-enum Unintroduced {
+enum ProxyHeaderError {
     /// The connection ended before it said anything.
-    Gone,
-    Refused,
+    Closed,
+    Rejected,
 }
 
 /// Reads the PROXY header; the source, if there is one. What follows it stays in `ahead`.
-async fn introduce(
+async fn read_proxy_header(
     stream: &mut TcpStream,
-    ahead: &mut BytesMut,
+    read_ahead: &mut BytesMut,
     mode: ProxyProtocol,
-) -> Result<Option<SocketAddr>, Unintroduced> {
+) -> Result<Option<SocketAddr>, ProxyHeaderError> {
     loop {
-        match stream.read_buf(ahead).await {
+        match stream.read_buf(read_ahead).await {
             Ok(1..) => {}
-            _ if ahead.is_empty() => return Err(Unintroduced::Gone),
-            _ => return Err(Unintroduced::Refused),
+            _ if read_ahead.is_empty() => return Err(ProxyHeaderError::Closed),
+            _ => return Err(ProxyHeaderError::Rejected),
         }
-        match beginning(ahead) {
-            Beginning::Partial => {}
-            Beginning::Header { source, bytes } => {
-                ahead.advance(bytes);
-                if bytes > FIRST_BYTES {
+        match parse_header(read_ahead) {
+            ProxyHeader::Partial => {}
+            ProxyHeader::Complete { source, bytes } => {
+                read_ahead.advance(bytes);
+                if bytes > INITIAL_BUFFER_BYTES {
                     // Otherwise the connection would keep the large buffer.
-                    *ahead = BytesMut::from(&ahead[..]);
+                    *read_ahead = BytesMut::from(&read_ahead[..]);
                 }
                 return Ok(source);
             }
-            Beginning::Absent if mode == ProxyProtocol::Optional => return Ok(None),
-            Beginning::Absent | Beginning::Malformed => return Err(Unintroduced::Refused),
+            ProxyHeader::Absent if mode == ProxyProtocol::Optional => return Ok(None),
+            ProxyHeader::Absent | ProxyHeader::Malformed => return Err(ProxyHeaderError::Rejected),
         }
     }
 }
 
 /// Whether a connection begins with TLS, as its first byte tells; `None`: there was none.
-async fn begins_with_tls(
+async fn starts_with_tls(
     stream: &mut TcpStream,
-    ahead: &mut BytesMut,
+    read_ahead: &mut BytesMut,
     limit: Duration,
     counters: &ListenerCounters,
 ) -> Option<bool> {
-    if ahead.is_empty() {
-        ahead.reserve(FIRST_BYTES);
-        match timeout(limit, stream.read_buf(ahead)).await {
+    if read_ahead.is_empty() {
+        read_ahead.reserve(INITIAL_BUFFER_BYTES);
+        match timeout(limit, stream.read_buf(read_ahead)).await {
             Ok(Ok(1..)) => {}
             Ok(_) => return None,
             Err(_) => {
-                counters.handshake_failures[HandshakeFailure::Late.index()].increment();
+                counters.handshake_failures[HandshakeFailure::TimedOut.index()].increment();
                 return None;
             }
         }
     }
-    Some(ahead.first() == Some(&CONTENT_HANDSHAKE))
+    Some(read_ahead.first() == Some(&CONTENT_HANDSHAKE))
 }
 
 /// Makes the connection a TLS one; `None` if that came to nothing.
-async fn secure(
+async fn accept_tls(
     stream: TcpStream,
     records: &[u8],
     peer: SocketAddr,
-    (listening, limit): (&Arc<Listening>, Duration),
+    (acceptor, limit): (&Arc<ServerContext>, Duration),
     counters: &ListenerCounters,
 ) -> Option<Stream> {
-    let handshake = async { Stream::secure(stream, records, listening.session()?).await };
+    let handshake = async { Stream::handshake(stream, records, acceptor.session()?).await };
     let failure = match timeout(limit, handshake).await {
         Ok(Ok(stream)) => {
             counters.handshakes.increment();
@@ -176,22 +177,22 @@ async fn secure(
             return Some(stream);
         }
         // Who only looks whether somebody is here, as load balancers do, is no failure.
-        Ok(Err(HandshakeFault::Unbegun)) => return None,
-        Ok(Err(HandshakeFault::Breach(breach))) => {
-            if listening.should_warn(&breach) {
-                tracing::warn!(%peer, %breach, "a TLS handshake failed");
+        Ok(Err(HandshakeError::ClosedBeforeStart)) => return None,
+        Ok(Err(HandshakeError::Tls(cause))) => {
+            if acceptor.should_warn(&cause) {
+                tracing::warn!(%peer, breach = %cause, "a TLS handshake failed");
             } else {
-                tracing::debug!(%peer, %breach, "a TLS handshake failed");
+                tracing::debug!(%peer, breach = %cause, "a TLS handshake failed");
             }
-            HandshakeFailure::Breach(breach.class())
+            HandshakeFailure::Tls(cause.kind())
         }
-        Ok(Err(HandshakeFault::Closed(error))) => {
+        Ok(Err(HandshakeError::Closed(error))) => {
             tracing::debug!(%peer, %error, "a TLS handshake broke off");
             HandshakeFailure::Closed
         }
         Err(_) => {
             tracing::debug!(%peer, "a TLS handshake took too long");
-            HandshakeFailure::Late
+            HandshakeFailure::TimedOut
         }
     };
     counters.handshake_failures[failure.index()].increment();
@@ -204,10 +205,10 @@ mod tests {
 
     #[test]
     fn every_failure_has_a_place_and_a_label() {
-        let all = BreachClass::ALL.into_iter().map(HandshakeFailure::Breach);
-        let all = all.chain([HandshakeFailure::Closed, HandshakeFailure::Late]);
-        let places: Vec<_> = all.map(HandshakeFailure::index).collect();
-        assert_eq!(places, (0..HandshakeFailure::COUNT).collect::<Vec<_>>());
+        let all = TlsErrorKind::ALL.into_iter().map(HandshakeFailure::Tls);
+        let all = all.chain([HandshakeFailure::Closed, HandshakeFailure::TimedOut]);
+        let indices: Vec<_> = all.map(HandshakeFailure::index).collect();
+        assert_eq!(indices, (0..HandshakeFailure::COUNT).collect::<Vec<_>>());
         assert_eq!(HandshakeFailure::labels().count(), HandshakeFailure::COUNT);
     }
 }

@@ -21,28 +21,28 @@ use proxy_config::compiled::{AccessLog, Defaults, Protocol};
 use tls::Session;
 use tokio::time::Instant;
 
-use super::http2::Speaks;
+use super::http2::Sniffed;
 use crate::cluster::ClientSession;
-use crate::context::{Room, Routing, Slot, Worker};
+use crate::context::{ConnectionPermit, Routing, Worker, WorkerListener};
 use crate::http::forward::attempt::Client;
 use crate::http::pipeline::{Outcome, Scene, exchange, flag_of};
-use crate::http::reply::reason::Reason;
+use crate::http::reply::reason::ReplyReason;
 use crate::http::request::forwarded::Vouched;
 use crate::http::request::record::{Record, log};
 use crate::http::request::upload::{Standing, Upload};
-use crate::net::io::{Amount, Reader, Stream, Writer, whole};
-use crate::net::proxy_protocol::Ends;
+use crate::net::io::{ReadSize, Reader, Stream, Writer, reunite};
+use crate::net::proxy_protocol::AddressPair;
 use crate::net::timer::{Elapsed, Timer, earlier};
 use crate::protocol::http1::{
-    Framing, HeadLimits, LineEnds, RequestHead, ResponseHead, is_ours, parse_request,
+    Framing, HeadLimits, LineEnds, RequestHead, ResponseHead, is_proxy_controlled, parse_request,
     remove_lookalikes, request_framing, take_head,
 };
-use crate::protocol::io::Received;
-use crate::stats::counters::Active;
+use crate::protocol::io::Http1BodyReader;
+use crate::stats::counters::GaugeGuard;
 
 /// While a listener drains, a connection that is idle for so long is closed; one with requests ends
 /// with its next answer.
-pub(crate) const DRAIN_IDLE: Duration = Duration::from_secs(1);
+pub(crate) const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// After the last answer the client gets so long to stop sending and read it.
 pub(crate) const LINGER: Duration = Duration::from_secs(2);
 /// A connection without a request for so long gives back the room that a request takes; at once where
@@ -52,7 +52,7 @@ const PARK_AFTER: Duration = Duration::from_secs(1);
 /// A client's connection.
 struct Downstream {
     worker: Rc<Worker>,
-    slot: Rc<Slot>,
+    slot: Rc<WorkerListener>,
     reader: Reader,
     writer: Writer,
     is_tls: bool,
@@ -90,7 +90,7 @@ enum Arrival {
     Preface,
     /// Nothing, for a while.
     Nothing,
-    Refused(Reason),
+    Refused(ReplyReason),
     /// The connection ends without a word.
     End,
 }
@@ -109,8 +109,8 @@ struct Waiting {
 /// Serves a connection to its end. Only while there are requests does it take the room that they
 /// need: most connections are idle most of the time.
 pub(crate) fn serve(
-    worker: Room,
-    slot: Rc<Slot>,
+    worker: ConnectionPermit,
+    slot: Rc<WorkerListener>,
     stream: Stream,
     peer: SocketAddr,
 ) -> impl Future<Output = ()> {
@@ -124,17 +124,17 @@ pub(crate) fn serve(
     };
     // What an `async fn` is given has its place twice: as that, and as a variable.
     async move {
-        let serving = slot.serving();
+        let serving = slot.active();
         let counters = serving.counters(slot.worker);
         counters.connections.increment();
-        let _active = Active::count(&counters.connections_active);
+        let _active = GaugeGuard::new(&counters.connections_active);
         loop {
             let from = (worker.clone(), slot.clone(), peer);
             match Box::pin(attend(from, waiting, accepted)).await {
                 Some(idle) => waiting = idle,
                 None => return,
             }
-            let _resting = Active::count(&counters.connections_resting);
+            let _resting = GaugeGuard::new(&counters.connections_parked);
             waiting.leaves = rest(&worker, &slot, &waiting).await;
         }
     }
@@ -143,21 +143,21 @@ pub(crate) fn serve(
 /// Waits until something comes, a drain begins, or the connection is to go: true.
 fn rest<'a>(
     worker: &'a Worker,
-    slot: &'a Slot,
+    slot: &'a WorkerListener,
     idle: &'a Waiting,
 ) -> impl Future<Output = bool> + 'a {
-    let rest = worker.rest(slot, idle.since);
+    let rest = worker.park(slot, idle.since);
     poll_fn(move |cx| {
-        if idle.stream.poll_stirs(cx).is_ready() || slot.is_draining() {
+        if idle.stream.poll_readable(cx).is_ready() || slot.is_draining() {
             return Poll::Ready(false);
         }
-        rest.poll_called(cx).map(|()| true)
+        rest.poll_evicted(cx).map(|()| true)
     })
 }
 
 /// Serves a connection until it ends, or waits for long: then what is left of it.
 async fn attend(
-    (worker, slot, peer): (Rc<Worker>, Rc<Slot>, SocketAddr),
+    (worker, slot, peer): (Rc<Worker>, Rc<WorkerListener>, SocketAddr),
     Waiting {
         stream,
         session,
@@ -186,18 +186,22 @@ async fn attend(
     };
     let last = match leaves {
         true => Next::Close,
-        false => slot.heeded(pin!(downstream.serve(since, served))).await,
+        false => {
+            slot.wake_on_drain(pin!(downstream.serve(since, served)))
+                .await
+        }
     };
     match last {
         Next::Rest(since) => Some(Waiting {
-            stream: whole(downstream.reader, downstream.writer),
+            stream: reunite(downstream.reader, downstream.writer),
             session: downstream.session,
             since,
             served: true,
             leaves: false,
         }),
         last => {
-            slot.heeded(pin!(downstream.end(last, accepted))).await;
+            slot.wake_on_drain(pin!(downstream.end(last, accepted)))
+                .await;
             None
         }
     }
@@ -220,7 +224,7 @@ impl Downstream {
                     return Next::Linger;
                 }
             };
-            self.worker.turns.take().await;
+            self.worker.pacer.admit().await;
             // The newest config decides, whatever it was when the connection was made.
             let routing = self.worker.routing_of(&self.slot);
             let (next, ended) = self.request(&routing, started).await;
@@ -241,17 +245,17 @@ impl Downstream {
         let mut scanned = 0;
         let mut first_byte = None;
         let rests_from = Instant::now() + PARK_AFTER;
-        let times = self.slot.times(defaults);
+        let times = self.slot.timeouts(defaults);
         loop {
             let speaks = if served {
-                Speaks::Http1
+                Sniffed::Http1
             } else {
-                Speaks::of(&self.reader.buffer)
+                Sniffed::from_prefix(&self.reader.buffer)
             };
             let taken = match speaks {
-                Speaks::Http1 => take_head(&mut self.reader.buffer, &mut scanned, limits),
-                Speaks::Unclear => Ok(None),
-                Speaks::Http2 => return Arrival::Preface,
+                Sniffed::Http1 => take_head(&mut self.reader.buffer, &mut scanned, limits),
+                Sniffed::Incomplete => Ok(None),
+                Sniffed::Http2 => return Arrival::Preface,
             };
             match taken {
                 Ok(Some(bytes)) => return self.parsed(bytes),
@@ -259,9 +263,9 @@ impl Downstream {
                     first_byte = Some(Instant::now());
                 }
                 Ok(None) => {}
-                Err(fault) => {
-                    let fault = fault.of_request(&self.reader.buffer, limits);
-                    return Arrival::Refused(Reason::Head(fault));
+                Err(error) => {
+                    let error = error.refine_for_request(&self.reader.buffer, limits);
+                    return Arrival::Refused(ReplyReason::Head(error));
                 }
             }
             let slot = &self.slot;
@@ -270,15 +274,15 @@ impl Downstream {
                 Some(first) => Some(first + times.head),
                 None => {
                     let drained = slot
-                        .drain_began()
-                        .map(|began| began.max(since) + DRAIN_IDLE);
+                        .drain_started()
+                        .map(|began| began.max(since) + DRAIN_IDLE_TIMEOUT);
                     earlier(Some(since + idle), drained)
                 }
             };
             // Where little is left to wait for, it is waited for here.
             let may_rest = served && first_byte.is_none() && !slot.is_draining();
             let rest = (may_rest && rests_from < since + idle).then_some(rests_from);
-            let fill = self.reader.fill(Amount::Little);
+            let fill = self.reader.fill(ReadSize::Small);
             let filled = match rest.is_some() && self.worker.is_crowded() {
                 true => fill.now_or_never().ok_or(Elapsed),
                 false => self.timer.until(|| earlier(limit(), rest), fill).await,
@@ -290,7 +294,7 @@ impl Downstream {
                     return Arrival::Nothing;
                 }
                 Err(_) if first_byte.is_none() => return Arrival::End,
-                Err(_) => return Arrival::Refused(Reason::RequestTimeout),
+                Err(_) => return Arrival::Refused(ReplyReason::RequestTimeout),
             }
         }
     }
@@ -299,16 +303,16 @@ impl Downstream {
         match parse_request(&bytes, &mut self.head) {
             Ok(()) => {
                 self.head.raw = bytes;
-                remove_lookalikes(&mut self.head.headers, is_ours);
+                remove_lookalikes(&mut self.head.headers, is_proxy_controlled);
                 let is_old = self.head.version == Version::HTTP_10;
                 if is_old && !self.head.headers.contains_key(header::HOST) {
                     self.name_host();
                 }
                 Arrival::Head(Instant::now())
             }
-            Err(fault) => {
+            Err(error) => {
                 self.head.headers.clear();
-                Arrival::Refused(Reason::Head(fault))
+                Arrival::Refused(ReplyReason::Head(error))
             }
         }
     }
@@ -317,19 +321,19 @@ impl Downstream {
     /// this address.
     #[cold]
     fn name_host(&mut self) {
-        let address = self.reader.local_end(self.slot.serving().address);
+        let address = self.reader.local_address(self.slot.active().address);
         let host = HeaderValue::from_str(&address.to_string());
         let host = host.expect("an address is visible ASCII");
         self.head.headers.insert(header::HOST, host);
     }
 
     /// The ends of the connection; the one here is only asked for where somebody is told.
-    fn ends(&self, is_told: bool, bound: SocketAddr) -> Ends {
+    fn ends(&self, is_told: bool, bound: SocketAddr) -> AddressPair {
         let local = match is_told {
-            true => self.reader.local_end(bound),
+            true => self.reader.local_address(bound),
             false => bound,
         };
-        Ends {
+        AddressPair {
             client: self.peer,
             local,
         }
@@ -338,28 +342,28 @@ impl Downstream {
     /// Handles the request whose head was parsed; what comes next, and when it ended.
     async fn request(&mut self, routing: &Routing, started: Instant) -> (Next, Instant) {
         let slot = self.slot.clone();
-        let serving = slot.serving();
-        let Protocol::Http(http) = &serving.listener.protocol else {
+        let serving = slot.active();
+        let Protocol::Http(http) = &serving.config.protocol else {
             // The listener became another one; its old clients come again.
             return (Next::Close, started);
         };
-        let ends = self.ends(routing.introduces(), serving.address);
+        let ends = self.ends(routing.sends_proxy_protocol(), serving.address);
         let counters = serving.counters(slot.worker);
         counters.requests.increment();
-        let _active = Active::count(&counters.requests_active);
+        let _active = GaugeGuard::new(&counters.requests_active);
         let mut record = Record::new(started);
 
         let checked = request_framing(&self.head);
         let framing = *checked.as_ref().unwrap_or(&Framing::Empty);
         let standing = Standing::new(framing, started).in_session(take(&mut self.session));
-        let mut upload = Upload::new(Received::new(&mut self.reader, framing), &standing);
+        let mut upload = Upload::new(Http1BodyReader::new(&mut self.reader, framing), &standing);
         let mut client = Client {
             to: &mut self.writer,
             timer: &mut self.timer,
             answer: &mut self.answer,
         };
         let outcome = match checked {
-            Err(fault) => Outcome::Answer(Reason::Head(fault)),
+            Err(error) => Outcome::Answer(ReplyReason::Head(error)),
             Ok(_) => {
                 let scene = Scene {
                     worker: &self.worker,
@@ -369,7 +373,7 @@ impl Downstream {
                     peer: &self.peer_text,
                     ends,
                     is_tls: self.is_tls,
-                    vouched: Vouched::new(&serving.listener, self.identity.as_deref()),
+                    vouched: Vouched::new(&serving.config, self.identity.as_deref()),
                     framing,
                     standing: &standing,
                 };

@@ -23,20 +23,20 @@ use h2::{Reason, RecvStream};
 use http::Request;
 use tokio::time::Instant;
 
-use self::stream_set::Streams;
-use super::http1::{DRAIN_IDLE, LINGER};
+use self::stream_set::StreamSet;
+use super::http1::{DRAIN_IDLE_TIMEOUT, LINGER};
 use super::linger::linger;
 use crate::cluster::ClientSession;
-use crate::context::{Rest, Slot, Worker};
+use crate::context::{Parked, Worker, WorkerListener};
 use crate::net::io::Stream;
-use crate::net::proxy_protocol::Ends;
+use crate::net::proxy_protocol::AddressPair;
 use crate::net::timer::{Elapsed, Timer, earlier};
-use crate::protocol::http2::keepalive::{Listened, Signs, silence};
+use crate::protocol::http2::keepalive::{IoActivity, MonitoredStream, ping_timeout};
 use crate::protocol::http2::{
-    Allowance, Body, DATA_FRAME_BUDGET, ERROR_RESETS_MAX, Guard, Guarded, PREFACE, Rejection, Role,
-    decoder_limit,
+    Body, DATA_FRAME_BUDGET, ERROR_RESETS_MAX, Guard, Guarded, PREFACE, Rejection, Role,
+    TokenBucket, decoder_limit,
 };
-use crate::stats::rejection::Refusal;
+use crate::stats::rejection::RejectReason;
 
 /// The type of the frame that follows the preface (RFC 9113, 3.4).
 const SETTINGS: u8 = 4;
@@ -44,10 +44,10 @@ const SETTINGS: u8 = 4;
 const LENGTH_BYTES: usize = 3;
 
 /// A client may have so many streams at a time (Envoy's practice at the edge).
-const STREAMS_MAX: u32 = 100;
+const CONCURRENT_STREAMS_MAX: u32 = 100;
 /// Streams that a client gave up may still be on their way out. With so many in all it opens and
 /// resets them faster than they end, and the connection is closed.
-const STREAMS_KEPT_MAX: usize = 4 * STREAMS_MAX as usize;
+const STREAM_TASKS_MAX: usize = 4 * CONCURRENT_STREAMS_MAX as usize;
 /// A stream's body may be ahead of its upstream by so much. It bounds what one upload holds here.
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 /// All bodies of a connection together. Smaller than all streams' windows, so a client that sends
@@ -56,27 +56,27 @@ const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
 /// A stream may have so much waiting to be written, however large a window the client gives.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
 /// A stream that the client resets within this time, before its response has begun, was wasted work.
-const SOON: Duration = Duration::from_secs(1);
+const RAPID_RESET_WINDOW: Duration = Duration::from_secs(1);
 /// When a connection ended here, a client that still has to read has so long (nginx's `lingering_time`).
 const LINGER_MAX: Duration = Duration::from_secs(30);
 
 /// What a client speaks, by the first bytes that it sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Speaks {
+pub(crate) enum Sniffed {
     Http1,
     Http2,
     /// Too few bytes to tell.
-    Unclear,
+    Incomplete,
 }
 
-impl Speaks {
-    pub(crate) fn of(first: &[u8]) -> Self {
-        let count = first.len().min(PREFACE.len());
-        if first[..count] != PREFACE[..count] {
+impl Sniffed {
+    pub(crate) fn from_prefix(prefix: &[u8]) -> Self {
+        let count = prefix.len().min(PREFACE.len());
+        if prefix[..count] != PREFACE[..count] {
             return Self::Http1;
         }
-        match first.get(PREFACE.len() + LENGTH_BYTES) {
-            None => Self::Unclear,
+        match prefix.get(PREFACE.len() + LENGTH_BYTES) {
+            None => Self::Incomplete,
             Some(&SETTINGS) => Self::Http2,
             Some(_) => Self::Http1,
         }
@@ -85,10 +85,10 @@ impl Speaks {
 
 /// A client's connection, as its streams know it.
 #[derive(Debug)]
-pub(crate) struct Peer {
+pub(crate) struct Http2Connection {
     pub(crate) worker: Rc<Worker>,
-    pub(crate) slot: Rc<Slot>,
-    pub(crate) ends: Ends,
+    pub(crate) slot: Rc<WorkerListener>,
+    pub(crate) ends: AddressPair,
     /// Its address as text, without the port.
     pub(crate) text: String,
     /// Whether it came by TLS.
@@ -98,30 +98,30 @@ pub(crate) struct Peer {
     pub(crate) session: ClientSession,
     /// When it could send its first request.
     accepted: Instant,
-    standing: Standing,
+    state: ConnectionState,
     /// Those of streams that ended, for the next ones.
-    timers: RefCell<Vec<Timer>>,
+    spare_timers: RefCell<Vec<Timer>>,
 }
 
 /// Where a connection stands.
 #[derive(Debug)]
-struct Standing {
+struct ConnectionState {
     /// Since when there has been no stream, if there is none.
     idle_since: Cell<Option<Instant>>,
-    served: Cell<bool>,
+    has_served: Cell<bool>,
     /// The header block that has begun to arrive and is not complete, and since when.
-    arriving: Cell<Option<(u64, Instant)>>,
+    partial_block: Cell<Option<(u64, Instant)>>,
     /// Something waits to be written.
-    unsent: Cell<bool>,
+    has_unsent: Cell<bool>,
     /// It ends because the client broke the rules of HTTP/2.
-    broken: Cell<bool>,
+    has_protocol_error: Cell<bool>,
 }
 
-impl Peer {
+impl Http2Connection {
     /// One whose connection was accepted then.
     pub(crate) fn new(
-        (worker, slot): (Rc<Worker>, Rc<Slot>),
-        (ends, text, is_tls, identity): (Ends, String, bool, Option<String>),
+        (worker, slot): (Rc<Worker>, Rc<WorkerListener>),
+        (ends, text, is_tls, identity): (AddressPair, String, bool, Option<String>),
         accepted: Instant,
     ) -> Self {
         Self {
@@ -133,74 +133,80 @@ impl Peer {
             identity,
             session: ClientSession::default(),
             accepted,
-            standing: Standing {
+            state: ConnectionState {
                 idle_since: Cell::new(Some(accepted)),
-                served: Cell::new(false),
-                arriving: Cell::new(None),
-                unsent: Cell::new(false),
-                broken: Cell::new(false),
+                has_served: Cell::new(false),
+                partial_block: Cell::new(None),
+                has_unsent: Cell::new(false),
+                has_protocol_error: Cell::new(false),
             },
-            timers: RefCell::default(),
+            spare_timers: RefCell::default(),
         }
     }
 
     /// When it will have been idle for too long.
-    fn idle_limit(&self) -> Option<Instant> {
-        let since = self.standing.idle_since.get()?;
+    fn idle_deadline(&self) -> Option<Instant> {
+        let since = self.state.idle_since.get()?;
         let routing = self.worker.routing();
-        let times = self.slot.times(&routing.config.defaults);
-        let is_unsent = self.standing.unsent.get();
+        let times = self.slot.timeouts(&routing.config.defaults);
+        let is_unsent = self.state.has_unsent.get();
         let idle = if is_unsent {
             times.stream_idle
-        } else if self.standing.served.get() {
+        } else if self.state.has_served.get() {
             times.idle
         } else {
             times.head
         };
         // One that still has to read has nothing to do but that: only the drain's own end may cut it short.
-        let drained = self.slot.drain_began().filter(|_| !is_unsent);
-        let drained = drained.map(|began| began.max(since) + DRAIN_IDLE);
+        let drained = self.slot.drain_started().filter(|_| !is_unsent);
+        let drained = drained.map(|began| began.max(since) + DRAIN_IDLE_TIMEOUT);
         earlier(Some(since + idle), drained)
     }
 
     /// When the head that is on its way will be late.
-    fn head_limit(&self) -> Option<Instant> {
-        let (_, since) = self.standing.arriving.get()?;
-        Some(since + self.slot.times(&self.worker.routing().config.defaults).head)
+    fn head_deadline(&self) -> Option<Instant> {
+        let (_, since) = self.state.partial_block.get()?;
+        Some(
+            since
+                + self
+                    .slot
+                    .timeouts(&self.worker.routing().config.defaults)
+                    .head,
+        )
     }
 
     /// Notes which header block is in transit, if any is.
-    fn await_head(&self, block: Option<u64>) {
-        let arriving = &self.standing.arriving;
-        if block != arriving.get().map(|(known, _)| known) {
-            arriving.set(block.map(|block| (block, Instant::now())));
+    fn track_partial_block(&self, block: Option<u64>) {
+        let partial = &self.state.partial_block;
+        if block != partial.get().map(|(known, _)| known) {
+            partial.set(block.map(|block| (block, Instant::now())));
         }
     }
 
-    fn refuse(&self, refusal: Refusal) {
-        let serving = self.slot.serving();
-        serving.counters(self.slot.worker).refused[refusal.index()].increment();
+    fn count_refusal(&self, refusal: RejectReason) {
+        let serving = self.slot.active();
+        serving.counters(self.slot.worker).rejected[refusal.index()].increment();
     }
 
     /// Counts the requests that `h2` rejected without handing them over.
     fn count_rejections(&self, guard: &Guard) {
         guard.take_rejections(|rejection| {
             tracing::debug!(peer = %self.ends.client, ?rejection, "rejected an HTTP/2 request head");
-            self.refuse(match rejection {
-                Rejection::Malformed => Refusal::MalformedHead,
-                Rejection::TooLarge => Refusal::HeadTooLarge,
+            self.count_refusal(match rejection {
+                Rejection::Malformed => RejectReason::MalformedHead,
+                Rejection::TooLarge => RejectReason::HeadTooLarge,
             });
         });
     }
 
     fn take_timer(&self, now: Instant) -> Timer {
-        let spare = self.timers.borrow_mut().pop();
+        let spare = self.spare_timers.borrow_mut().pop();
         spare.unwrap_or_else(|| Timer::new(now))
     }
 
     fn put_timer(&self, timer: Timer) {
-        let mut timers = self.timers.borrow_mut();
-        if timers.len() < STREAMS_MAX as usize {
+        let mut timers = self.spare_timers.borrow_mut();
+        if timers.len() < CONCURRENT_STREAMS_MAX as usize {
             timers.push(timer);
         }
     }
@@ -208,113 +214,119 @@ impl Peer {
 
 /// What became of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum StreamOutcome {
     /// It was answered, or it was not the client that broke it off.
-    Ended,
-    /// The client reset it; `wasted` as [`SOON`] defines it.
+    Completed,
+    /// The client reset it; `wasted` as [`RAPID_RESET_WINDOW`] defines it.
     Reset { wasted: bool },
     /// The listener does not serve it any more.
-    Unserved,
+    Refused,
 }
 
 /// What a connection's streams came to.
 #[derive(Debug, Default)]
-struct Toll {
+struct StreamStats {
     streams: u64,
     /// Those that the client opened for nothing.
     wasted: u64,
     /// Limits the rate of those.
-    resets: Allowance,
+    resets: TokenBucket,
     /// The client exceeded that rate: a rapid reset attack (CVE-2023-44487).
     is_abuse: bool,
-    leaving: bool,
+    wants_shutdown: bool,
 }
 
-impl Toll {
-    fn count(&mut self, fate: Fate) {
+impl StreamStats {
+    fn record(&mut self, outcome: StreamOutcome) {
         self.streams += 1;
-        match fate {
-            Fate::Ended | Fate::Reset { wasted: false } => self.resets.earn(),
-            Fate::Reset { wasted: true } => {
-                self.wasted += 1;
-                self.is_abuse |= !self.resets.spend(Instant::now());
+        match outcome {
+            StreamOutcome::Completed | StreamOutcome::Reset { wasted: false } => {
+                self.resets.refund()
             }
-            Fate::Unserved => self.leaving = true,
+            StreamOutcome::Reset { wasted: true } => {
+                self.wasted += 1;
+                self.is_abuse |= !self.resets.try_take(Instant::now());
+            }
+            StreamOutcome::Refused => self.wants_shutdown = true,
         }
     }
 }
 
 /// Why a connection ends.
 #[derive(Debug)]
-enum End {
+enum CloseReason {
     /// The other side ended it, or it broke.
-    Closed,
+    PeerClosed,
     /// The client does not answer any more.
-    Silent,
+    PingTimeout,
     /// The client does what only an attack does.
     Abuse,
     /// It had nothing to do, and its place is needed.
-    Needless,
+    Evicted,
 }
 
 /// A connection that leaves its socket behind, for [`linger`].
-type Served<'a> = Connection<Guarded<&'a mut Listened>, Bytes>;
+type H2Connection<'a> = Connection<Guarded<&'a mut MonitoredStream>, Bytes>;
 
 /// A connection, and what is observed of its socket.
-struct Link<'a> {
-    connection: Served<'a>,
-    signs: Rc<Signs>,
+struct Transport<'a> {
+    connection: H2Connection<'a>,
+    activity: Rc<IoActivity>,
     guard: Rc<Guard>,
 }
 
 /// Serves a connection whose client speaks HTTP/2, to its end.
-pub(crate) async fn serve(peer: Rc<Peer>, io: Stream, timer: &mut Timer) {
+pub(crate) async fn serve(peer: Rc<Http2Connection>, io: Stream, timer: &mut Timer) {
     let head_bytes_max = peer.worker.routing().config.defaults.max_head_bytes;
-    let (mut io, signs) = Listened::new(io);
+    let (mut io, activity) = MonitoredStream::new(io);
     let guard = Guard::new(Role::Server, head_bytes_max);
-    let opening = builder(head_bytes_max).handshake(Guarded::new(&mut io, guard.clone()));
-    let Ok(Ok(mut connection)) = timer.until(|| peer.idle_limit(), opening).await else {
+    let handshake = builder(head_bytes_max).handshake(Guarded::new(&mut io, guard.clone()));
+    let Ok(Ok(mut connection)) = timer.until(|| peer.idle_deadline(), handshake).await else {
         return;
     };
-    let silent = silence(connection.ping_pong(), peer.slot.keepalive(), signs.clone());
-    let mut link = Link {
+    let silent = ping_timeout(
+        connection.ping_pong(),
+        peer.slot.keepalive(),
+        activity.clone(),
+    );
+    let mut transport = Transport {
         connection,
-        signs,
+        activity,
         guard: guard.clone(),
     };
-    let mut streams = Streams::new();
-    let mut toll = Toll::default();
-    let mut rest = None;
-    let turns = poll_fn(|cx| {
-        let start = |(request, respond): Arrived| {
+    let mut streams = StreamSet::new();
+    let mut stats = StreamStats::default();
+    let mut parked = None;
+    let driving = poll_fn(|cx| {
+        let start = |(request, respond): AcceptedStream| {
             let request = request.map(|stream| Body::new(guard.clone(), stream));
             // It takes some kilobytes, so it is made where it stays.
-            let place = Box::new_uninit();
+            let memory = Box::new_uninit();
             Box::into_pin(Box::write(
-                place,
+                memory,
                 stream::serve(peer.clone(), request, respond),
             ))
         };
-        match turn(cx, &peer, &mut link, &mut streams, start, &mut toll) {
-            Poll::Pending => poll_needless(cx, &peer, &mut rest),
+        match poll_connection(cx, &peer, &mut transport, &mut streams, start, &mut stats) {
+            Poll::Pending => poll_eviction(cx, &peer, &mut parked),
             end => end,
         }
     });
-    let ends = async {
+    let closing = async {
         tokio::select! {
             biased;
-            end = turns => end,
-            () = silent => End::Silent,
+            end = driving => end,
+            () = silent => CloseReason::PingTimeout,
         }
     };
-    let limit = || earlier(peer.idle_limit(), peer.head_limit());
-    let end = timer.until(limit, ends).await;
-    let lingers = finish(end, &mut link.connection, &peer, &toll, timer).await;
+    let deadline = || earlier(peer.idle_deadline(), peer.head_deadline());
+    let reason = timer.until(deadline, closing).await;
+    let lingers = close(reason, &mut transport.connection, &peer, &stats, timer).await;
     peer.count_rejections(&guard);
     // What still runs finds its stream broken, and is logged as that.
-    drop(link);
-    let limit = Instant::now() + LINGER;
-    let rest = poll_fn(|cx| {
+    drop(transport);
+    let deadline = Instant::now() + LINGER;
+    let remaining = poll_fn(|cx| {
         streams.poll(cx, |_| ());
         if streams.is_empty() {
             Poll::Ready(())
@@ -322,7 +334,7 @@ pub(crate) async fn serve(peer: Rc<Peer>, io: Stream, timer: &mut Timer) {
             Poll::Pending
         }
     });
-    let _ = timer.until(|| Some(limit), rest).await;
+    let _ = timer.until(|| Some(deadline), remaining).await;
     if lingers {
         linger(io.into_stream().split(), LINGER_MAX, &peer.slot, timer).await;
     }
@@ -332,11 +344,11 @@ fn builder(head_bytes_max: usize) -> Builder {
     let mut builder = Builder::new();
     builder
         .enable_connect_protocol()
-        .max_concurrent_streams(STREAMS_MAX)
+        .max_concurrent_streams(CONCURRENT_STREAMS_MAX)
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .data_frame_budget(DATA_FRAME_BUDGET)
-        // The guard's pause bounds these streams, and `Toll` limits their rate.
+        // The guard's pause bounds these streams, and `StreamStats` limits their rate.
         .max_pending_accept_reset_streams(usize::MAX)
         .max_local_error_reset_streams(Some(ERROR_RESETS_MAX))
         .max_send_buffer_size(SEND_BUFFER_BYTES)
@@ -345,30 +357,30 @@ fn builder(head_bytes_max: usize) -> Builder {
 }
 
 /// Lets the connection and its streams go on as far as they can.
-fn turn<S>(
+fn poll_connection<S>(
     cx: &mut Context<'_>,
-    peer: &Peer,
-    link: &mut Link<'_>,
-    streams: &mut Streams<S>,
-    start: impl Fn(Arrived) -> Pin<Box<S>>,
-    toll: &mut Toll,
-) -> Poll<End>
+    peer: &Http2Connection,
+    transport: &mut Transport<'_>,
+    streams: &mut StreamSet<S>,
+    start: impl Fn(AcceptedStream) -> Pin<Box<S>>,
+    stats: &mut StreamStats,
+) -> Poll<CloseReason>
 where
-    S: Future<Output = Fate>,
+    S: Future<Output = StreamOutcome>,
 {
-    let Link {
+    let Transport {
         connection,
-        signs,
+        activity: signs,
         guard,
-    } = link;
+    } = transport;
     guard.resume();
     loop {
         // First the streams, so that what they have to send goes out with what follows.
-        streams.poll(cx, |fate| toll.count(fate));
-        if toll.is_abuse || streams.len() > STREAMS_KEPT_MAX {
-            return Poll::Ready(End::Abuse);
+        streams.poll(cx, |outcome| stats.record(outcome));
+        if stats.is_abuse || streams.len() > STREAM_TASKS_MAX {
+            return Poll::Ready(CloseReason::Abuse);
         }
-        if peer.slot.is_draining() || toll.leaving || guard.is_worn_out() {
+        if peer.slot.is_draining() || stats.wants_shutdown || guard.should_retire() {
             // Twice is as good as once.
             connection.graceful_shutdown();
         }
@@ -377,20 +389,20 @@ where
             match arrived {
                 Some(Ok(arrived)) => {
                     // It may be over before this turn is.
-                    peer.standing.served.set(true);
-                    peer.standing.idle_since.set(None);
+                    peer.state.has_served.set(true);
+                    peer.state.idle_since.set(None);
                     guard.accepted(arrived.1.stream_id());
                     streams.push(start(arrived));
                 }
                 Some(Err(error)) => {
                     tracing::debug!(%error, peer = %peer.ends.client, "a connection of HTTP/2 broke");
                     if error.is_library() {
-                        peer.refuse(Refusal::Http2);
-                        peer.standing.broken.set(true);
+                        peer.count_refusal(RejectReason::Http2);
+                        peer.state.has_protocol_error.set(true);
                     }
-                    return Poll::Ready(End::Closed);
+                    return Poll::Ready(CloseReason::PeerClosed);
                 }
-                None => return Poll::Ready(End::Closed),
+                None => return Poll::Ready(CloseReason::PeerClosed),
             }
         }
         if streams.len() == before {
@@ -399,74 +411,78 @@ where
     }
     peer.count_rejections(guard);
     // While writes are blocked `h2` may stop reading, so the head timeout must not run.
-    peer.await_head(guard.unfinished_block().filter(|_| !signs.is_held_back()));
-    let standing = &peer.standing;
-    let is_unsent = connection.has_streams() || signs.is_held_back();
-    standing.unsent.set(is_unsent);
+    peer.track_partial_block(
+        guard
+            .unfinished_block()
+            .filter(|_| !signs.is_write_blocked()),
+    );
+    let state = &peer.state;
+    let is_unsent = connection.has_streams() || signs.is_write_blocked();
+    state.has_unsent.set(is_unsent);
     if streams.is_empty() {
-        let since = standing.idle_since.get().unwrap_or_else(Instant::now);
-        standing.idle_since.set(Some(since));
+        let since = state.idle_since.get().unwrap_or_else(Instant::now);
+        state.idle_since.set(Some(since));
     }
     Poll::Pending
 }
 
 /// Lets the connection rest while it has nothing to do. Ready when it is to go.
-fn poll_needless<'a>(
+fn poll_eviction<'a>(
     cx: &Context<'_>,
-    peer: &'a Peer,
-    rest: &mut Option<(Instant, Rest<'a>)>,
-) -> Poll<End> {
-    let standing = &peer.standing;
-    let rests = standing.served.get() && !standing.unsent.get() && !peer.slot.is_draining();
-    let Some(since) = standing.idle_since.get().filter(|_| rests) else {
-        *rest = None;
+    peer: &'a Http2Connection,
+    parked: &mut Option<(Instant, Parked<'a>)>,
+) -> Poll<CloseReason> {
+    let state = &peer.state;
+    let can_park = state.has_served.get() && !state.has_unsent.get() && !peer.slot.is_draining();
+    let Some(since) = state.idle_since.get().filter(|_| can_park) else {
+        *parked = None;
         return Poll::Pending;
     };
     // It may have been at work since the last time, and have nothing to do again.
-    if rest.as_ref().is_some_and(|(from, _)| *from != since) {
-        *rest = None;
+    if parked.as_ref().is_some_and(|(from, _)| *from != since) {
+        *parked = None;
     }
-    let (_, rest) = rest.get_or_insert_with(|| (since, peer.worker.rest(&peer.slot, since)));
-    rest.poll_called(cx).map(|()| End::Needless)
+    let (_, rest) = parked.get_or_insert_with(|| (since, peer.worker.park(&peer.slot, since)));
+    rest.poll_evicted(cx).map(|()| CloseReason::Evicted)
 }
 
 /// A request, and where its answer goes.
-type Arrived = (Request<RecvStream>, h2::server::SendResponse<Bytes>);
+type AcceptedStream = (Request<RecvStream>, h2::server::SendResponse<Bytes>);
 
 /// Says why the connection ends, unless that is known; whether the client may still have to read what was
 /// sent last.
-async fn finish(
-    end: Result<End, Elapsed>,
-    connection: &mut Served<'_>,
-    peer: &Peer,
-    toll: &Toll,
+async fn close(
+    reason: Result<CloseReason, Elapsed>,
+    connection: &mut H2Connection<'_>,
+    peer: &Http2Connection,
+    stats: &StreamStats,
     timer: &mut Timer,
 ) -> bool {
     let is_late = peer
-        .head_limit()
+        .head_deadline()
         .is_some_and(|limit| limit <= Instant::now());
-    let why = match end {
-        Ok(End::Closed) => return !peer.standing.broken.get(),
-        Ok(End::Silent) => {
+    let code = match reason {
+        Ok(CloseReason::PeerClosed) => return !peer.state.has_protocol_error.get(),
+        Ok(CloseReason::PingTimeout) => {
             tracing::debug!(peer = %peer.ends.client, "a client does not answer to PING; its connection is closed");
             return false;
         }
-        Ok(End::Abuse) => {
-            tracing::info!(peer = %peer.ends.client, streams = toll.streams, resets = toll.wasted,
+        Ok(CloseReason::Abuse) => {
+            tracing::info!(peer = %peer.ends.client, streams = stats.streams, resets = stats.wasted,
                 "a client opens streams only to reset them; its connection is closed");
             Reason::ENHANCE_YOUR_CALM
         }
         Err(_) if is_late => {
             tracing::debug!(peer = %peer.ends.client, "a head did not arrive in time; its connection is closed");
-            peer.refuse(Refusal::Timeout);
+            peer.count_refusal(RejectReason::Timeout);
             Reason::ENHANCE_YOUR_CALM
         }
-        Ok(End::Needless) | Err(_) => Reason::NO_ERROR,
+        Ok(CloseReason::Evicted) | Err(_) => Reason::NO_ERROR,
     };
-    connection.abrupt_shutdown(why);
-    let limit = Instant::now() + LINGER;
+    connection.abrupt_shutdown(code);
+    let deadline = Instant::now() + LINGER;
     let closed = poll_fn(|cx| connection.poll_closed(cx));
-    let _ = timer.until(|| Some(limit), closed).await;
+    let _ = timer.until(|| Some(deadline), closed).await;
     // Otherwise its place is needed, or it deserves no patience.
-    end.is_err() && !is_late
+    reason.is_err() && !is_late
 }

@@ -15,66 +15,78 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::http2::Speaks;
-use crate::context::{Slot, Worker};
+use super::http2::Sniffed;
+use crate::context::{Worker, WorkerListener};
 use crate::downstream::handshake::prepare;
 use crate::http::forward::headers::ConnectionOption;
-use crate::http::reply::reason::{Reason, write_answer};
+use crate::http::reply::reason::{ReplyReason, write_answer};
 use crate::http::request::forwarded::new_request_id;
 use crate::http::request::record::{Record, log};
 use crate::net::io::Stream;
 use crate::protocol::http1::{HeadLimits, LineEnds, RequestHead, parse_request, take_head};
-use crate::stats::flags::Flag;
+use crate::stats::flags::ResponseFlag;
 
 /// A worker tells so many clients at a time. What comes beyond them is closed without a word.
-const TOLD_MAX: usize = 128;
+const REJECTIONS_MAX: usize = 128;
 /// Who has not asked by then, or does not leave, is left.
-const PATIENCE: Duration = Duration::from_secs(1);
-const FIRST_BYTES: usize = 4 * 1024;
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
+const READ_BYTES: usize = 4 * 1024;
 const HEAD_LIMITS: HeadLimits = HeadLimits {
-    bytes_max: FIRST_BYTES,
+    bytes_max: READ_BYTES,
     line_ends: LineEnds::Strict,
 };
 /// To a client of HTTP/2: settings, and that no stream of it was looked at. It may ask elsewhere
 /// (RFC 9113, 6.8).
-const GOODBYE: &[u8] = b"\0\0\0\x04\0\0\0\0\0\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\0";
+const SETTINGS_AND_GOAWAY: &[u8] = b"\0\0\0\x04\0\0\0\0\0\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\0";
 
 /// One client that is told.
-pub(crate) struct Told(Rc<Worker>);
+pub(crate) struct OverloadPermit(Rc<Worker>);
 
-impl Told {
+impl OverloadPermit {
     /// Counts another one, if it may be told.
     pub(crate) fn new(worker: &Rc<Worker>) -> Option<Self> {
-        if worker.turned_away.get() >= TOLD_MAX {
+        if worker.overload_replies.get() >= REJECTIONS_MAX {
             return None;
         }
-        worker.turned_away.set(worker.turned_away.get() + 1);
+        worker
+            .overload_replies
+            .set(worker.overload_replies.get() + 1);
         Some(Self(worker.clone()))
     }
 
     /// Tells a client of HTTP, after whatever comes before that on its listener.
-    pub(crate) async fn tell(self, slot: Rc<Slot>, stream: TcpStream, peer: SocketAddr) {
-        let until = Instant::now() + PATIENCE;
-        let answering = async {
+    pub(crate) async fn reject(
+        self,
+        slot: Rc<WorkerListener>,
+        stream: TcpStream,
+        peer: SocketAddr,
+    ) {
+        let deadline = Instant::now() + REJECTION_TIMEOUT;
+        let replying = async {
             match prepare(&self.0, &slot, stream, peer).await {
-                Some((stream, client)) => self.answer(stream, &slot, client).await,
+                Some((stream, client)) => self.reply(stream, &slot, client).await,
                 None => Ok(()),
             }
         };
-        if let Ok(Err(error)) = timeout_at(until, answering).await {
+        if let Ok(Err(error)) = timeout_at(deadline, replying).await {
             tracing::debug!(%error, "a client left before it was told that there is no room");
         }
-        if slot.serving().tls.is_some() {
+        if slot.active().acceptor.is_some() {
             // A handshake is work: who comes again at once would keep the worker from its clients.
-            sleep_until(until).await;
+            sleep_until(deadline).await;
         }
     }
 
-    async fn answer(&self, mut stream: Stream, slot: &Slot, peer: SocketAddr) -> io::Result<()> {
+    async fn reply(
+        &self,
+        mut stream: Stream,
+        slot: &WorkerListener,
+        peer: SocketAddr,
+    ) -> io::Result<()> {
         let started = Instant::now();
-        let mut bytes = BytesMut::with_capacity(FIRST_BYTES);
+        let mut bytes = BytesMut::with_capacity(READ_BYTES);
         // HTTP/2 shows in what follows its preface, which may come by itself.
-        while Speaks::of(&bytes) == Speaks::Unclear {
+        while Sniffed::from_prefix(&bytes) == Sniffed::Incomplete {
             if stream.read_buf(&mut bytes).await? == 0 {
                 break;
             }
@@ -83,8 +95,8 @@ impl Told {
             // Only looked whether somebody is here.
             return Ok(());
         }
-        if Speaks::of(&bytes) == Speaks::Http2 {
-            stream.write_all(GOODBYE).await?;
+        if Sniffed::from_prefix(&bytes) == Sniffed::Http2 {
+            stream.write_all(SETTINGS_AND_GOAWAY).await?;
         } else {
             // As much of the request as came at once is enough for the answer, and for the log.
             let mut head = RequestHead::default();
@@ -95,15 +107,22 @@ impl Told {
                 let _ = parse_request(&whole, &mut head);
             }
             let mut record = Record::new(started);
-            record.blame(Flag::Overload, Reason::Overload.details());
-            record.status = Reason::Overload.status().as_u16();
+            record.blame(ResponseFlag::Overload, ReplyReason::Overload.details());
+            record.status = ReplyReason::Overload.status().as_u16();
             record.request_id = new_request_id(self.0.rng().random());
             let mut out = Vec::new();
             {
                 let mut clock = self.0.clock();
                 let end = (ConnectionOption::Close, clock.date());
                 let about = &record.request_id;
-                write_answer(&mut out, Reason::Overload, &head.method, about, end, &[]);
+                write_answer(
+                    &mut out,
+                    ReplyReason::Overload,
+                    &head.method,
+                    about,
+                    end,
+                    &[],
+                );
             }
             if self.0.routing().config.defaults.access_log == AccessLog::Json {
                 log(&self.0, slot, peer, (&head, &record, Instant::now()));
@@ -112,13 +131,15 @@ impl Told {
         }
         stream.shutdown().await?;
         // A socket that is closed with something unread takes back what it sent.
-        while stream.read(&mut [0; FIRST_BYTES]).await? > 0 {}
+        while stream.read(&mut [0; READ_BYTES]).await? > 0 {}
         Ok(())
     }
 }
 
-impl Drop for Told {
+impl Drop for OverloadPermit {
     fn drop(&mut self) {
-        self.0.turned_away.set(self.0.turned_away.get() - 1);
+        self.0
+            .overload_replies
+            .set(self.0.overload_replies.get() - 1);
     }
 }

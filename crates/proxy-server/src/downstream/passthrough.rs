@@ -3,43 +3,43 @@
 //! Owns the waiting for that message, and what is told where nobody takes it. Never ends TLS; the
 //! bytes stay where they are, for `tcp` to pass them on.
 
-use proxy_config::compiled::{Split, TlsAsked, TlsPassthrough};
+use proxy_config::compiled::{ClientHelloInfo, Split, TlsPassthrough};
 use tokio::time::Instant;
 
-use crate::net::client_hello::{ClientHello, HelloFault, HelloReader};
-use crate::net::io::{Amount, Reader};
+use crate::net::client_hello::{ClientHello, ClientHelloError, ClientHelloParser};
+use crate::net::io::{ReadSize, Reader};
 use crate::net::timer::Timer;
 use crate::stats::counters::ListenerCounters;
-use crate::stats::flags::Flag;
+use crate::stats::flags::ResponseFlag;
 
 /// The alert that nobody of that name is here (RFC 6066, 3), in a record of its own.
 pub(crate) const UNRECOGNIZED_NAME: &[u8] = &[21, 3, 1, 0, 2, 2, 112];
 
 /// What the first message of a connection told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Inspected {
-    NameFound,
-    NameNotFound,
+pub(crate) enum InspectionResult {
+    SniFound,
+    SniNotFound,
     NotTls,
     TooLarge,
     Malformed,
-    Late,
+    TimedOut,
     Closed,
 }
 
-impl Inspected {
-    /// All of them, in the order of [`Inspected::index`].
+impl InspectionResult {
+    /// All of them, in the order of [`InspectionResult::index`].
     pub(crate) const ALL: [Self; 7] = [
-        Self::NameFound,
-        Self::NameNotFound,
+        Self::SniFound,
+        Self::SniNotFound,
         Self::NotTls,
         Self::TooLarge,
         Self::Malformed,
-        Self::Late,
+        Self::TimedOut,
         Self::Closed,
     ];
 
-    /// Its place in [`Inspected::ALL`].
+    /// Its place in [`InspectionResult::ALL`].
     pub(crate) fn index(self) -> usize {
         self as usize
     }
@@ -47,23 +47,25 @@ impl Inspected {
     /// The value of the metric's label; Envoy's words where it has them.
     pub(crate) fn label(self) -> &'static str {
         match self {
-            Self::NameFound => "sni_found",
-            Self::NameNotFound => "sni_not_found",
+            Self::SniFound => "sni_found",
+            Self::SniNotFound => "sni_not_found",
             Self::NotTls => "tls_not_found",
             Self::TooLarge => "client_hello_too_large",
             Self::Malformed => "client_hello_malformed",
-            Self::Late => "timeout",
+            Self::TimedOut => "timeout",
             Self::Closed => "closed",
         }
     }
 
     /// What is told of a connection that goes nowhere therefore.
-    fn flag(self) -> Option<Flag> {
+    fn flag(self) -> Option<ResponseFlag> {
         match self {
-            Self::NameFound | Self::NameNotFound => Some(Flag::NoRoute),
-            Self::NotTls | Self::TooLarge | Self::Malformed => Some(Flag::DownstreamProtocolError),
-            Self::Late => Some(Flag::RequestTimeout),
-            Self::Closed => Some(Flag::DownstreamTermination),
+            Self::SniFound | Self::SniNotFound => Some(ResponseFlag::NoRoute),
+            Self::NotTls | Self::TooLarge | Self::Malformed => {
+                Some(ResponseFlag::DownstreamProtocolError)
+            }
+            Self::TimedOut => Some(ResponseFlag::RequestTimeout),
+            Self::Closed => Some(ResponseFlag::DownstreamTermination),
         }
     }
 }
@@ -71,7 +73,7 @@ impl Inspected {
 /// Why a connection goes nowhere.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Unroutable {
-    pub(crate) flag: Option<Flag>,
+    pub(crate) flag: Option<ResponseFlag>,
     /// It began well, and can be told.
     pub(crate) is_tls: bool,
 }
@@ -83,26 +85,26 @@ pub(crate) async fn route<'a>(
     (timer, limit): (&mut Timer, Instant),
     counters: &ListenerCounters,
 ) -> (Result<&'a Split, Unroutable>, Option<Box<str>>) {
-    let told = hello(reader, timer, limit).await;
-    let inspected = match &told {
-        Ok(hello) if hello.server_name.is_some() => Inspected::NameFound,
-        Ok(_) => Inspected::NameNotFound,
-        Err(inspected) => *inspected,
+    let parsed = read_client_hello(reader, timer, limit).await;
+    let result = match &parsed {
+        Ok(hello) if hello.server_name.is_some() => InspectionResult::SniFound,
+        Ok(_) => InspectionResult::SniNotFound,
+        Err(result) => *result,
     };
     let unroutable = Unroutable {
-        flag: inspected.flag(),
-        is_tls: told.is_ok(),
+        flag: result.flag(),
+        is_tls: parsed.is_ok(),
     };
     // Who only looks whether somebody is here, as load balancers do, is no failure.
-    if inspected == Inspected::Closed && reader.buffer.is_empty() {
+    if result == InspectionResult::Closed && reader.buffer.is_empty() {
         let flag = None;
         return (Err(Unroutable { flag, ..unroutable }), None);
     }
-    counters.inspected[inspected.index()].increment();
-    let Ok(hello) = told else {
+    counters.result[result.index()].increment();
+    let Ok(hello) = parsed else {
         return (Err(unroutable), None);
     };
-    let found = listener.routes.find(&TlsAsked {
+    let found = listener.routes.find(&ClientHelloInfo {
         server_name: hello.server_name.as_deref(),
         offers: &|protocol| hello.offers(protocol),
     });
@@ -114,27 +116,27 @@ pub(crate) async fn route<'a>(
 }
 
 /// Waits for the first message.
-async fn hello(
+async fn read_client_hello(
     reader: &mut Reader,
     timer: &mut Timer,
-    limit: Instant,
-) -> Result<ClientHello, Inspected> {
-    let mut looking = HelloReader::default();
+    deadline: Instant,
+) -> Result<ClientHello, InspectionResult> {
+    let mut parser = ClientHelloParser::default();
     loop {
-        match looking.look(&reader.buffer) {
+        match parser.parse(&reader.buffer) {
             Ok(Some(hello)) => return Ok(hello),
             Ok(None) => {}
-            Err(HelloFault::NotTls) => return Err(Inspected::NotTls),
-            Err(HelloFault::TooLarge) => return Err(Inspected::TooLarge),
-            Err(HelloFault::Malformed) => return Err(Inspected::Malformed),
+            Err(ClientHelloError::NotTls) => return Err(InspectionResult::NotTls),
+            Err(ClientHelloError::TooLarge) => return Err(InspectionResult::TooLarge),
+            Err(ClientHelloError::Malformed) => return Err(InspectionResult::Malformed),
         }
         match timer
-            .until(|| Some(limit), reader.fill(Amount::Little))
+            .until(|| Some(deadline), reader.fill(ReadSize::Small))
             .await
         {
             Ok(Ok(1..)) => {}
-            Ok(Ok(0) | Err(_)) => return Err(Inspected::Closed),
-            Err(_) => return Err(Inspected::Late),
+            Ok(Ok(0) | Err(_)) => return Err(InspectionResult::Closed),
+            Err(_) => return Err(InspectionResult::TimedOut),
         }
     }
 }
@@ -145,8 +147,8 @@ mod tests {
 
     #[test]
     fn everything_that_is_told_is_listed_at_its_index() {
-        for (index, inspected) in Inspected::ALL.iter().enumerate() {
-            assert_eq!(inspected.index(), index);
+        for (index, result) in InspectionResult::ALL.iter().enumerate() {
+            assert_eq!(result.index(), index);
         }
     }
 }

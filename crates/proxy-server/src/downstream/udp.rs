@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use proxy_balance::Ask;
+use proxy_balance::PickContext;
 use proxy_config::compiled::Protocol;
 use rand::RngExt as _;
 use tokio::net::UdpSocket;
@@ -22,13 +22,13 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::cluster::open_datagrams;
-use crate::context::listener::{LAST_WORDS, all_ended, note};
-use crate::context::{Close, Slot, Worker};
+use crate::cluster::open_udp;
+use crate::context::listener::{DRAIN_GRACE, join_all, log_panic};
+use crate::context::{CloseCommand, Worker, WorkerListener};
 use crate::http::address_key;
-use crate::net::udp::Path;
-pub(crate) use crate::net::udp::tell_destinations;
-use crate::stats::flags::Flag;
+use crate::net::udp::Flow;
+pub(crate) use crate::net::udp::enable_packet_info;
+use crate::stats::flags::ResponseFlag;
 use session::Session;
 
 /// The largest datagram: what a length of 16 bits can tell. None is ever cut.
@@ -36,35 +36,35 @@ const DATAGRAM_BYTES_MAX: usize = 64 * 1024;
 /// So many datagrams are taken in before others have their turn.
 const BATCH: usize = 64;
 /// A worker whose sessions are over looks so often whether those of others are.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 thread_local! {
     /// Where datagrams arrive. They are sent on at once, so all sessions of a thread share it.
-    static ARRIVED: RefCell<Box<[u8]>> = RefCell::new(vec![0; DATAGRAM_BYTES_MAX].into());
+    static RECEIVE_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; DATAGRAM_BYTES_MAX].into());
 }
 
 /// A listener in one worker.
 #[derive(Debug)]
-struct Front {
+struct UdpListener {
     worker: Rc<Worker>,
-    slot: Rc<Slot>,
+    listener: Rc<WorkerListener>,
     socket: UdpSocket,
-    sessions: RefCell<HashMap<Path, Rc<Session>>>,
+    sessions: RefCell<HashMap<Flow, Rc<Session>>>,
     /// How many sessions all workers have at this address.
-    all: Arc<AtomicUsize>,
+    session_count: Arc<AtomicUsize>,
 }
 
 /// Counts a session among those of all workers.
-struct Counted(Arc<AtomicUsize>);
+struct SessionGuard(Arc<AtomicUsize>);
 
-impl Counted {
-    fn new(all: &Arc<AtomicUsize>) -> Self {
-        all.fetch_add(1, Ordering::Relaxed);
-        Self(all.clone())
+impl SessionGuard {
+    fn new(session_count: &Arc<AtomicUsize>) -> Self {
+        session_count.fetch_add(1, Ordering::Relaxed);
+        Self(session_count.clone())
     }
 }
 
-impl Drop for Counted {
+impl Drop for SessionGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -73,53 +73,53 @@ impl Drop for Counted {
 /// Takes in and sends on until it is told to close, then lets the sessions end.
 pub(crate) async fn run(
     worker: Rc<Worker>,
-    slot: Rc<Slot>,
+    listener: Rc<WorkerListener>,
     (socket, all): (UdpSocket, Arc<AtomicUsize>),
-    mut close: oneshot::Receiver<Close>,
+    mut close: oneshot::Receiver<CloseCommand>,
 ) {
-    let front = Rc::new(Front {
+    let udp = Rc::new(UdpListener {
         worker,
-        slot,
+        listener,
         socket,
         sessions: RefCell::default(),
-        all,
+        session_count: all,
     });
     let mut tasks = JoinSet::new();
     let mut orphaned = false;
-    let order = loop {
+    let command = loop {
         tokio::select! {
             biased;
-            order = &mut close, if !orphaned => match order {
-                Ok(order) => break order,
+            command = &mut close, if !orphaned => match command {
+                Ok(command) => break command,
                 // Without anybody who could give an order it goes on.
                 Err(_) => orphaned = true,
             },
-            () = front.turn(&mut tasks) => {}
+            () = udp.step(&mut tasks) => {}
         }
     };
-    front.slot.begin_drain(order.limit);
+    udp.listener.start_drain(command.drain_timeout);
     // The address stays taken: who has a session is answered from it.
-    let _ = order.closed.send(None);
+    let _ = command.closed.send(None);
     // When a socket closes, the system shares the clients out anew: all stay until the last session is over.
-    let over = async {
-        while !tasks.is_empty() || front.all.load(Ordering::Relaxed) > 0 {
-            let _ = timeout(LOOK_EVERY, front.turn(&mut tasks)).await;
+    let finished = async {
+        while !tasks.is_empty() || udp.session_count.load(Ordering::Relaxed) > 0 {
+            let _ = timeout(DRAIN_POLL_INTERVAL, udp.step(&mut tasks)).await;
         }
     };
-    if !front.slot.drained(over).await {
+    if !udp.listener.wait_drained(finished).await {
         // Each session sees that by itself.
-        let _ = timeout(LAST_WORDS, all_ended(&mut tasks)).await;
+        let _ = timeout(DRAIN_GRACE, join_all(&mut tasks)).await;
     }
 }
 
-impl Front {
+impl UdpListener {
     /// Waits for one thing and deals with it.
-    async fn turn(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
+    async fn step(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         tokio::select! {
-            Some(ended) = tasks.join_next(), if !tasks.is_empty() => note(ended),
+            Some(ended) = tasks.join_next(), if !tasks.is_empty() => log_panic(ended),
             ready = self.socket.readable() => {
                 if ready.is_ok() {
-                    self.take_in(tasks);
+                    self.receive_batch(tasks);
                 }
                 // There may always be more: others have their turn.
                 tokio::task::yield_now().await;
@@ -127,11 +127,11 @@ impl Front {
         }
     }
 
-    fn take_in(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
-        ARRIVED.with_borrow_mut(|room| {
+    fn receive_batch(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
+        RECEIVE_BUFFER.with_borrow_mut(|buffer| {
             for _ in 0..BATCH {
-                match crate::net::udp::receive(&self.socket, room) {
-                    Ok((count, path)) => self.forward(path, &room[..count], tasks),
+                match crate::net::udp::receive(&self.socket, buffer) {
+                    Ok((count, path)) => self.forward(path, &buffer[..count], tasks),
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                     // What became of an earlier answer, as some systems tell; there is no session
                     // that it could be known by.
@@ -145,23 +145,23 @@ impl Front {
     }
 
     /// Sends a client's datagram to its upstream; one without a session gets one.
-    fn forward(self: &Rc<Self>, path: Path, datagram: &[u8], tasks: &mut JoinSet<()>) {
-        let serving = self.slot.serving();
-        let counters = serving.counters(self.slot.worker);
+    fn forward(self: &Rc<Self>, path: Flow, datagram: &[u8], tasks: &mut JoinSet<()>) {
+        let active = self.listener.active();
+        let counters = active.counters(self.listener.worker);
         counters.udp.received.increment();
         counters.bytes_received.add(datagram.len() as u64);
-        let known = self.sessions.borrow().get(&path).cloned();
+        let existing = self.sessions.borrow().get(&path).cloned();
         // An endpoint that is not well loses its sessions with their next datagrams; one that is gone does, too,
         // after the time that drains have.
         let drain = || self.worker.routing().config.defaults.drain_timeout;
-        if let Some(session) = known
+        if let Some(session) = existing
             && session.is_usable(drain)
             && session.send(datagram)
         {
             return;
         }
-        let opened = match self.slot.is_draining() {
-            true => Err(Flag::DrainTimeout),
+        let opened = match self.listener.is_draining() {
+            true => Err(ResponseFlag::DrainTimeout),
             false => self.open(path),
         };
         match opened {
@@ -171,11 +171,11 @@ impl Front {
                 if let Some(before) = before {
                     before.end();
                 }
-                let room = self.worker.enter();
-                let (front, counted) = (self.clone(), Counted::new(&self.all));
+                let room = self.worker.connection_permit();
+                let (udp, counted) = (self.clone(), SessionGuard::new(&self.session_count));
                 tasks.spawn_local(async move {
-                    let _places = (room, counted);
-                    session.run(&front).await;
+                    let _guards = (room, counted);
+                    session.run(&udp).await;
                 });
             }
             Err(flag) => {
@@ -186,37 +186,37 @@ impl Front {
     }
 
     /// A session for this client, with an endpoint of its own.
-    fn open(&self, path: Path) -> Result<Rc<Session>, Flag> {
-        let serving = self.slot.serving();
-        let Protocol::Udp(listener) = &serving.listener.protocol else {
-            return Err(Flag::NoRoute);
+    fn open(&self, path: Flow) -> Result<Rc<Session>, ResponseFlag> {
+        let active = self.listener.active();
+        let Protocol::Udp(listener) = &active.config.protocol else {
+            return Err(ResponseFlag::NoRoute);
         };
-        if !self.worker.make_room() {
-            return Err(Flag::UpstreamOverflow);
+        if !self.worker.make_capacity() {
+            return Err(ResponseFlag::UpstreamOverflow);
         }
         let routing = self.worker.routing();
         let draw = self.worker.rng().random_range(0..listener.to.total.max(1));
-        let way = listener.to.choose(draw);
-        let upstream = routing.upstream(&way.cluster);
-        let upstream = upstream.ok_or(Flag::NoCluster)?;
+        let target = listener.to.choose(draw);
+        let upstream = routing.upstream(&target.cluster);
+        let upstream = upstream.ok_or(ResponseFlag::NoCluster)?;
         let hashes = upstream.cluster.balance.is_hashing();
         let key = hashes.then(|| address_key(path.client.ip()));
-        let ask = Ask { key, avoid: &[] };
-        let group = upstream.group(way.subset.as_ref());
-        let picked = group.and_then(|it| upstream.pick(&mut self.worker.rng(), it, ask));
+        let context = PickContext { key, avoid: &[] };
+        let group = upstream.group(target.subset.as_ref());
+        let picked = group.and_then(|it| upstream.pick(&mut self.worker.rng(), it, context));
         let Some(endpoint) = picked else {
             upstream.counters().none_healthy.increment();
-            return Err(Flag::NoHealthyUpstream);
+            return Err(ResponseFlag::NoHealthyUpstream);
         };
-        let datagrams = open_datagrams(&upstream, endpoint)?;
-        Ok(Session::new(path, (&upstream, endpoint), datagrams))
+        let socket = open_udp(&upstream, endpoint)?;
+        Ok(Session::new(path, (&upstream, endpoint), socket))
     }
 
     /// Sends an answer to a client; whether that could be done.
-    fn answer(&self, path: Path, datagram: &[u8]) -> bool {
+    fn send_to_client(&self, path: Flow, datagram: &[u8]) -> bool {
         let sent = crate::net::udp::send(&self.socket, datagram, path);
-        let serving = self.slot.serving();
-        let counters = serving.counters(self.slot.worker);
+        let active = self.listener.active();
+        let counters = active.counters(self.listener.worker);
         match sent.is_ok() {
             true => {
                 counters.udp.sent.increment();
@@ -228,10 +228,10 @@ impl Front {
     }
 
     /// Forgets a session, unless its client has a newer one.
-    fn forget(&self, session: &Rc<Session>) {
+    fn remove(&self, session: &Rc<Session>) {
         let mut sessions = self.sessions.borrow_mut();
-        let is_it = |known: &Rc<Session>| Rc::ptr_eq(known, session);
-        if sessions.get(&session.path).is_some_and(is_it) {
+        let is_same = |known: &Rc<Session>| Rc::ptr_eq(known, session);
+        if sessions.get(&session.path).is_some_and(is_same) {
             sessions.remove(&session.path);
         }
     }

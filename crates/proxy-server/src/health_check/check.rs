@@ -9,21 +9,23 @@ use std::borrow::Cow;
 use std::io;
 use std::net::SocketAddr;
 
-use proxy_config::compiled::{ClusterTls, Probe, ProbeKind, ProxyProtocolVersion, UpstreamHttp};
+use proxy_config::compiled::{
+    ClusterTls, HealthCheck, HealthCheckKind, ProxyProtocolVersion, UpstreamHttp,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::connectors::Callers;
+use super::connectors::Connectors;
 use crate::cluster::server_name;
-use crate::net::io::{Alpn, HandshakeFault, Stream, connect_unix};
-use crate::net::proxy_protocol::{Ends, introduction};
+use crate::net::io::{Alpn, HandshakeError, Stream, connect_unix};
+use crate::net::proxy_protocol::{AddressPair, encode_header};
 
 /// The most bytes of answer that are read: heads are far shorter.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 
 /// Why an endpoint failed a probe.
 #[derive(Debug, thiserror::Error)]
-pub enum ProbeFault {
+pub enum HealthCheckError {
     /// No connection, or it broke.
     #[error("{0}")]
     Io(#[from] io::Error),
@@ -32,13 +34,13 @@ pub enum ProbeFault {
     Tls(String),
     /// The files for TLS cannot be used here.
     #[error("{0}")]
-    Files(#[from] tls::Fault),
+    Files(#[from] tls::LoadError),
     /// No complete answer in time.
     #[error("no answer in time")]
     TimedOut,
     /// Nobody listens: the system connected the socket to itself, as it may on loopback.
     #[error("nobody listens there")]
-    Nobody,
+    SelfConnect,
     /// It closed before the end of the answer's head.
     #[error("it closed without an answer")]
     Closed,
@@ -59,84 +61,88 @@ pub enum ProbeFault {
     NotServing,
 }
 
-impl From<HandshakeFault> for ProbeFault {
-    fn from(fault: HandshakeFault) -> Self {
-        Self::Tls(fault.to_string())
+impl From<HandshakeError> for HealthCheckError {
+    fn from(error: HandshakeError) -> Self {
+        Self::Tls(error.to_string())
     }
 }
 
 /// Probes `address` once.
-pub(super) async fn observe(
+pub(super) async fn check(
     address: SocketAddr,
-    probe: &Probe,
-    callers: &Callers,
-) -> Result<(), ProbeFault> {
+    probe: &HealthCheck,
+    connectors: &Connectors,
+) -> Result<(), HealthCheckError> {
     let attempt = async {
         let mut stream = match &probe.socket {
             Some(path) => connect_unix(path).await?,
-            None => other_end(TcpStream::connect(address).await?)?,
+            None => reject_self_connect(TcpStream::connect(address).await?)?,
         };
         if let Some(version) = probe.proxy_protocol {
             // Version 1 has no LOCAL command, and some servers reject UNKNOWN, so it names this connection.
-            let ends = match (version, &probe.socket) {
-                (ProxyProtocolVersion::V1, None) => Some(Ends {
+            let addresses = match (version, &probe.socket) {
+                (ProxyProtocolVersion::V1, None) => Some(AddressPair {
                     client: stream.local_addr()?,
                     local: address,
                 }),
                 _ => None,
             };
             stream
-                .write_all(&introduction(version, ends.as_ref()))
+                .write_all(&encode_header(version, addresses.as_ref()))
                 .await?;
         }
-        let stream = match probe.tls.as_ref().filter(|tls| !is_nameless(probe, tls)) {
+        let stream = match probe
+            .tls
+            .as_ref()
+            .filter(|tls| !lacks_server_name(probe, tls))
+        {
             None => Stream::from(stream),
             Some(tls) => {
-                let calling = callers.calling(tls).await?;
-                let own = own_host(tls, &probe.kind);
-                let host = tls.sni.as_deref().or(own.as_deref());
+                let connector = connectors.get(tls).await?;
+                let probe_host = auto_sni_host(tls, &probe.kind);
+                let host = tls.sni.as_deref().or(probe_host.as_deref());
                 let host = host.or(probe.hostname.as_deref());
-                let session = calling.session(host, address.ip());
-                Stream::secure(stream, &[], session.map_err(HandshakeFault::Breach)?).await?
+                let session = connector.session(host, address.ip());
+                Stream::handshake(stream, &[], session.map_err(HandshakeError::Tls)?).await?
             }
         };
         match &probe.kind {
-            ProbeKind::Tcp => Ok(()),
-            ProbeKind::Grpc { service, host } => {
+            HealthCheckKind::Tcp => Ok(()),
+            HealthCheckKind::Grpc { service, host } => {
                 let default = default_host(address, probe);
-                grpc::ask(stream, service, host.as_deref().unwrap_or(&default)).await
+                grpc::check(stream, service, host.as_deref().unwrap_or(&default)).await
             }
-            ProbeKind::Http { path, host } => {
+            HealthCheckKind::Http { path, host } => {
                 let default = default_host(address, probe);
                 let host = host.as_deref().unwrap_or(&default);
                 let status = match (probe.http, stream.alpn()) {
                     (UpstreamHttp::H2, _) | (UpstreamHttp::Auto, Some(Alpn::Http2)) => {
-                        http2::ask(stream, path, host).await?
+                        http2::get_status(stream, path, host).await?
                     }
-                    _ => ask(stream, path, host).await?,
+                    _ => get_status(stream, path, host).await?,
                 };
                 probe
                     .accepts(status)
                     .then_some(())
-                    .ok_or(ProbeFault::Status(status))
+                    .ok_or(HealthCheckError::Status(status))
             }
         }
     };
     tokio::time::timeout(probe.timeout, attempt)
         .await
-        .unwrap_or(Err(ProbeFault::TimedOut))
+        .unwrap_or(Err(HealthCheckError::TimedOut))
 }
 
 /// Whether a probe only connects, and has no name that a certificate could be checked for.
-fn is_nameless(probe: &Probe, tls: &ClusterTls) -> bool {
+fn lacks_server_name(probe: &HealthCheck, tls: &ClusterTls) -> bool {
     let has_name = probe.hostname.is_some() || !tls.subject_alt_names.is_empty();
-    probe.kind == ProbeKind::Tcp && tls.auto_sni && !has_name
+    probe.kind == HealthCheckKind::Tcp && tls.auto_sni && !has_name
 }
 
 /// The host that a probe asks for, where requests say by which host an endpoint is called.
-fn own_host<'a>(tls: &ClusterTls, kind: &'a ProbeKind) -> Option<Cow<'a, str>> {
+fn auto_sni_host<'a>(tls: &ClusterTls, kind: &'a HealthCheckKind) -> Option<Cow<'a, str>> {
     match kind {
-        ProbeKind::Http { host, .. } | ProbeKind::Grpc { host, .. } if tls.auto_sni => {
+        HealthCheckKind::Http { host, .. } | HealthCheckKind::Grpc { host, .. } if tls.auto_sni => {
             server_name(host.as_deref()?)
         }
         _ => None,
@@ -144,7 +150,7 @@ fn own_host<'a>(tls: &ClusterTls, kind: &'a ProbeKind) -> Option<Cow<'a, str>> {
 }
 
 /// The host of who has none of its own.
-fn default_host(address: SocketAddr, probe: &Probe) -> String {
+fn default_host(address: SocketAddr, probe: &HealthCheck) -> String {
     match (&probe.hostname, &probe.socket) {
         (Some(name), _) => name.to_string(),
         (None, Some(_)) => "localhost".to_owned(),
@@ -153,43 +159,43 @@ fn default_host(address: SocketAddr, probe: &Probe) -> String {
 }
 
 /// `stream`, unless it is connected to itself.
-fn other_end(stream: TcpStream) -> Result<TcpStream, ProbeFault> {
+fn reject_self_connect(stream: TcpStream) -> Result<TcpStream, HealthCheckError> {
     if stream.local_addr()? == stream.peer_addr()? {
-        return Err(ProbeFault::Nobody);
+        return Err(HealthCheckError::SelfConnect);
     }
     Ok(stream)
 }
 
-async fn ask(mut stream: Stream, path: &str, host: &str) -> Result<u16, ProbeFault> {
+async fn get_status(mut stream: Stream, path: &str, host: &str) -> Result<u16, HealthCheckError> {
     let request = format!(
         "GET {path} HTTP/1.1\r\nhost: {host}\r\nuser-agent: skein-probe\r\naccept: */*\r\n\
          connection: close\r\n\r\n"
     );
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::with_capacity(1024);
+    let mut response = Vec::with_capacity(1024);
     let mut stream = stream.take(HEAD_BYTES_MAX as u64);
     loop {
-        while let Some(end) = head_end(&answer) {
-            match status(&answer).ok_or(ProbeFault::NotHttp)? {
+        while let Some(end) = head_end(&response) {
+            match status(&response).ok_or(HealthCheckError::NotHttp)? {
                 // An interim answer: the real one follows.
-                100 | 102..=199 => answer.drain(..end),
+                100 | 102..=199 => response.drain(..end),
                 status => return Ok(status),
             };
         }
-        if stream.read_buf(&mut answer).await? == 0 {
-            let unending = stream.limit() == 0;
-            return Err(if unending {
-                ProbeFault::NotHttp
+        if stream.read_buf(&mut response).await? == 0 {
+            let is_too_large = stream.limit() == 0;
+            return Err(if is_too_large {
+                HealthCheckError::NotHttp
             } else {
-                ProbeFault::Closed
+                HealthCheckError::Closed
             });
         }
     }
 }
 
 /// Where the first head in `answer` ends.
-fn head_end(answer: &[u8]) -> Option<usize> {
-    answer
+fn head_end(response: &[u8]) -> Option<usize> {
+    response
         .windows(4)
         .position(|window| window == b"\r\n\r\n")
         .map(|at| at + 4)
@@ -201,10 +207,10 @@ fn status(head: &[u8]) -> Option<u16> {
     match rest {
         [minor, b' ', digits @ ..] if minor.is_ascii_digit() => {
             let (digits, rest) = digits.split_first_chunk::<3>()?;
-            let ends = matches!(rest.first(), Some(b' ' | b'\r'));
+            let is_delimited = matches!(rest.first(), Some(b' ' | b'\r'));
             let digits = std::str::from_utf8(digits).ok()?;
-            let plain = digits.bytes().all(|byte| byte.is_ascii_digit());
-            digits.parse().ok().filter(|_| ends && plain)
+            let is_numeric = digits.bytes().all(|byte| byte.is_ascii_digit());
+            digits.parse().ok().filter(|_| is_delimited && is_numeric)
         }
         _ => None,
     }
@@ -212,11 +218,13 @@ fn status(head: &[u8]) -> Option<u16> {
 
 /// A status is the one that its head spells, whatever follows that: a claim for `fuzz/`.
 #[cfg(any(test, fuzzing))]
-pub(crate) fn reads_status(answer: &[u8]) {
-    let Some(end) = head_end(answer) else { return };
-    assert_eq!(status(answer), status(&answer[..end]));
-    if let Some(status) = status(answer) {
-        assert_eq!(&answer[8..12], format!(" {status:03}").as_bytes());
+pub(crate) fn fuzz_status(response: &[u8]) {
+    let Some(end) = head_end(response) else {
+        return;
+    };
+    assert_eq!(status(response), status(&response[..end]));
+    if let Some(status) = status(response) {
+        assert_eq!(&response[8..12], format!(" {status:03}").as_bytes());
     }
 }
 
@@ -228,15 +236,15 @@ mod tests {
 
     use super::*;
 
-    fn http() -> Probe {
-        Probe {
+    fn http() -> HealthCheck {
+        HealthCheck {
             http: UpstreamHttp::H1,
             tls: None,
             socket: None,
             hostname: None,
             proxy_protocol: None,
             is_shared: true,
-            kind: ProbeKind::Http {
+            kind: HealthCheckKind::Http {
                 path: "/healthz".into(),
                 host: None,
             },
@@ -250,7 +258,10 @@ mod tests {
     }
 
     /// Answers one connection with `answer`; gives the result and the request.
-    async fn probe(answer: &'static [u8], probe: Probe) -> (Result<(), ProbeFault>, String) {
+    async fn probe(
+        response: &'static [u8],
+        probe: HealthCheck,
+    ) -> (Result<(), HealthCheckError>, String) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let server = tokio::spawn(async move {
@@ -258,13 +269,13 @@ mod tests {
             let mut request = vec![0; 1024];
             let length = stream.read(&mut request).await.unwrap();
             request.truncate(length);
-            for part in answer.chunks(7) {
+            for part in response.chunks(7) {
                 // The prober may have seen enough already.
                 let _ = stream.write_all(part).await;
             }
             String::from_utf8(request).unwrap()
         });
-        let result = observe(address, &probe, &Callers::default()).await;
+        let result = check(address, &probe, &Connectors::default()).await;
         (result, server.await.unwrap())
     }
 
@@ -277,18 +288,19 @@ mod tests {
             "{request}"
         );
         assert!(request.ends_with("\r\n\r\n"), "{request}");
-        let kind = ProbeKind::Http {
+        let kind = HealthCheckKind::Http {
             path: "/".into(),
             host: Some("shop.example".into()),
         };
-        let (result, request) = probe(b"HTTP/1.0 200\r\n\r\nbody", Probe { kind, ..http() }).await;
+        let (result, request) =
+            probe(b"HTTP/1.0 200\r\n\r\nbody", HealthCheck { kind, ..http() }).await;
         assert!(result.is_ok(), "{result:?}");
         assert!(request.contains("\r\nhost: shop.example\r\n"), "{request}");
     }
 
     #[tokio::test]
     async fn healthy_statuses_replace_the_default() {
-        let expecting = Probe {
+        let custom = HealthCheck {
             healthy_statuses: [300..=399, 401..=401].into(),
             ..http()
         };
@@ -298,38 +310,44 @@ mod tests {
             (b"HTTP/1.1 400 X\r\n\r\n", false),
             (b"HTTP/1.1 200 X\r\n\r\n", false),
         ] {
-            let result = probe(response, expecting.clone()).await.0;
+            let result = probe(response, custom.clone()).await.0;
             assert_eq!(result.is_ok(), passes, "{result:?}");
         }
     }
 
     #[tokio::test]
     async fn interim_answers_are_passed_over() {
-        let answer = b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early\r\na: b\r\n\r\n\
+        let response = b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early\r\na: b\r\n\r\n\
             HTTP/1.1 200 OK\r\n\r\n";
-        assert!(probe(answer, http()).await.0.is_ok());
-        let answer = b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 503 No\r\n\r\n";
+        assert!(probe(response, http()).await.0.is_ok());
+        let response = b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 503 No\r\n\r\n";
         assert!(matches!(
-            probe(answer, http()).await.0,
-            Err(ProbeFault::Status(503))
+            probe(response, http()).await.0,
+            Err(HealthCheckError::Status(503))
         ));
     }
 
     #[tokio::test]
     async fn other_answers_are_faults() {
         let status = probe(b"HTTP/1.1 302 Found\r\n\r\n", http()).await.0;
-        assert!(matches!(status, Err(ProbeFault::Status(302))), "{status:?}");
+        assert!(
+            matches!(status, Err(HealthCheckError::Status(302))),
+            "{status:?}"
+        );
         for garbage in [
             &b"SSH-2.0-x\r\n\r\n"[..],
             b"HTTP/1.1 2000 OK\r\n\r\n",
             b"HTTP/1.1 +20 OK\r\n\r\n",
             b"HTTP/2 200\r\n\r\n",
         ] {
-            let fault = probe(garbage, http()).await.0;
-            assert!(matches!(fault, Err(ProbeFault::NotHttp)), "{fault:?}");
+            let error = probe(garbage, http()).await.0;
+            assert!(matches!(error, Err(HealthCheckError::NotHttp)), "{error:?}");
         }
         let closed = probe(b"HTTP/1.1 200 OK\r\n", http()).await.0;
-        assert!(matches!(closed, Err(ProbeFault::Closed)), "{closed:?}");
+        assert!(
+            matches!(closed, Err(HealthCheckError::Closed)),
+            "{closed:?}"
+        );
     }
 
     #[tokio::test]
@@ -341,17 +359,17 @@ mod tests {
                 let (stream, _) = listener.accept().await.unwrap();
                 let mut connection = h2::server::handshake(stream).await.unwrap();
                 let (request, mut respond) = connection.accept().await.unwrap().unwrap();
-                let answer = ::http::Response::builder().status(status).body(()).unwrap();
-                respond.send_response(answer, true).unwrap();
+                let response = ::http::Response::builder().status(status).body(()).unwrap();
+                respond.send_response(response, true).unwrap();
                 while connection.accept().await.is_some() {}
                 request.uri().path().to_owned()
             });
-            let probe = Probe {
+            let probe = HealthCheck {
                 http: UpstreamHttp::H2,
                 healthy_statuses: [204..=204, 400..=499].into(),
                 ..http()
             };
-            let result = observe(address, &probe, &Callers::default()).await;
+            let result = check(address, &probe, &Connectors::default()).await;
             assert_eq!(result.is_ok(), good, "{result:?}");
             assert_eq!(server.await.unwrap(), "/healthz");
         }
@@ -360,22 +378,22 @@ mod tests {
     #[tokio::test]
     async fn an_endless_head_is_cut_off() {
         static ENDLESS: [u8; HEAD_BYTES_MAX + 100] = [b'x'; HEAD_BYTES_MAX + 100];
-        let fault = probe(&ENDLESS, http()).await.0;
+        let error = probe(&ENDLESS, http()).await.0;
         // With bytes unread, our closing may reset the connection under the server, never under us.
-        assert!(matches!(fault, Err(ProbeFault::NotHttp)), "{fault:?}");
+        assert!(matches!(error, Err(HealthCheckError::NotHttp)), "{error:?}");
     }
 
     #[tokio::test]
     async fn silence_times_out() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let probe = Probe {
+        let probe = HealthCheck {
             timeout: Duration::from_millis(50),
             ..http()
         };
         assert!(matches!(
-            observe(address, &probe, &Callers::default()).await,
-            Err(ProbeFault::TimedOut)
+            check(address, &probe, &Connectors::default()).await,
+            Err(HealthCheckError::TimedOut)
         ));
     }
 
@@ -383,15 +401,15 @@ mod tests {
     async fn tcp_needs_a_connection_only() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let tcp = Probe {
-            kind: ProbeKind::Tcp,
+        let tcp = HealthCheck {
+            kind: HealthCheckKind::Tcp,
             ..http()
         };
-        assert!(observe(address, &tcp, &Callers::default()).await.is_ok());
+        assert!(check(address, &tcp, &Connectors::default()).await.is_ok());
         drop(listener);
         assert!(matches!(
-            observe(address, &tcp, &Callers::default()).await,
-            Err(ProbeFault::Io(_))
+            check(address, &tcp, &Connectors::default()).await,
+            Err(HealthCheckError::Io(_))
         ));
     }
 
@@ -401,7 +419,10 @@ mod tests {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = socket.local_addr().unwrap();
-        let own = socket.connect(address).await.unwrap();
-        assert!(matches!(other_end(own), Err(ProbeFault::Nobody)));
+        let stream = socket.connect(address).await.unwrap();
+        assert!(matches!(
+            reject_self_connect(stream),
+            Err(HealthCheckError::SelfConnect)
+        ));
     }
 }

@@ -7,76 +7,76 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use proxy_config::compiled::ClusterTls;
-use tls::{Calling, Fault, LOOK_EVERY};
+use tls::{ClientContext, LoadError, RELOAD_INTERVAL};
 use tokio::sync::Mutex as Turn;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use crate::certificates::calling_terms;
-use crate::certificates::private_keys::{PrivateKeys, Unsealed};
+use crate::certificates::connector_settings;
+use crate::certificates::private_keys::{PlaintextKeys, PrivateKeys};
 
 /// The ways to call the clusters with TLS that are probed.
 #[derive(Debug)]
-pub(super) struct Callers {
-    known: Mutex<Known>,
+pub(super) struct Connectors {
+    cache: Mutex<Cache>,
     keys: Arc<dyn PrivateKeys>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct Cache {
     /// By the address of a cluster's settings, so that a probe finds its caller without a search. The
     /// weak pointer keeps that address from being reused.
-    by_address: HashMap<usize, (Weak<ClusterTls>, Arc<Caller>)>,
+    by_address: HashMap<usize, (Weak<ClusterTls>, Arc<Entry>)>,
     /// Clusters with equal settings share one caller.
-    distinct: Vec<(ClusterTls, Arc<Caller>)>,
+    distinct: Vec<(ClusterTls, Arc<Entry>)>,
     /// Unused entries are dropped when `by_address` has grown to this size.
     prune_at: usize,
 }
 
 #[derive(Debug)]
-struct Caller {
-    calling: OnceLock<Arc<Calling>>,
+struct Entry {
+    connector: OnceLock<Arc<ClientContext>>,
     /// When files were read last. Held meanwhile: where they hang, that takes one thread, and not one for
     /// each probe.
-    read: Arc<Turn<Instant>>,
+    last_read: Arc<Turn<Instant>>,
 }
 
-impl Default for Callers {
+impl Default for Connectors {
     fn default() -> Self {
-        Self::new(Arc::new(Unsealed))
+        Self::new(Arc::new(PlaintextKeys))
     }
 }
 
-impl Callers {
+impl Connectors {
     pub(super) fn new(keys: Arc<dyn PrivateKeys>) -> Self {
         Self {
-            known: Mutex::default(),
+            cache: Mutex::default(),
             keys,
         }
     }
 
     /// How to call a cluster with this TLS.
-    pub(super) async fn calling(&self, tls: &Arc<ClusterTls>) -> Result<Arc<Calling>, Fault> {
-        let caller = self.caller(tls);
-        if let Some(calling) = caller.calling.get() {
-            caller.look_if_due(calling);
-            return Ok(calling.clone());
+    pub(super) async fn get(&self, tls: &Arc<ClusterTls>) -> Result<Arc<ClientContext>, LoadError> {
+        let entry = self.entry(tls);
+        if let Some(connector) = entry.connector.get() {
+            entry.reload_if_due(connector);
+            return Ok(connector.clone());
         }
-        let turn = caller.read.clone().lock_owned().await;
-        let (wanted, keys) = (tls.clone(), self.keys.clone());
+        let guard = entry.last_read.clone().lock_owned().await;
+        let (settings, keys) = (tls.clone(), self.keys.clone());
         let loading = spawn_blocking(move || {
-            let mut turn = turn;
+            let mut guard = guard;
             // Whoever had the turn before may have loaded it.
-            if let Some(calling) = caller.calling.get() {
-                return Ok(calling.clone());
+            if let Some(connector) = entry.connector.get() {
+                return Ok(connector.clone());
             }
-            let calling = Arc::new(Calling::load(calling_terms(&wanted, &*keys)?)?);
-            *turn = Instant::now();
-            Ok(caller.calling.get_or_init(|| calling).clone())
+            let connector = Arc::new(ClientContext::load(connector_settings(&settings, &*keys)?)?);
+            *guard = Instant::now();
+            Ok(entry.connector.get_or_init(|| connector).clone())
         });
         match loading.await {
             Ok(loaded) => loaded,
-            Err(ended) => match ended.try_into_panic() {
+            Err(join_error) => match join_error.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),
                 // The runtime ends, and this with it.
                 Err(_) => std::future::pending().await,
@@ -84,54 +84,54 @@ impl Callers {
         }
     }
 
-    fn caller(&self, tls: &Arc<ClusterTls>) -> Arc<Caller> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+    fn entry(&self, tls: &Arc<ClusterTls>) -> Arc<Entry> {
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         let address = Arc::as_ptr(tls).addr();
-        if let Some((_, caller)) = known.by_address.get(&address) {
-            return caller.clone();
+        if let Some((_, entry)) = cache.by_address.get(&address) {
+            return entry.clone();
         }
-        let caller = known.shared_caller(tls);
-        known
+        let entry = cache.shared_entry(tls);
+        cache
             .by_address
-            .insert(address, (Arc::downgrade(tls), caller.clone()));
-        known.prune();
-        caller
+            .insert(address, (Arc::downgrade(tls), entry.clone()));
+        cache.prune();
+        entry
     }
 }
 
-impl Known {
-    fn shared_caller(&mut self, tls: &ClusterTls) -> Arc<Caller> {
-        if let Some((_, caller)) = self.distinct.iter().find(|(known, _)| known == tls) {
-            return caller.clone();
+impl Cache {
+    fn shared_entry(&mut self, tls: &ClusterTls) -> Arc<Entry> {
+        if let Some((_, entry)) = self.distinct.iter().find(|(known, _)| known == tls) {
+            return entry.clone();
         }
-        let caller = Arc::new(Caller {
-            calling: OnceLock::new(),
-            read: Arc::new(Turn::new(Instant::now())),
+        let entry = Arc::new(Entry {
+            connector: OnceLock::new(),
+            last_read: Arc::new(Turn::new(Instant::now())),
         });
-        self.distinct.push((tls.clone(), caller.clone()));
-        caller
+        self.distinct.push((tls.clone(), entry.clone()));
+        entry
     }
 
     fn prune(&mut self) {
         if self.by_address.len() >= self.prune_at {
             self.by_address.retain(|_, (tls, _)| tls.strong_count() > 0);
             self.distinct
-                .retain(|(_, caller)| Arc::strong_count(caller) > 1);
+                .retain(|(_, entry)| Arc::strong_count(entry) > 1);
             self.prune_at = self.by_address.len() * 2;
         }
     }
 }
 
-impl Caller {
+impl Entry {
     /// Looks at the files, if it is time to. Nobody waits for that.
-    fn look_if_due(&self, calling: &Arc<Calling>) {
-        if let Ok(mut turn) = self.read.clone().try_lock_owned()
-            && turn.elapsed() >= LOOK_EVERY
+    fn reload_if_due(&self, connector: &Arc<ClientContext>) {
+        if let Ok(mut last_read) = self.last_read.clone().try_lock_owned()
+            && last_read.elapsed() >= RELOAD_INTERVAL
         {
-            let calling = calling.clone();
+            let connector = connector.clone();
             spawn_blocking(move || {
-                *turn = Instant::now();
-                calling.look();
+                *last_read = Instant::now();
+                connector.reload();
             });
         }
     }
@@ -163,10 +163,10 @@ mod tests {
             trusted_ca: Some(CaSource::File(file.to_str().unwrap().into())),
             ..ClusterTls::default()
         });
-        let callers = Callers::default();
+        let connectors = Connectors::default();
         runtime.block_on(async {
             for _ in 0..5 {
-                let probe = callers.calling(&tls);
+                let probe = connectors.get(&tls);
                 assert!(timeout(Duration::from_millis(5), probe).await.is_err());
             }
             let other = timeout(Duration::from_secs(10), spawn_blocking(|| ()));

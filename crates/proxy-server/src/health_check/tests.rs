@@ -2,22 +2,22 @@
 
 use std::net::SocketAddr;
 
-use proxy_config::compiled::{ProbeKind, UpstreamHttp};
+use proxy_config::compiled::{HealthCheckKind, UpstreamHttp};
 use tokio::net::TcpListener;
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-fn tcp(unhealthy_after: u32) -> Probe {
-    Probe {
+fn tcp(unhealthy_after: u32) -> HealthCheck {
+    HealthCheck {
         http: UpstreamHttp::H1,
         tls: None,
         socket: None,
         hostname: None,
         proxy_protocol: None,
         is_shared: true,
-        kind: ProbeKind::Tcp,
+        kind: HealthCheckKind::Tcp,
         every: Duration::from_millis(20),
         timeout: Duration::from_secs(5),
         unhealthy_after,
@@ -45,7 +45,7 @@ async fn until(
     what: &str,
     holds: impl Fn(&Reports) -> bool,
 ) -> Arc<Reports> {
-    match tokio::time::timeout(PATIENCE, reports.wait_for(|reports| holds(reports))).await {
+    match tokio::time::timeout(TIMEOUT, reports.wait_for(|reports| holds(reports))).await {
         Ok(found) => Arc::clone(&found.unwrap()),
         Err(_) => panic!("{what}: did not happen"),
     }
@@ -60,18 +60,18 @@ fn verdict(reports: &Reports, cluster: &str, address: SocketAddr) -> Option<Verd
 #[tokio::test]
 async fn an_endpoint_that_dies_and_returns_is_seen_to() {
     let (listener, address) = listen("127.0.0.1:0").await;
-    let mut prober = Prober::new();
-    let mut reports = prober.reports();
-    prober.assign(BTreeMap::from([(key("default/a", address), tcp(3))]));
+    let mut checker = HealthChecker::new();
+    let mut reports = checker.reports();
+    checker.assign(BTreeMap::from([(key("default/a", address), tcp(3))]));
     let is = |wanted| move |reports: &Reports| verdict(reports, "default/a", address) == wanted;
     until(&mut reports, "healthy", is(Some(Verdict::Healthy))).await;
     drop(listener);
     until(&mut reports, "unhealthy", is(Some(Verdict::Unhealthy))).await;
-    assert_eq!(prober.desk.transitions.get(), 2);
+    assert_eq!(checker.shared.transitions.get(), 2);
     let failures = Outcome {
         outcome: OutcomeLabel::Failure,
     };
-    assert!(prober.desk.probes.get_or_create(&failures).get() >= 3);
+    assert!(checker.shared.probes.get_or_create(&failures).get() >= 3);
     let (_listener, _) = listen(&address.to_string()).await;
     until(&mut reports, "healthy again", is(Some(Verdict::Healthy))).await;
 }
@@ -80,41 +80,41 @@ async fn an_endpoint_that_dies_and_returns_is_seen_to() {
 async fn verdicts_outside_the_share_are_dropped_and_the_others_kept() {
     let (_a, a) = listen("127.0.0.1:0").await;
     let (_b, b) = listen("127.0.0.1:0").await;
-    let mut prober = Prober::new();
-    let mut reports = prober.reports();
+    let mut checker = HealthChecker::new();
+    let mut reports = checker.reports();
     let both = [(key("default/a", a), tcp(1)), (key("default/b", b), tcp(1))];
-    prober.assign(BTreeMap::from(both.clone()));
+    checker.assign(BTreeMap::from(both.clone()));
     until(&mut reports, "both", |reports| reports.len() == 2).await;
-    prober.assign(BTreeMap::from([both[0].clone()]));
-    let rest = prober.reports().borrow().clone();
+    checker.assign(BTreeMap::from([both[0].clone()]));
+    let rest = checker.reports().borrow().clone();
     assert_eq!(
         rest.keys().map(|cluster| &**cluster).collect::<Vec<_>>(),
         ["default/a"]
     );
-    prober.assign(BTreeMap::new());
-    assert!(prober.reports().borrow().is_empty());
-    assert!(prober.running.is_empty());
+    checker.assign(BTreeMap::new());
+    assert!(checker.reports().borrow().is_empty());
+    assert!(checker.running.is_empty());
 }
 
 #[tokio::test]
 async fn a_probe_that_panics_begins_anew() {
     let (_listener, address) = listen("127.0.0.1:0").await;
-    let mut prober = Prober::new();
+    let mut checker = HealthChecker::new();
     // No clock reaches the next round: the task panics when it looks for it.
-    let endless = Probe {
+    let endless = HealthCheck {
         every: Duration::MAX,
         ..tcp(1)
     };
-    prober.assign(BTreeMap::from([(key("default/a", address), endless)]));
+    checker.assign(BTreeMap::from([(key("default/a", address), endless)]));
     let success = Outcome {
         outcome: OutcomeLabel::Success,
     };
     let again = async {
-        while prober.desk.probes.get_or_create(&success).get() < 2 {
+        while checker.shared.probes.get_or_create(&success).get() < 2 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, again)
+    tokio::time::timeout(TIMEOUT, again)
         .await
         .expect("probed again after the panic");
 }
@@ -122,54 +122,54 @@ async fn a_probe_that_panics_begins_anew() {
 #[tokio::test]
 async fn a_changed_probe_begins_from_the_old_verdict() {
     let (listener, address) = listen("127.0.0.1:0").await;
-    let mut prober = Prober::new();
-    let mut reports = prober.reports();
-    prober.assign(BTreeMap::from([(key("default/a", address), tcp(1))]));
+    let mut checker = HealthChecker::new();
+    let mut reports = checker.reports();
+    checker.assign(BTreeMap::from([(key("default/a", address), tcp(1))]));
     drop(listener);
     let is =
         |wanted| move |reports: &Reports| verdict(reports, "default/a", address) == Some(wanted);
     until(&mut reports, "unhealthy", is(Verdict::Unhealthy)).await;
     let (_listener, _) = listen(&address.to_string()).await;
     // One success would be enough for an endpoint without a verdict; this one needs very many.
-    let patient = Probe {
+    let strict = HealthCheck {
         healthy_after: u32::MAX,
         ..tcp(1)
     };
-    let before = prober.desk.transitions.get();
-    prober.assign(BTreeMap::from([(
+    let before = checker.shared.transitions.get();
+    checker.assign(BTreeMap::from([(
         key("default/a", address),
-        patient.clone(),
+        strict.clone(),
     )]));
     let success = Outcome {
         outcome: OutcomeLabel::Success,
     };
-    let successes = || prober.desk.probes.get_or_create(&success).get();
+    let successes = || checker.shared.probes.get_or_create(&success).get();
     let base = successes();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while successes() < base + 3 {
         assert!(Instant::now() < deadline, "no probe succeeded");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    assert!(is(Verdict::Unhealthy)(&prober.reports().borrow()));
+    assert!(is(Verdict::Unhealthy)(&checker.reports().borrow()));
     // The same assignment again disturbs nothing.
-    let task = prober.running[&key("default/a", address)].task.id();
-    prober.assign(BTreeMap::from([(key("default/a", address), patient)]));
-    assert_eq!(prober.running[&key("default/a", address)].task.id(), task);
-    assert!(prober.desk.transitions.get() <= before + 1);
+    let task = checker.running[&key("default/a", address)].task.id();
+    checker.assign(BTreeMap::from([(key("default/a", address), strict)]));
+    assert_eq!(checker.running[&key("default/a", address)].task.id(), task);
+    assert!(checker.shared.transitions.get() <= before + 1);
 }
 
 #[tokio::test]
 async fn probes_that_confirm_a_verdict_change_no_report() {
     let (_listener, address) = listen("127.0.0.1:0").await;
-    let mut prober = Prober::new();
-    let mut reports = prober.reports();
-    prober.assign(BTreeMap::from([(key("default/a", address), tcp(1))]));
+    let mut checker = HealthChecker::new();
+    let mut reports = checker.reports();
+    checker.assign(BTreeMap::from([(key("default/a", address), tcp(1))]));
     until(&mut reports, "the verdict", |reports| reports.len() == 1).await;
     let success = Outcome {
         outcome: OutcomeLabel::Success,
     };
-    let deadline = Instant::now() + PATIENCE;
-    while prober.desk.probes.get_or_create(&success).get() < 10 {
+    let deadline = Instant::now() + TIMEOUT;
+    while checker.shared.probes.get_or_create(&success).get() < 10 {
         assert!(Instant::now() < deadline, "the probes stopped");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -180,38 +180,38 @@ async fn probes_that_confirm_a_verdict_change_no_report() {
 async fn one_cluster_is_assigned_anew_and_the_others_go_on() {
     let (_a, first) = listen("127.0.0.1:0").await;
     let (_b, second) = listen("127.0.0.1:0").await;
-    let mut prober = Prober::new();
-    let mut reports = prober.reports();
+    let mut checker = HealthChecker::new();
+    let mut reports = checker.reports();
     let [a, b, c] = ["default/a", "default/b", "default/c"];
     let share = [key(a, first), key(b, first), key(c, first)];
-    prober.assign(share.into_iter().map(|key| (key, tcp(1))).collect());
+    checker.assign(share.into_iter().map(|key| (key, tcp(1))).collect());
     let all = |reports: &Reports| reports.len() == 3;
     until(&mut reports, "all are probed", all).await;
-    let task = |prober: &Prober, cluster| prober.running[&key(cluster, first)].task.id();
-    let before = [task(&prober, a), task(&prober, c)];
-    prober.assign_cluster(&b.into(), [(key(b, second), tcp(1))].into());
+    let task = |checker: &HealthChecker, cluster| checker.running[&key(cluster, first)].task.id();
+    let before = [task(&checker, a), task(&checker, c)];
+    checker.assign_cluster(&b.into(), [(key(b, second), tcp(1))].into());
     assert_eq!(verdict(&reports.borrow(), b, first), None, "at once");
     let moved = |reports: &Reports| verdict(reports, b, second).is_some();
     until(&mut reports, "the other one is probed", moved).await;
-    assert_eq!([task(&prober, a), task(&prober, c)], before);
-    assert_eq!(prober.running.len(), 3);
-    prober.assign_cluster(&b.into(), BTreeMap::new());
+    assert_eq!([task(&checker, a), task(&checker, c)], before);
+    assert_eq!(checker.running.len(), 3);
+    checker.assign_cluster(&b.into(), BTreeMap::new());
     assert!(!reports.borrow().contains_key(b));
     assert_eq!(reports.borrow().len(), 2);
     // The same again changes nothing.
-    prober.assign_cluster(&a.into(), [(key(a, first), tcp(1))].into());
-    assert_eq!([task(&prober, a), task(&prober, c)], before);
+    checker.assign_cluster(&a.into(), [(key(a, first), tcp(1))].into());
+    assert_eq!([task(&checker, a), task(&checker, c)], before);
 }
 
 #[tokio::test]
 async fn a_node_that_cannot_load_its_tls_files_has_no_verdict() {
     let (_listener, address) = listen("127.0.0.1:0").await;
-    let mut prober = Prober::new();
-    let mut reports = prober.reports();
-    prober.assign(BTreeMap::from([(key("default/a", address), tcp(1))]));
+    let mut checker = HealthChecker::new();
+    let mut reports = checker.reports();
+    checker.assign(BTreeMap::from([(key("default/a", address), tcp(1))]));
     until(&mut reports, "the verdict", |reports| reports.len() == 1).await;
-    let folder = tempfile::tempdir().unwrap();
-    let missing = folder.path().join("typo.pem");
+    let directory = tempfile::tempdir().unwrap();
+    let missing = directory.path().join("typo.pem");
     let text = format!(
         "{{kind: Cluster, name: a, endpoints: ['{address}'], tls: {{trusted_ca: '{}'}}, \
          probe: {{tcp: true, every: 50ms, unhealthy_after: 1}}}}",
@@ -219,10 +219,10 @@ async fn a_node_that_cannot_load_its_tls_files_has_no_verdict() {
     );
     let config = crate::cluster::manager::tests::config(&text);
     let probe = config.clusters.values().find_map(|it| it.probe.clone());
-    prober.assign(BTreeMap::from([(
+    checker.assign(BTreeMap::from([(
         key("default/a", address),
         probe.unwrap(),
     )]));
     until(&mut reports, "the withdrawal", Reports::is_empty).await;
-    assert_eq!(prober.desk.transitions.get(), 1);
+    assert_eq!(checker.shared.transitions.get(), 1);
 }

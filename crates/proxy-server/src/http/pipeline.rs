@@ -9,39 +9,39 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use http::{Version, header};
-use proxy_balance::Ask;
+use proxy_balance::PickContext;
 use proxy_config::compiled::{Defaults, HttpListener, PathChange, Route, Split, SplitTarget};
 use rand::RngExt as _;
 use tokio::time::{Instant, sleep};
 
 use super::filter::header_edits::Edits;
-use super::forward::affinity::Subject;
+use super::forward::affinity::HashInput;
 use super::forward::attempt::{Client, Tried, unless_gone};
 use super::forward::connection_auth::has_credentials;
 use super::forward::exchange::{OUTLIVED, is_outlived};
 use super::forward::headers::{Additions, ConnectionOption};
 use super::forward::hedge::try_at;
 use super::forward::mirror::{Kept, copy};
-use super::forward::retry_policy::{Failure, is_idempotent};
+use super::forward::retry_policy::{AttemptFailure, is_idempotent};
 use super::forward::retry_state::Retries;
 use super::forward::upgrade::{Switching, Wish};
 use super::reply::direct::Own;
-use super::reply::reason::Reason;
+use super::reply::reason::ReplyReason;
 use super::request::deadlines::Job;
 use super::request::forwarded::{Vouched, incoming_request_id, new_request_id};
 use super::request::record::Record;
 use super::request::target::Target;
-use super::request::trusted_headers::Believed;
+use super::request::trusted_headers::TrustedHeaders;
 use super::request::upload::{Standing, Upload};
 use super::route::{Way, rewritten, route};
-use crate::context::{Routing, Slot, Worker};
-use crate::net::proxy_protocol::Ends;
+use crate::context::{Routing, Worker, WorkerListener};
+use crate::net::proxy_protocol::AddressPair;
 use crate::net::timer::{Timer, earlier};
 use crate::protocol::grpc;
 use crate::protocol::http1::{Framing, RequestHead, wants_close, wants_keep_alive};
-use crate::protocol::io::{FromClient, ToClient};
-use crate::stats::counters::Active;
-use crate::stats::flags::Flag;
+use crate::protocol::io::{RequestBody, ResponseWriter};
+use crate::stats::counters::GaugeGuard;
+use crate::stats::flags::ResponseFlag;
 
 /// So many idle connections in a row may turn out to be closed before that counts as a failure.
 const STALE_MAX: u32 = 3;
@@ -50,11 +50,11 @@ const STALE_MAX: u32 = 3;
 #[derive(Debug)]
 pub(crate) struct Scene<'a> {
     pub(crate) worker: &'a Rc<Worker>,
-    pub(crate) slot: &'a Rc<Slot>,
+    pub(crate) slot: &'a Rc<WorkerListener>,
     pub(crate) routing: &'a Routing,
     pub(crate) head: &'a RequestHead,
     pub(crate) peer: &'a str,
-    pub(crate) ends: Ends,
+    pub(crate) ends: AddressPair,
     /// Whether the client came by TLS.
     pub(crate) is_tls: bool,
     /// What is told of its certificate.
@@ -76,7 +76,7 @@ pub(crate) enum Outcome {
     /// A response was sent, whole or not.
     Answered,
     /// None was begun: Skein answers.
-    Answer(Reason),
+    Answer(ReplyReason),
     /// The route answers by itself, with what the record holds.
     Own,
     /// The client is gone.
@@ -84,7 +84,7 @@ pub(crate) enum Outcome {
 }
 
 /// Finds the route of a request and gets it answered.
-pub(crate) async fn exchange<'l, C: ToClient, B: FromClient>(
+pub(crate) async fn exchange<'l, C: ResponseWriter, B: RequestBody>(
     scene: &Scene<'_>,
     http: &'l HttpListener,
     client: &mut Client<'_, C>,
@@ -97,12 +97,12 @@ pub(crate) async fn exchange<'l, C: ToClient, B: FromClient>(
         None => new_request_id(worker.rng().random()),
     };
     let defaults = &scene.routing.config.defaults;
-    let target = match Target::of(head, http.clients.url_rules(defaults), scene.is_tls) {
+    let target = match Target::parse(head, http.clients.url_rules(defaults), scene.is_tls) {
         Ok(target) => target,
-        Err(fault) => return Outcome::Answer(Reason::Head(fault)),
+        Err(error) => return Outcome::Answer(ReplyReason::Head(error)),
     };
     let trusted_hops = http.clients.trusted_hops(defaults);
-    let believed = Believed {
+    let believed = TrustedHeaders {
         headers: &head.headers,
         host: target.host,
         scheme: scene.scheme(),
@@ -110,7 +110,7 @@ pub(crate) async fn exchange<'l, C: ToClient, B: FromClient>(
         vouched: scene.vouched,
     };
     let Some(route) = route(http, head, &target, believed) else {
-        return Outcome::Answer(Reason::NoRoute);
+        return Outcome::Answer(ReplyReason::NoRoute);
     };
     record.route = Some(route);
     let request_id = std::mem::take(&mut record.request_id);
@@ -120,10 +120,10 @@ pub(crate) async fn exchange<'l, C: ToClient, B: FromClient>(
         cluster: None,
         head,
         target: &target,
-        subject: Subject {
-            headers: &head.headers,
-            edited: &head.headers,
-            set: &[],
+        subject: HashInput {
+            received: &head.headers,
+            forwarded: &head.headers,
+            overwritten: &[],
             query: target.query,
             peer: scene.peer,
             trusted_hops,
@@ -136,10 +136,10 @@ pub(crate) async fn exchange<'l, C: ToClient, B: FromClient>(
     let outcome = follow(scene, route, edits, (client, upload), record).await;
     let is_late = matches!(
         outcome,
-        Outcome::Answer(Reason::ResponseTimeout | Reason::BodyTimeout)
+        Outcome::Answer(ReplyReason::ResponseTimeout | ReplyReason::BodyTimeout)
     );
     if is_late && is_outlived(route, record.started) {
-        record.blame(Flag::StreamDuration, OUTLIVED);
+        record.blame(ResponseFlag::StreamDuration, OUTLIVED);
     }
     let own = match outcome {
         Outcome::Answered | Outcome::Gone => None,
@@ -155,7 +155,7 @@ pub(crate) async fn exchange<'l, C: ToClient, B: FromClient>(
 }
 
 /// Does with a request what its route says.
-async fn follow<'l, C: ToClient, B: FromClient>(
+async fn follow<'l, C: ResponseWriter, B: RequestBody>(
     scene: &Scene<'_>,
     route: &'l Arc<Route>,
     edits: Edits<'_>,
@@ -180,13 +180,13 @@ async fn follow<'l, C: ToClient, B: FromClient>(
     // What follows an upgrade is no body, and is not counted.
     if let Some(most) = route.limits.body {
         if matches!(scene.framing, Framing::Length(length) if length > most) {
-            return Outcome::Answer(Reason::BodyTooLarge);
+            return Outcome::Answer(ReplyReason::BodyTooLarge);
         }
         scene.standing.most.set(most);
     }
     let way = choose(scene, split);
     let Some(upstream) = &scene.routing.upstream(&way.cluster) else {
-        return Outcome::Answer(Reason::NoCluster);
+        return Outcome::Answer(ReplyReason::NoCluster);
     };
     record.upstream = Some(upstream.clone());
     let mut edits = Edits {
@@ -195,13 +195,13 @@ async fn follow<'l, C: ToClient, B: FromClient>(
     };
     let edited = edits.request();
     let headers = &edited.as_ref().unwrap_or(head).headers;
-    edits.subject.edited = headers;
+    edits.subject.forwarded = headers;
     let Ok(sent) = rewritten(target, &route.rewrite, headers) else {
-        return Outcome::Answer(Reason::Rewrite);
+        return Outcome::Answer(ReplyReason::Rewrite);
     };
     let unrouted = Cell::new(None);
     let mut job = job(scene, defaults, &edits, (edited.as_ref(), &sent));
-    (job.gone, job.unrouted) = (Some(&*upstream.gone), Some(&unrouted));
+    (job.gone, job.unrouted) = (Some(&*upstream.drain_deadline), Some(&unrouted));
     job.subset = way.subset.as_ref();
     if let Some(switch) = switch {
         let rng = &mut *scene.worker.rng();
@@ -217,14 +217,14 @@ async fn follow<'l, C: ToClient, B: FromClient>(
     let standing = scene.standing;
     standing.wanted.set(mirrors && has_body);
     let mut running = pin!(run(&job, client, upload, &mut retries, record));
-    let mut entry = scene.worker.under_way.enter();
+    let mut entry = scene.worker.in_flight.enter();
     poll_fn(|cx| {
-        if entry.is_called() {
+        if entry.was_woken() {
             job.review();
         }
         let outcome = running.as_mut().poll(cx);
         if outcome.is_pending() {
-            entry.wait(cx.waker());
+            entry.register(cx.waker());
         }
         if standing.copy_is_due(outcome.is_ready()) {
             copy(scene, route, (&edits, &sent), standing.copy.take().as_ref());
@@ -256,7 +256,7 @@ fn choose<'a>(scene: &Scene<'_>, to: &'a Split) -> &'a SplitTarget {
 /// the request failed there or a hash decides.
 fn pick(job: &Job<'_>, retries: &Retries<'_>, group: usize) -> Option<usize> {
     let upstream = retries.upstream;
-    let ask = Ask {
+    let ask = PickContext {
         key: job.affinity.key,
         avoid: &retries.failed,
     };
@@ -278,7 +278,7 @@ pub(crate) fn job<'a>(
     let expects = || head.headers.get(header::EXPECT);
     let rng = &mut *scene.worker.rng();
     let deadline = deadline(head, route, edits.started);
-    let times = scene.slot.times(defaults);
+    let times = scene.slot.timeouts(defaults);
     Job {
         worker: scene.worker,
         slot: scene.slot,
@@ -387,17 +387,17 @@ pub(crate) fn asked_connection(head: &RequestHead) -> ConnectionOption {
         if wants_close(&head.headers) {
             ConnectionOption::Close
         } else {
-            ConnectionOption::Kept
+            ConnectionOption::KeepAlive
         }
     } else if wants_keep_alive(&head.headers) {
-        ConnectionOption::KeptOld
+        ConnectionOption::KeepAliveHttp10
     } else {
         ConnectionOption::Close
     }
 }
 
 /// Tries until there is an answer.
-pub(crate) async fn run<C: ToClient, B: FromClient>(
+pub(crate) async fn run<C: ResponseWriter, B: RequestBody>(
     job: &Job<'_>,
     client: &mut Client<'_, C>,
     upload: &mut Upload<'_, B>,
@@ -406,24 +406,24 @@ pub(crate) async fn run<C: ToClient, B: FromClient>(
 ) -> Outcome {
     let upstream = retries.upstream;
     let counters = upstream.counters();
-    let _active = Active::count(&counters.requests_active);
+    let _active = GaugeGuard::new(&counters.requests_active);
     let is_tunnel = job.additions.switching.is_some();
     let Ok(_tunnel) = is_tunnel.then(|| upstream.tunnel_permit()).transpose() else {
-        return Outcome::Answer(Reason::TunnelOverflow);
+        return Outcome::Answer(ReplyReason::TunnelOverflow);
     };
-    let Ok(permit) = upstream.room() else {
-        return Outcome::Answer(Reason::Overflow);
+    let Ok(permit) = upstream.request_permit() else {
+        return Outcome::Answer(ReplyReason::Overflow);
     };
     retries.request_permit = permit;
     let Some(group) = upstream.group(job.subset) else {
         counters.none_healthy.increment();
-        return Outcome::Answer(Reason::NoHealthyUpstream);
+        return Outcome::Answer(ReplyReason::NoHealthyUpstream);
     };
     let mut stale = 0;
     loop {
         let Some(endpoint) = pick(job, retries, group) else {
             counters.none_healthy.increment();
-            return Outcome::Answer(Reason::NoHealthyUpstream);
+            return Outcome::Answer(ReplyReason::NoHealthyUpstream);
         };
         record.endpoint = Some(upstream.endpoints[endpoint].clone());
         record.tries += 1;
@@ -462,7 +462,7 @@ pub(crate) async fn run<C: ToClient, B: FromClient>(
         retries.fail_at(endpoint);
         // What was not sent can go elsewhere at once.
         let elsewhere = upstream.has_other_than(group, &retries.failed);
-        let unsent = matches!(failure, Failure::Unsent | Failure::Refused);
+        let unsent = matches!(failure, AttemptFailure::NotSent | AttemptFailure::Refused);
         if unsent && elsewhere {
             continue;
         }
@@ -483,10 +483,10 @@ async fn pause(job: &Job<'_>, timer: &mut Timer, retries: &Retries<'_>) -> bool 
 }
 
 /// What a request that Skein answers is flagged with.
-pub(crate) fn flag_of(outcome: Outcome) -> Option<(Flag, &'static str)> {
+pub(crate) fn flag_of(outcome: Outcome) -> Option<(ResponseFlag, &'static str)> {
     match outcome {
         Outcome::Answered | Outcome::Own => None,
         Outcome::Answer(reason) => Some((reason.flag(), reason.details())),
-        Outcome::Gone => Some((Flag::DownstreamTermination, "the client went away")),
+        Outcome::Gone => Some((ResponseFlag::DownstreamTermination, "the client went away")),
     }
 }

@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName};
 use proxy_config::compiled::{
-    Action, Asked, HostChange, HttpListener, Rewrite, RewriteFault, Route, Split,
+    Action, HostChange, HttpListener, RequestUrl, Rewrite, RewriteError, Route, Split,
 };
 use proxy_config::{RequestPath, RequestView};
 
 use super::reply::direct::Own;
-use super::reply::reason::Reason;
+use super::reply::reason::ReplyReason;
 use super::request::deadlines::Job;
 use super::request::target::Target;
-use super::request::trusted_headers::Believed;
+use super::request::trusted_headers::TrustedHeaders;
 use crate::cluster::Endpoint;
 use crate::protocol::http1::RequestHead;
 
@@ -23,11 +23,11 @@ pub(crate) fn route<'a>(
     http: &'a HttpListener,
     head: &RequestHead,
     target: &Target<'_>,
-    believed: Believed<'_>,
+    believed: TrustedHeaders<'_>,
 ) -> Option<&'a Arc<Route>> {
     let found = http.router.route(&RequestView {
         host: target.host,
-        path: &target.path.normal,
+        path: &target.path.normalized,
         query: target.query.strip_prefix('?').unwrap_or_default(),
         method: head.method.as_str(),
         headers: &believed,
@@ -43,11 +43,11 @@ pub(crate) enum Way<'a> {
     /// Nowhere: this is the answer.
     Own(Own<'a>),
     /// Nowhere: the route cannot do what it shall.
-    Fault(Reason),
+    Fault(ReplyReason),
 }
 
 impl<'a> Way<'a> {
-    pub(crate) fn of(route: &'a Route, believed: Believed<'_>, target: &Target<'_>) -> Self {
+    pub(crate) fn of(route: &'a Route, believed: TrustedHeaders<'_>, target: &Target<'_>) -> Self {
         match &route.action {
             Action::Forward(split) => Self::Forward(split),
             Action::Redirect(redirect) => match redirect.location(&asked(believed, target)) {
@@ -55,7 +55,7 @@ impl<'a> Way<'a> {
                     status: redirect.status,
                     location,
                 }),
-                Err(_) => Self::Fault(Reason::Rewrite),
+                Err(_) => Self::Fault(ReplyReason::Rewrite),
             },
             Action::Respond(respond) => Self::Own(Own::Respond(respond)),
         }
@@ -67,7 +67,7 @@ pub(crate) fn rewritten<'a>(
     target: &'a Target<'a>,
     rewrite: &'a Rewrite,
     headers: &'a HeaderMap,
-) -> Result<Target<'a>, RewriteFault> {
+) -> Result<Target<'a>, RewriteError> {
     let header = |name: &HeaderName| {
         let mut values = headers.get_all(name).iter();
         let only = values.next().filter(|_| values.next().is_none());
@@ -75,7 +75,7 @@ pub(crate) fn rewritten<'a>(
     };
     Ok(Target {
         host: rewrite.host.apply(target.host, header),
-        path: RequestPath::made(rewrite.path.apply(&target.path)?),
+        path: RequestPath::from_normalized(rewrite.path.apply(&target.path)?),
         query: target.query,
     })
 }
@@ -94,8 +94,8 @@ pub(crate) fn own_host<'a>(job: &Job<'_>, endpoint: &'a Endpoint) -> Option<&'a 
 }
 
 /// The URL that the client asked for.
-fn asked<'a>(believed: Believed<'_>, target: &'a Target<'a>) -> Asked<'a> {
-    Asked {
+fn asked<'a>(believed: TrustedHeaders<'_>, target: &'a Target<'a>) -> RequestUrl<'a> {
+    RequestUrl {
         scheme: believed.first_scheme(),
         host: target.host,
         path: &target.path,

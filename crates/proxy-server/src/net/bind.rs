@@ -26,24 +26,24 @@ pub(crate) enum Transport {
 
 /// Where a listener is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct BindAddress {
     pub(crate) transport: Transport,
     pub(crate) address: SocketAddr,
 }
 
-impl Place {
+impl BindAddress {
     /// Whether the two cannot be bound at the same time.
     pub(crate) fn overlaps(self, other: Self) -> bool {
-        let (one, two) = (self.address, other.address);
-        let same_ip = one.ip() == two.ip();
+        let (ours, theirs) = (self.address, other.address);
+        let same_ip = ours.ip() == theirs.ip();
         self.transport == other.transport
-            && one.port() == two.port()
-            && one.is_ipv4() == two.is_ipv4()
-            && (same_ip || one.ip().is_unspecified() || two.ip().is_unspecified())
+            && ours.port() == theirs.port()
+            && ours.is_ipv4() == theirs.is_ipv4()
+            && (same_ip || ours.ip().is_unspecified() || theirs.ip().is_unspecified())
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for BindAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.transport {
             Transport::Tcp => self.address.fmt(f),
@@ -54,7 +54,7 @@ impl fmt::Display for Place {
 
 /// One worker's socket of a listener.
 #[derive(Debug)]
-pub(crate) enum Bound {
+pub(crate) enum ListenSocket {
     Tcp(TcpListener),
     /// With what counts the sessions of all its siblings.
     Udp(UdpSocket, Arc<AtomicUsize>),
@@ -77,23 +77,25 @@ pub enum BindError {
     )]
     Denied(SocketAddr),
     /// Another listener of the same config binds it.
-    #[error("{address} is bound by listener {by} too; give one of them another address")]
+    #[error(
+        "{address} is bound by listener {other_listener} too; give one of them another address"
+    )]
     Conflict {
         /// The address.
         address: SocketAddr,
         /// The other listener.
-        by: String,
+        other_listener: String,
     },
     /// Its certificates cannot be used. What was served before, is still.
     #[error("{0}")]
-    Tls(tls::Fault),
+    Tls(tls::LoadError),
     /// Anything else that the system says.
-    #[error("{address} cannot be bound: {fault}; check the address and the system's limits")]
+    #[error("{address} cannot be bound: {error}; check the address and the system's limits")]
     Other {
         /// The address.
         address: SocketAddr,
         /// The system's words.
-        fault: String,
+        error: String,
     },
 }
 
@@ -105,59 +107,66 @@ impl BindError {
             io::ErrorKind::PermissionDenied => Self::Denied(address),
             _ => Self::Other {
                 address,
-                fault: error.to_string(),
+                error: error.to_string(),
             },
         }
     }
 }
 
 /// So many sockets on `place`, and the place with its port if that was 0.
-pub(crate) fn bind(place: Place, sockets: usize) -> Result<(Place, Vec<Bound>), BindError> {
+pub(crate) fn bind(
+    place: BindAddress,
+    sockets: usize,
+) -> Result<(BindAddress, Vec<ListenSocket>), BindError> {
     bind_all(place, sockets).map_err(|error| BindError::new(place.address, &error))
 }
 
 /// Whether nobody but this process, and others of its user that share, has a socket in the way.
-pub(crate) fn is_only_ours(place: Place) -> bool {
-    let shared = || -> io::Result<()> {
+pub(crate) fn is_shareable(place: BindAddress) -> bool {
+    let bind_shared = || -> io::Result<()> {
         let socket = open(place)?;
         socket.set_reuse_port(true)?;
         socket.bind(&place.address.into())
     };
-    shared().is_ok()
+    bind_shared().is_ok()
 }
 
-fn bind_all(place: Place, count: usize) -> io::Result<(Place, Vec<Bound>)> {
+fn bind_all(place: BindAddress, count: usize) -> io::Result<(BindAddress, Vec<ListenSocket>)> {
     let first = open(place)?;
     first.bind(&place.address.into())?;
     first.set_reuse_port(true)?;
     let address = first.local_addr()?.as_socket().unwrap_or(place.address);
-    let bound = Place { address, ..place };
+    let bound = BindAddress { address, ..place };
     let sessions = Arc::default();
-    let mut sockets = vec![ready(first, place.transport, &sessions)?];
+    let mut sockets = vec![finish(first, place.transport, &sessions)?];
     while sockets.len() < count {
         let sibling = open(bound)?;
         sibling.set_reuse_port(true)?;
         sibling.bind(&bound.address.into())?;
-        sockets.push(ready(sibling, place.transport, &sessions)?);
+        sockets.push(finish(sibling, place.transport, &sessions)?);
     }
     Ok((bound, sockets))
 }
 
-fn ready(socket: Socket, transport: Transport, sessions: &Arc<AtomicUsize>) -> io::Result<Bound> {
+fn finish(
+    socket: Socket,
+    transport: Transport,
+    sessions: &Arc<AtomicUsize>,
+) -> io::Result<ListenSocket> {
     Ok(match transport {
         Transport::Tcp => {
             socket.listen(BACKLOG)?;
-            Bound::Tcp(socket.into())
+            ListenSocket::Tcp(socket.into())
         }
         Transport::Udp => {
             // Bursts are held while others have their turn; the kernel gives what its limit allows.
             let _ = socket.set_recv_buffer_size(UDP_BUFFER_BYTES);
-            Bound::Udp(socket.into(), sessions.clone())
+            ListenSocket::Udp(socket.into(), sessions.clone())
         }
     })
 }
 
-fn open(Place { transport, address }: Place) -> io::Result<Socket> {
+fn open(BindAddress { transport, address }: BindAddress) -> io::Result<Socket> {
     let (kind, protocol) = match transport {
         Transport::Tcp => (Type::STREAM, Protocol::TCP),
         Transport::Udp => (Type::DGRAM, Protocol::UDP),
@@ -168,7 +177,7 @@ fn open(Place { transport, address }: Place) -> io::Result<Socket> {
         // this would let others take it.)
         socket.set_reuse_address(true)?;
     } else {
-        crate::downstream::udp::tell_destinations(&socket, address.ip())?;
+        crate::downstream::udp::enable_packet_info(&socket, address.ip())?;
     }
     if address.is_ipv6() {
         // `[::]` means IPv6; IPv4 has listeners of its own.
@@ -184,22 +193,22 @@ mod tests {
 
     const BOTH: [Transport; 2] = [Transport::Tcp, Transport::Udp];
 
-    fn at(transport: Transport, address: &str) -> Place {
+    fn bind_address(transport: Transport, address: &str) -> BindAddress {
         let address = address.parse().unwrap();
-        Place { transport, address }
+        BindAddress { transport, address }
     }
 
-    fn local(socket: &Bound) -> SocketAddr {
+    fn local(socket: &ListenSocket) -> SocketAddr {
         match socket {
-            Bound::Tcp(socket) => socket.local_addr().unwrap(),
-            Bound::Udp(socket, _) => socket.local_addr().unwrap(),
+            ListenSocket::Tcp(socket) => socket.local_addr().unwrap(),
+            ListenSocket::Udp(socket, _) => socket.local_addr().unwrap(),
         }
     }
 
     #[test]
     fn siblings_share_and_strangers_are_refused() {
         for transport in BOTH {
-            let (bound, sockets) = bind(at(transport, "127.0.0.1:0"), 3).unwrap();
+            let (bound, sockets) = bind(bind_address(transport, "127.0.0.1:0"), 3).unwrap();
             assert_eq!(sockets.len(), 3);
             for socket in &sockets {
                 assert_eq!(local(socket), bound.address);
@@ -207,7 +216,7 @@ mod tests {
             let refused = bind(bound, 1).unwrap_err();
             assert_eq!(refused, BindError::InUse(bound.address));
             let everywhere = SocketAddr::from(([0, 0, 0, 0], bound.address.port()));
-            let all = Place {
+            let all = BindAddress {
                 address: everywhere,
                 ..bound
             };
@@ -221,13 +230,13 @@ mod tests {
     #[test]
     fn a_sharing_stranger_is_noticed_too() {
         for transport in BOTH {
-            let any = at(transport, "127.0.0.1:0");
-            let stranger = open(any).unwrap();
-            stranger.set_reuse_port(true).unwrap();
-            stranger.bind(&any.address.into()).unwrap();
-            let stranger = ready(stranger, transport, &Arc::default()).unwrap();
-            let address = local(&stranger);
-            let error = bind(Place { address, ..any }, 1).unwrap_err();
+            let any = bind_address(transport, "127.0.0.1:0");
+            let other = open(any).unwrap();
+            other.set_reuse_port(true).unwrap();
+            other.bind(&any.address.into()).unwrap();
+            let other = finish(other, transport, &Arc::default()).unwrap();
+            let address = local(&other);
+            let error = bind(BindAddress { address, ..any }, 1).unwrap_err();
             assert_eq!(error, BindError::InUse(address));
             assert!(error.to_string().contains("in use; stop the process"));
         }
@@ -235,8 +244,8 @@ mod tests {
 
     #[test]
     fn the_transports_have_their_own_ports() {
-        let (tcp, _sockets) = bind(at(Transport::Tcp, "127.0.0.1:0"), 1).unwrap();
-        let udp = Place {
+        let (tcp, _sockets) = bind(bind_address(Transport::Tcp, "127.0.0.1:0"), 1).unwrap();
+        let udp = BindAddress {
             transport: Transport::Udp,
             ..tcp
         };
@@ -248,7 +257,7 @@ mod tests {
     #[test]
     fn foreign_addresses_are_named() {
         for transport in BOTH {
-            let foreign = at(transport, "192.0.2.1:0");
+            let foreign = bind_address(transport, "192.0.2.1:0");
             let error = BindError::NotAvailable(foreign.address);
             assert_eq!(bind(foreign, 1).unwrap_err(), error);
         }

@@ -33,7 +33,7 @@ pub(crate) struct ClientHello {
 
 /// Why it cannot be known what a connection asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum HelloFault {
+pub(crate) enum ClientHelloError {
     #[error("it does not begin with TLS")]
     NotTls,
     #[error("its first message is longer than {HELLO_BYTES_MAX} bytes")]
@@ -45,8 +45,8 @@ pub(crate) enum HelloFault {
 impl ClientHello {
     /// Whether it offers a protocol.
     pub(crate) fn offers(&self, protocol: &str) -> bool {
-        let mut list = Bytes(&self.alpn);
-        while let Some(name) = list.short() {
+        let mut list = Cursor(&self.alpn);
+        while let Some(name) = list.u8_prefixed() {
             if name == protocol.as_bytes() {
                 return true;
             }
@@ -54,20 +54,20 @@ impl ClientHello {
         false
     }
 
-    fn read(body: &[u8]) -> Option<Self> {
-        let mut body = Bytes(body);
+    fn parse(body: &[u8]) -> Option<Self> {
+        let mut body = Cursor(body);
         let [MAJOR_VERSION, _] = body.take(2)? else {
             return None;
         };
         body.take(RANDOM_BYTES)?;
-        let session_id = body.short()?;
-        let cipher_suites = body.long()?;
-        let compressions = body.short()?;
-        let fits = session_id.len() <= SESSION_ID_BYTES_MAX
+        let session_id = body.u8_prefixed()?;
+        let cipher_suites = body.u16_prefixed()?;
+        let compressions = body.u8_prefixed()?;
+        let is_valid = session_id.len() <= SESSION_ID_BYTES_MAX
             && !cipher_suites.is_empty()
             && cipher_suites.len().is_multiple_of(2)
             && !compressions.is_empty();
-        if !fits {
+        if !is_valid {
             return None;
         }
         let mut hello = Self::default();
@@ -75,20 +75,20 @@ impl ClientHello {
         if body.0.is_empty() {
             return Some(hello);
         }
-        let mut extensions = Bytes(body.long()?);
+        let mut extensions = Cursor(body.u16_prefixed()?);
         if !body.0.is_empty() {
             return None;
         }
-        let mut offered = false;
+        let mut has_alpn = false;
         while !extensions.0.is_empty() {
-            let kind = extensions.number()?;
-            let mut data = Bytes(extensions.long()?);
+            let kind = extensions.read_u16()?;
+            let mut data = Cursor(extensions.u16_prefixed()?);
             match kind {
                 EXTENSION_SERVER_NAME if hello.server_name.is_none() => {
                     hello.server_name = Some(server_name(&mut data)?);
                 }
-                EXTENSION_ALPN if !offered => {
-                    offered = true;
+                EXTENSION_ALPN if !has_alpn => {
+                    has_alpn = true;
                     hello.alpn = protocols(&mut data)?.into();
                 }
                 EXTENSION_SERVER_NAME | EXTENSION_ALPN => return None,
@@ -100,14 +100,14 @@ impl ClientHello {
 }
 
 /// The one name of the list, which there has to be.
-fn server_name(data: &mut Bytes<'_>) -> Option<Box<str>> {
-    let mut list = Bytes(data.long()?);
+fn server_name(data: &mut Cursor<'_>) -> Option<Box<str>> {
+    let mut list = Cursor(data.u16_prefixed()?);
     let [NAME_TYPE_HOST] = list.take(1)? else {
         return None;
     };
-    let name = list.long()?;
-    let visible = name.iter().all(u8::is_ascii_graphic);
-    if !data.0.is_empty() || !list.0.is_empty() || !visible || name.len() > NAME_BYTES_MAX {
+    let name = list.u16_prefixed()?;
+    let is_printable = name.iter().all(u8::is_ascii_graphic);
+    if !data.0.is_empty() || !list.0.is_empty() || !is_printable || name.len() > NAME_BYTES_MAX {
         return None;
     }
     let name = std::str::from_utf8(name).ok()?;
@@ -116,115 +116,115 @@ fn server_name(data: &mut Bytes<'_>) -> Option<Box<str>> {
 }
 
 /// The list of protocols, whose names are whole and not empty.
-fn protocols<'a>(data: &mut Bytes<'a>) -> Option<&'a [u8]> {
-    let all = data.long()?;
-    let mut list = Bytes(all);
+fn protocols<'a>(data: &mut Cursor<'a>) -> Option<&'a [u8]> {
+    let all = data.u16_prefixed()?;
+    let mut list = Cursor(all);
     while !list.0.is_empty() {
-        list.short().filter(|name| !name.is_empty())?;
+        list.u8_prefixed().filter(|name| !name.is_empty())?;
     }
     (data.0.is_empty() && !all.is_empty()).then_some(all)
 }
 
 /// Reads the first message while it arrives.
 #[derive(Debug, Default)]
-pub(crate) struct HelloReader {
+pub(crate) struct ClientHelloParser {
     /// What whole records carried so far.
     message: Vec<u8>,
     /// The bytes of these records.
-    taken: usize,
+    consumed: usize,
 }
 
-impl HelloReader {
+impl ClientHelloParser {
     /// Looks at all bytes of a connection so far, those that it was shown before among them. `None`:
     /// more are needed.
-    pub(crate) fn look(&mut self, bytes: &[u8]) -> Result<Option<ClientHello>, HelloFault> {
+    pub(crate) fn parse(&mut self, bytes: &[u8]) -> Result<Option<ClientHello>, ClientHelloError> {
         loop {
-            if let Some(hello) = self.whole()? {
+            if let Some(hello) = self.complete_message()? {
                 return Ok(Some(hello));
             }
-            let record = bytes.get(self.taken..).unwrap_or_default();
-            let is_first = self.taken == 0;
+            let record = bytes.get(self.consumed..).unwrap_or_default();
+            let is_first = self.consumed == 0;
             match (record.first(), record.get(1)) {
                 (Some(&CONTENT_HANDSHAKE), None | Some(&MAJOR_VERSION)) => {}
-                (None, _) => return self.room_for(1),
-                _ if is_first => return Err(HelloFault::NotTls),
-                _ => return Err(HelloFault::Malformed),
+                (None, _) => return self.need_more(1),
+                _ if is_first => return Err(ClientHelloError::NotTls),
+                _ => return Err(ClientHelloError::Malformed),
             }
             let Some((header, rest)) = record.split_first_chunk::<RECORD_HEADER_BYTES>() else {
-                return self.room_for(RECORD_HEADER_BYTES);
+                return self.need_more(RECORD_HEADER_BYTES);
             };
             let [_, _, _, high, low] = *header;
             let length = usize::from(u16::from_be_bytes([high, low]));
             if !(1..=RECORD_BYTES_MAX).contains(&length) {
-                return Err(HelloFault::Malformed);
+                return Err(ClientHelloError::Malformed);
             }
-            let awaited = self.room_for(RECORD_HEADER_BYTES + length)?;
-            let Some(carried) = rest.get(..length) else {
-                return Ok(awaited);
+            let incomplete = self.need_more(RECORD_HEADER_BYTES + length)?;
+            let Some(payload) = rest.get(..length) else {
+                return Ok(incomplete);
             };
-            self.message.extend_from_slice(carried);
-            self.taken += RECORD_HEADER_BYTES + length;
+            self.message.extend_from_slice(payload);
+            self.consumed += RECORD_HEADER_BYTES + length;
         }
     }
 
     /// The message, if it is whole.
-    fn whole(&self) -> Result<Option<ClientHello>, HelloFault> {
+    fn complete_message(&self) -> Result<Option<ClientHello>, ClientHelloError> {
         let Some((header, body)) = self.message.split_first_chunk::<MESSAGE_HEADER_BYTES>() else {
             return Ok(None);
         };
         let [kind, high, middle, low] = *header;
         if kind != MESSAGE_CLIENT_HELLO {
-            return Err(HelloFault::Malformed);
+            return Err(ClientHelloError::Malformed);
         }
         let length = u32::from_be_bytes([0, high, middle, low]) as usize;
         if length > HELLO_BYTES_MAX {
-            return Err(HelloFault::TooLarge);
+            return Err(ClientHelloError::TooLarge);
         }
         match body.len() {
             have if have < length => Ok(None),
             // Nothing can follow it in its record: the other side has to answer first.
-            have if have > length => Err(HelloFault::Malformed),
-            _ => ClientHello::read(body)
+            have if have > length => Err(ClientHelloError::Malformed),
+            _ => ClientHello::parse(body)
                 .map(Some)
-                .ok_or(HelloFault::Malformed),
+                .ok_or(ClientHelloError::Malformed),
         }
     }
 
     /// Waits for so many bytes behind those taken, if they may come.
-    fn room_for(&self, bytes: usize) -> Result<Option<ClientHello>, HelloFault> {
-        match self.taken + bytes > HELLO_BYTES_MAX {
-            true => Err(HelloFault::TooLarge),
+    fn need_more(&self, bytes: usize) -> Result<Option<ClientHello>, ClientHelloError> {
+        match self.consumed + bytes > HELLO_BYTES_MAX {
+            true => Err(ClientHelloError::TooLarge),
             false => Ok(None),
         }
     }
 }
 
 /// What is left to read.
-struct Bytes<'a>(&'a [u8]);
+struct Cursor<'a>(&'a [u8]);
 
-impl<'a> Bytes<'a> {
+impl<'a> Cursor<'a> {
     fn take(&mut self, count: usize) -> Option<&'a [u8]> {
         let (taken, rest) = self.0.split_at_checked(count)?;
         self.0 = rest;
         Some(taken)
     }
 
-    fn number(&mut self) -> Option<u16> {
+    fn read_u16(&mut self) -> Option<u16> {
         let (number, rest) = self.0.split_first_chunk::<2>()?;
         self.0 = rest;
         Some(u16::from_be_bytes(*number))
     }
 
     /// What stands behind its length of one byte.
-    fn short(&mut self) -> Option<&'a [u8]> {
+    fn u8_prefixed(&mut self) -> Option<&'a [u8]> {
         let (length, rest) = self.0.split_first()?;
         self.0 = rest;
         self.take(usize::from(*length))
     }
 
     /// What stands behind its length of two bytes.
-    fn long(&mut self) -> Option<&'a [u8]> {
-        let length = self.number()?;
+    fn u16_prefixed(&mut self) -> Option<&'a [u8]> {
+        let length = self.read_u16()?;
         self.take(usize::from(length))
     }
 }

@@ -24,11 +24,11 @@ mod unix;
 mod unsent;
 
 pub(crate) use stream::{Alpn, Stream};
-pub(crate) use tls::HandshakeFault;
+pub(crate) use tls::HandshakeError;
 pub(crate) use unix::connect_unix;
 
 use stream::Transport;
-use tls::{RECORD_BYTES_LITTLE, Tls};
+use tls::{RECORD_BYTES_SMALL, TlsStream};
 
 /// A connection reads at least so many bytes at a time.
 const READ_BYTES_MIN: usize = 4 * 1024;
@@ -76,7 +76,7 @@ enum WriteHalf {
 
 /// Both directions of a TLS connection work on one session. They belong to one thread, and neither
 /// is in the midst of anything while the other is polled.
-type SharedTls = Rc<RefCell<Tls>>;
+type SharedTls = Rc<RefCell<TlsStream>>;
 
 /// The two directions of `stream`.
 fn split(stream: Stream) -> (Reader, Writer) {
@@ -92,7 +92,7 @@ fn split(stream: Stream) -> (Reader, Writer) {
     };
     let reader = Reader {
         half: read,
-        buffer: stream.ahead,
+        buffer: stream.read_ahead,
     };
     let writer = Writer {
         half: write,
@@ -104,9 +104,9 @@ fn split(stream: Stream) -> (Reader, Writer) {
 }
 
 /// The two directions of one connection in one again. What is pending must be flushed before.
-pub(crate) fn whole(reader: Reader, writer: Writer) -> Stream {
+pub(crate) fn reunite(reader: Reader, writer: Writer) -> Stream {
     debug_assert!(writer.pending.is_empty(), "nobody would write it");
-    let ahead = match reader.buffer.is_empty() {
+    let read_ahead = match reader.buffer.is_empty() {
         // Its memory is not kept for nothing.
         true => BytesMut::new(),
         false => reader.buffer,
@@ -123,7 +123,10 @@ pub(crate) fn whole(reader: Reader, writer: Writer) -> Stream {
         }
         _ => unreachable!("both are of one connection"),
     };
-    Stream { transport, ahead }
+    Stream {
+        transport,
+        read_ahead,
+    }
 }
 
 /// Drops a connection so that the other side sees that it broke: an end would look like that of
@@ -143,34 +146,34 @@ pub(crate) fn reset(reader: Reader, writer: Writer) {
 
 /// How much a read asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Amount {
+pub(crate) enum ReadSize {
     /// A head, or a body that may be small.
-    Little,
+    Small,
     /// A body that is known to be larger than a buffer.
-    Much,
+    Large,
 }
 
 impl Reader {
     /// Reads once. 0: the other side ended its direction.
-    pub(crate) async fn fill(&mut self, amount: Amount) -> io::Result<usize> {
-        poll_fn(|cx| self.poll_fill(cx, amount)).await
+    pub(crate) async fn fill(&mut self, size: ReadSize) -> io::Result<usize> {
+        poll_fn(|cx| self.poll_fill(cx, size)).await
     }
 
     /// [`Reader::fill`] for those who wait for several things.
     pub(crate) fn poll_fill(
         &mut self,
         cx: &mut Context<'_>,
-        amount: Amount,
+        size: ReadSize,
     ) -> Poll<io::Result<usize>> {
-        let bytes = match amount {
-            Amount::Little => READ_BYTES_MIN,
-            Amount::Much => READ_BYTES_BODY,
+        let bytes = match size {
+            ReadSize::Small => READ_BYTES_MIN,
+            ReadSize::Large => READ_BYTES_BODY,
         };
         let half = match &mut self.half {
             ReadHalf::Tcp(half) => half,
             ReadHalf::Tls(tls) => {
                 // What a record is around its text costs little, and its room nothing.
-                let records = bytes.max(RECORD_BYTES_LITTLE);
+                let records = bytes.max(RECORD_BYTES_SMALL);
                 return tls.borrow_mut().poll_fill(cx, &mut self.buffer, records);
             }
         };
@@ -184,11 +187,11 @@ impl Reader {
 
     /// Ready when the connection ended or broke although nothing is expected from it. Bytes that
     /// arrive instead (a pipelined request) are kept, and then it stays pending.
-    pub(crate) fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if !self.buffer.is_empty() {
             return Poll::Pending;
         }
-        match ready!(self.poll_fill(cx, Amount::Little)) {
+        match ready!(self.poll_fill(cx, ReadSize::Small)) {
             Ok(0) | Err(_) => Poll::Ready(()),
             Ok(_) => Poll::Pending,
         }
@@ -216,15 +219,15 @@ impl Reader {
     }
 
     /// This end's address as the other side knows it: `bound`, unless that stands for all.
-    pub(crate) fn local_end(&self, bound: SocketAddr) -> SocketAddr {
+    pub(crate) fn local_address(&self, bound: SocketAddr) -> SocketAddr {
         if !bound.ip().is_unspecified() {
             return bound;
         }
-        let told = match &self.half {
+        let actual = match &self.half {
             ReadHalf::Tcp(half) => half.local_addr(),
             ReadHalf::Tls(tls) => tls.borrow().socket().local_addr(),
         };
-        told.unwrap_or(bound)
+        actual.unwrap_or(bound)
     }
 
     /// Gives the memory of a buffer that a body made large back, while nothing is in it.
@@ -247,7 +250,7 @@ impl Writer {
         }
         let half = match &mut self.half {
             WriteHalf::Tcp(half) => half,
-            WriteHalf::Tls(_) => return self.write_sealed(data).await,
+            WriteHalf::Tls(_) => return self.write_encrypted(data).await,
         };
         let mut sent = 0;
         while sent < self.pending.len() {
@@ -277,7 +280,7 @@ impl Writer {
                     sent += count;
                 }
             }
-            WriteHalf::Tls(_) => self.write_sealed(&[]).await?,
+            WriteHalf::Tls(_) => self.write_encrypted(&[]).await?,
         }
         self.pending.clear();
         if self.pending.capacity() > PENDING_BYTES_MAX * 2 {
@@ -287,14 +290,14 @@ impl Writer {
     }
 
     /// Seals what is pending, and `data` behind it, and writes it.
-    async fn write_sealed(&mut self, data: &[u8]) -> io::Result<()> {
+    async fn write_encrypted(&mut self, data: &[u8]) -> io::Result<()> {
         let WriteHalf::Tls(tls) = &self.half else {
             return Ok(());
         };
         let pieces = [IoSlice::new(&self.pending), IoSlice::new(data)];
         // Counted when some of it is gone: what surely was not sent may be sent elsewhere.
         let mut unsent = (self.pending.len() + data.len()) as u64;
-        tls.borrow_mut().seal(&pieces);
+        tls.borrow_mut().encrypt(&pieces);
         self.pending.clear();
         poll_fn(|cx| {
             let mut tls = tls.borrow_mut();
@@ -308,11 +311,11 @@ impl Writer {
     }
 
     /// Ends this direction, so that the other side reads an end, and knows that nothing is missing.
-    pub(crate) async fn finish(&mut self) -> io::Result<()> {
+    pub(crate) async fn shutdown(&mut self) -> io::Result<()> {
         match &mut self.half {
             WriteHalf::Tcp(half) => poll_fn(|cx| Pin::new(&mut *half).poll_shutdown(cx)).await,
             WriteHalf::Tls(tls) => {
-                tls.borrow_mut().end();
+                tls.borrow_mut().queue_close_notify();
                 poll_fn(|cx| tls.borrow_mut().poll_shutdown(cx)).await
             }
         }
@@ -320,9 +323,9 @@ impl Writer {
 
     /// Says the end of a connection that is given up while nothing flows, without waiting: what the
     /// socket does not take at once is left out.
-    pub(crate) fn say_end(&self) {
+    pub(crate) fn send_close_notify(&self) {
         if let WriteHalf::Tls(tls) = &self.half {
-            tls.borrow_mut().say_end();
+            tls.borrow_mut().send_close_notify();
         }
     }
 
@@ -332,19 +335,19 @@ impl Writer {
     }
 
     /// Waits until that is not so any more. Only for the end: it slows later writes.
-    pub(crate) async fn sent(&self) {
+    pub(crate) async fn wait_sent(&self) {
         poll_fn(|cx| self.with_socket(|socket| unsent::poll_sent(socket, cx))).await;
     }
 
-    fn with_socket<T>(&self, ask: impl FnOnce(&TcpStream) -> T) -> T {
+    fn with_socket<T>(&self, query: impl FnOnce(&TcpStream) -> T) -> T {
         match &self.half {
-            WriteHalf::Tcp(half) => ask(half.as_ref()),
-            WriteHalf::Tls(tls) => ask(tls.borrow().socket()),
+            WriteHalf::Tcp(half) => query(half.as_ref()),
+            WriteHalf::Tls(tls) => query(tls.borrow().socket()),
         }
     }
 
-    /// Whether an end has to be said: one without [`Writer::finish`] looks like a cut.
-    pub(crate) fn says_its_end(&self) -> bool {
+    /// Whether an end has to be said: one without [`Writer::shutdown`] looks like a cut.
+    pub(crate) fn needs_close_notify(&self) -> bool {
         matches!(self.half, WriteHalf::Tls(_))
     }
 }

@@ -8,7 +8,7 @@ mod encode;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-pub(crate) use encode::{Ends, introduction};
+pub(crate) use encode::{AddressPair, encode_header};
 
 /// The longest header of version 1, with its end of line.
 const V1_BYTES_MAX: usize = 107;
@@ -29,14 +29,14 @@ const V2_DATAGRAM: u8 = 2;
 
 /// What a connection begins with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Beginning {
+pub(crate) enum ProxyHeader {
     /// A header may be on its way.
     Partial,
     /// There is no header.
     Absent,
     /// A header of this many bytes. Without a source the sender speaks for itself, as health checks
     /// do, or does not know.
-    Header {
+    Complete {
         source: Option<SocketAddr>,
         bytes: usize,
     },
@@ -45,33 +45,35 @@ pub(crate) enum Beginning {
 }
 
 /// Looks at the first bytes of a connection.
-pub(crate) fn beginning(bytes: &[u8]) -> Beginning {
-    let begins = |whole: &[u8]| {
+pub(crate) fn parse_header(bytes: &[u8]) -> ProxyHeader {
+    let starts_with = |whole: &[u8]| {
         let length = bytes.len().min(whole.len());
         bytes[..length] == whole[..length]
     };
-    if begins(V2_SIGNATURE) {
+    if starts_with(V2_SIGNATURE) {
         if bytes.len() < V2_FIXED_BYTES {
-            return Beginning::Partial;
+            return ProxyHeader::Partial;
         }
-        return v2(bytes).unwrap_or(Beginning::Malformed);
+        return parse_v2(bytes).unwrap_or(ProxyHeader::Malformed);
     }
-    if !begins(V1_PREFIX) {
-        return Beginning::Absent;
+    if !starts_with(V1_PREFIX) {
+        return ProxyHeader::Absent;
     }
-    let shown = &bytes[..bytes.len().min(V1_BYTES_MAX)];
-    match shown.windows(2).position(|two| two == b"\r\n") {
-        Some(end) => v1(&shown[..end]).map_or(Beginning::Malformed, |source| Beginning::Header {
-            source,
-            bytes: end + 2,
+    let prefix = &bytes[..bytes.len().min(V1_BYTES_MAX)];
+    match prefix.windows(2).position(|two| two == b"\r\n") {
+        Some(end) => parse_v1(&prefix[..end]).map_or(ProxyHeader::Malformed, |source| {
+            ProxyHeader::Complete {
+                source,
+                bytes: end + 2,
+            }
         }),
-        None if shown.len() == V1_BYTES_MAX => Beginning::Malformed,
-        None => Beginning::Partial,
+        None if prefix.len() == V1_BYTES_MAX => ProxyHeader::Malformed,
+        None => ProxyHeader::Partial,
     }
 }
 
 /// The source in a line of version 1.
-fn v1(line: &[u8]) -> Option<Option<SocketAddr>> {
+fn parse_v1(line: &[u8]) -> Option<Option<SocketAddr>> {
     let line = std::str::from_utf8(line).ok()?;
     let mut words = line.split(' ').skip(1);
     let family = words.next()?;
@@ -98,12 +100,12 @@ fn v1(line: &[u8]) -> Option<Option<SocketAddr>> {
 
 /// Digits only, and no more of them than needed.
 fn port(text: &str) -> Option<u16> {
-    let plain = text.bytes().all(|byte| byte.is_ascii_digit());
-    let shortest = text == "0" || !text.starts_with('0');
-    text.parse().ok().filter(|_| plain && shortest)
+    let is_numeric = text.bytes().all(|byte| byte.is_ascii_digit());
+    let is_canonical = text == "0" || !text.starts_with('0');
+    text.parse().ok().filter(|_| is_numeric && is_canonical)
 }
 
-fn v2(bytes: &[u8]) -> Option<Beginning> {
+fn parse_v2(bytes: &[u8]) -> Option<ProxyHeader> {
     let (fixed, rest) = bytes.split_first_chunk::<V2_FIXED_BYTES>()?;
     let [.., version, family, high, low] = *fixed;
     let length = usize::from(u16::from_be_bytes([high, low]));
@@ -119,7 +121,7 @@ fn v2(bytes: &[u8]) -> Option<Beginning> {
     }
     // The length has 16 bits, which limits what is buffered. TLVs are skipped.
     let Some(rest) = rest.get(..length) else {
-        return Some(Beginning::Partial);
+        return Some(ProxyHeader::Partial);
     };
     let source = match family {
         _ if is_local || transport == V2_UNSPECIFIED => None,
@@ -129,7 +131,7 @@ fn v2(bytes: &[u8]) -> Option<Beginning> {
         _ => None,
     };
     let bytes = V2_FIXED_BYTES + length;
-    Some(Beginning::Header { source, bytes })
+    Some(ProxyHeader::Complete { source, bytes })
 }
 
 /// The source among addresses of `IP` bytes each, which are `ALL` bytes with their ports.
@@ -196,12 +198,12 @@ mod tests {
         ) {
             for header in [v1_header(source, to), v2_header(source, to, &extra)] {
                 for length in 0..header.len() {
-                    prop_assert_eq!(beginning(&header[..length]), Beginning::Partial);
+                    prop_assert_eq!(parse_header(&header[..length]), ProxyHeader::Partial);
                 }
                 let bytes = header.len();
                 let whole = [header, tail.clone()].concat();
-                let expected = Beginning::Header { source: Some(source), bytes };
-                prop_assert_eq!(beginning(&whole), expected);
+                let expected = ProxyHeader::Complete { source: Some(source), bytes };
+                prop_assert_eq!(parse_header(&whole), expected);
             }
         }
 
@@ -212,10 +214,10 @@ mod tests {
         ) {
             let prefix: &[u8] = [b"".as_slice(), V1_PREFIX, V2_SIGNATURE][prefix];
             let mut bytes = [prefix, &bytes].concat();
-            beginning(&bytes);
+            parse_header(&bytes);
             // However it begins, so much is enough to tell.
             bytes.resize(V2_FIXED_BYTES + usize::from(u16::MAX), b'x');
-            prop_assert_ne!(beginning(&bytes), Beginning::Partial);
+            prop_assert_ne!(parse_header(&bytes), ProxyHeader::Partial);
         }
     }
 
@@ -234,10 +236,14 @@ mod tests {
             "PROXY tcp4 1.2.3.4 5.6.7.8 1 2\r\n",
             "PROXY \r\n",
         ] {
-            assert_eq!(beginning(line.as_bytes()), Beginning::Malformed, "{line:?}");
+            assert_eq!(
+                parse_header(line.as_bytes()),
+                ProxyHeader::Malformed,
+                "{line:?}"
+            );
         }
         let long = format!("PROXY UNKNOWN {}", "x".repeat(V1_BYTES_MAX));
-        assert_eq!(beginning(long.as_bytes()), Beginning::Malformed);
+        assert_eq!(parse_header(long.as_bytes()), ProxyHeader::Malformed);
         let header = v2_header(
             "1.2.3.4:5".parse().unwrap(),
             "6.7.8.9:1".parse().unwrap(),
@@ -247,7 +253,11 @@ mod tests {
         for (at, value) in [(12, 0x31), (12, 0x22), (13, 0x41), (13, 0x13), (15, 11)] {
             let mut header = header.clone();
             header[at] = value;
-            assert_eq!(beginning(&header), Beginning::Malformed, "{at} {value}");
+            assert_eq!(
+                parse_header(&header),
+                ProxyHeader::Malformed,
+                "{at} {value}"
+            );
         }
     }
 
@@ -271,8 +281,11 @@ mod tests {
                 let mut header = v2_header(written, written, &vec![0; length - addresses]);
                 header[13] = family;
                 let bytes = header.len();
-                assert_eq!(beginning(&header), Beginning::Header { source, bytes });
-                assert_eq!(beginning(&header[..bytes - 1]), Beginning::Partial);
+                assert_eq!(
+                    parse_header(&header),
+                    ProxyHeader::Complete { source, bytes }
+                );
+                assert_eq!(parse_header(&header[..bytes - 1]), ProxyHeader::Partial);
             }
         }
     }
@@ -281,25 +294,29 @@ mod tests {
     fn senders_may_speak_for_themselves() {
         let unknown = b"PROXY UNKNOWN ffff::1 whatever\r\n";
         let bytes = unknown.len();
-        let nobody = Beginning::Header {
+        let local_command = ProxyHeader::Complete {
             source: None,
             bytes,
         };
-        assert_eq!(beginning(unknown), nobody);
+        assert_eq!(parse_header(unknown), local_command);
         let mut local = V2_SIGNATURE.to_vec();
         local.extend([0x20, 0, 0, 0]);
-        let nobody = Beginning::Header {
+        let local_command = ProxyHeader::Complete {
             source: None,
             bytes: 16,
         };
-        assert_eq!(beginning(&local), nobody);
+        assert_eq!(parse_header(&local), local_command);
         for other in [
             "GET / HTTP/1.1\r\n",
             "PRI * HTTP/2.0\r\n",
             "PROPFIND /",
             "\r\n\r\nG",
         ] {
-            assert_eq!(beginning(other.as_bytes()), Beginning::Absent, "{other:?}");
+            assert_eq!(
+                parse_header(other.as_bytes()),
+                ProxyHeader::Absent,
+                "{other:?}"
+            );
         }
     }
 }

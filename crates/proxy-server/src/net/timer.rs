@@ -40,7 +40,7 @@ impl Timer {
     /// there twice.
     pub(crate) async fn until<F: Future>(
         &mut self,
-        limit: impl Fn() -> Option<Instant>,
+        deadline: impl Fn() -> Option<Instant>,
         work: F,
     ) -> Result<F::Output, Elapsed> {
         let mut work = pin!(work);
@@ -48,17 +48,17 @@ impl Timer {
             if let Poll::Ready(output) = work.as_mut().poll(cx) {
                 return Poll::Ready(Ok(output));
             }
-            self.poll_passed(cx, &limit).map(Err)
+            self.poll_elapsed(cx, &deadline).map(Err)
         })
         .await
     }
 
-    fn poll_passed(
+    fn poll_elapsed(
         &mut self,
         cx: &mut Context<'_>,
-        limit: &impl Fn() -> Option<Instant>,
+        deadline: &impl Fn() -> Option<Instant>,
     ) -> Poll<Elapsed> {
-        let Some(mut due) = limit() else {
+        let Some(mut due) = deadline() else {
             return Poll::Pending;
         };
         loop {
@@ -69,7 +69,7 @@ impl Timer {
                 return Poll::Pending;
             }
             // It fired; the limit may have moved since it was set.
-            due = match limit() {
+            due = match deadline() {
                 None => return Poll::Pending,
                 Some(due) if due <= Instant::now() => return Poll::Ready(Elapsed),
                 Some(due) => due,
@@ -105,7 +105,7 @@ impl Progress {
     }
 
     /// When it will have stood still for `limit`.
-    pub(crate) fn limit(&self, limit: Duration) -> Instant {
+    pub(crate) fn deadline(&self, limit: Duration) -> Instant {
         self.0.get() + limit
     }
 }
@@ -151,11 +151,11 @@ mod tests {
             }
             pending::<()>().await;
         };
-        let limit = || Some(progress.limit(MILLI * 2000).min(start + MILLI * 100));
+        let limit = || Some(progress.deadline(MILLI * 2000).min(start + MILLI * 100));
         assert_eq!(timer.until(limit, work).await, Err(Elapsed));
         assert!(progress.0.get() - start >= MILLI * 50);
 
-        let still = || Some(progress.limit(MILLI * 10));
-        assert_eq!(timer.until(still, pending::<()>()).await, Err(Elapsed));
+        let stalled = || Some(progress.deadline(MILLI * 10));
+        assert_eq!(timer.until(stalled, pending::<()>()).await, Err(Elapsed));
     }
 }

@@ -17,10 +17,10 @@ use tokio::net::UdpSocket;
 
 /// The two ends of a client's datagrams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct Path {
+pub(crate) struct Flow {
     pub(crate) client: SocketAddr,
     /// The address that it asked; `None`: the kernel knows which one answers.
-    asked: Option<IpAddr>,
+    destination: Option<IpAddr>,
 }
 
 /// Room for the larger of both control messages, aligned as their headers are.
@@ -28,7 +28,7 @@ pub(crate) struct Path {
 struct Control([u8; cmsg_space::<in6_pktinfo>()]);
 
 /// Has a socket that is to be bound to this address tell where each datagram was sent, if that can differ.
-pub(crate) fn tell_destinations(socket: &impl AsFd, address: IpAddr) -> io::Result<()> {
+pub(crate) fn enable_packet_info(socket: &impl AsFd, address: IpAddr) -> io::Result<()> {
     match address {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => setsockopt(socket, sockopt::Ipv4PacketInfo, &true)?,
         IpAddr::V6(Ipv6Addr::UNSPECIFIED) => {
@@ -40,22 +40,22 @@ pub(crate) fn tell_destinations(socket: &impl AsFd, address: IpAddr) -> io::Resu
 }
 
 /// Takes the next datagram into `room`; its length, and the way that it came.
-pub(crate) fn receive(socket: &UdpSocket, room: &mut [u8]) -> io::Result<(usize, Path)> {
+pub(crate) fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Flow)> {
     socket.try_io(Interest::READABLE, || {
-        let (mut room, mut control) = ([IoSliceMut::new(room)], Control([0; _]));
+        let (mut slices, mut control) = ([IoSliceMut::new(buffer)], Control([0; _]));
         let (fd, control) = (socket.as_raw_fd(), Some(&mut control.0[..]));
-        let message = recvmsg::<SockaddrStorage>(fd, &mut room, control, MsgFlags::empty())?;
+        let message = recvmsg::<SockaddrStorage>(fd, &mut slices, control, MsgFlags::empty())?;
         let client = message.address.as_ref().and_then(address_of);
-        let path = Path {
+        let path = Flow {
             client: client.ok_or(io::ErrorKind::InvalidData)?,
-            asked: message.cmsgs()?.find_map(destination),
+            destination: message.cmsgs()?.find_map(destination),
         };
         Ok((message.bytes, path))
     })
 }
 
 /// Sends a datagram back that way. The runtime's own way would wait until it heard that there is room.
-pub(crate) fn send(socket: &UdpSocket, datagram: &[u8], path: Path) -> io::Result<()> {
+pub(crate) fn send(socket: &UdpSocket, datagram: &[u8], path: Flow) -> io::Result<()> {
     let send = |control: &[ControlMessage<'_>]| {
         let (datagram, to) = ([IoSlice::new(datagram)], SockaddrStorage::from(path.client));
         sendmsg(
@@ -66,7 +66,7 @@ pub(crate) fn send(socket: &UdpSocket, datagram: &[u8], path: Path) -> io::Resul
             Some(&to),
         )
     };
-    match path.asked {
+    match path.destination {
         None => send(&[]),
         Some(IpAddr::V4(from)) => send(&[ControlMessage::Ipv4PacketInfo(&in_pktinfo {
             ipi_ifindex: 0,
@@ -98,8 +98,9 @@ fn destination(message: ControlMessageOwned) -> Option<IpAddr> {
         }
         ControlMessageOwned::Ipv6PacketInfo(info) => {
             // Nothing can be sent from a group, and the client's scope tells the link.
-            let asked = Ipv6Addr::from(info.ipi6_addr.s6_addr);
-            (!asked.is_multicast() && !asked.is_unicast_link_local()).then_some(asked.into())
+            let destination = Ipv6Addr::from(info.ipi6_addr.s6_addr);
+            (!destination.is_multicast() && !destination.is_unicast_link_local())
+                .then_some(destination.into())
         }
         _ => None,
     }

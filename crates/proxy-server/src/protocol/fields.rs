@@ -9,25 +9,25 @@ use crate::http::filter::header_edits::make;
 use crate::protocol::http1::Framing;
 
 /// The fields of a head in the making.
-pub(crate) trait Fields {
+pub(crate) trait FieldSink {
     /// Adds a field as it came.
-    fn pass(&mut self, name: &HeaderName, value: &HeaderValue);
+    fn forward(&mut self, name: &HeaderName, value: &HeaderValue);
 
     /// Adds a field of our own.
     fn add(&mut self, name: &str, value: &[u8]);
 
     /// Adds a list: what came along, then what is ours.
-    fn list(&mut self, name: &'static str, came: &[&[u8]], own: &str);
+    fn add_list(&mut self, name: &'static str, received: &[&[u8]], last: &str);
 
     /// Adds what tells how the body is framed.
-    fn framing(&mut self, framing: Framing);
+    fn add_framing(&mut self, framing: Framing);
 }
 
 /// Writes what `write` gives, with these changes.
 pub(crate) fn changed<T>(
     out: &mut Vec<u8>,
     changes: &[HeaderChange],
-    write: impl FnOnce(&mut dyn Fields) -> T,
+    write: impl FnOnce(&mut dyn FieldSink) -> T,
 ) -> T {
     if changes.is_empty() {
         return write(out);
@@ -36,13 +36,13 @@ pub(crate) fn changed<T>(
     let told = write(&mut headers);
     make(changes, &mut headers);
     for (name, value) in &headers {
-        out.pass(name, value);
+        out.forward(name, value);
     }
     told
 }
 
-impl Fields for Vec<u8> {
-    fn pass(&mut self, name: &HeaderName, value: &HeaderValue) {
+impl FieldSink for Vec<u8> {
+    fn forward(&mut self, name: &HeaderName, value: &HeaderValue) {
         self.add(name.as_str(), value.as_bytes());
     }
 
@@ -53,18 +53,18 @@ impl Fields for Vec<u8> {
         self.extend_from_slice(b"\r\n");
     }
 
-    fn list(&mut self, name: &'static str, came: &[&[u8]], own: &str) {
+    fn add_list(&mut self, name: &'static str, received: &[&[u8]], last: &str) {
         self.extend_from_slice(name.as_bytes());
         self.extend_from_slice(b": ");
-        for list in came {
+        for list in received {
             self.extend_from_slice(list);
             self.extend_from_slice(b", ");
         }
-        self.extend_from_slice(own.as_bytes());
+        self.extend_from_slice(last.as_bytes());
         self.extend_from_slice(b"\r\n");
     }
 
-    fn framing(&mut self, framing: Framing) {
+    fn add_framing(&mut self, framing: Framing) {
         match framing {
             Framing::Length(length) => {
                 self.add(
@@ -78,8 +78,8 @@ impl Fields for Vec<u8> {
     }
 }
 
-impl Fields for HeaderMap {
-    fn pass(&mut self, name: &HeaderName, value: &HeaderValue) {
+impl FieldSink for HeaderMap {
+    fn forward(&mut self, name: &HeaderName, value: &HeaderValue) {
         self.append(name, value.clone());
     }
 
@@ -93,18 +93,18 @@ impl Fields for HeaderMap {
         }
     }
 
-    fn list(&mut self, name: &'static str, came: &[&[u8]], own: &str) {
+    fn add_list(&mut self, name: &'static str, received: &[&[u8]], last: &str) {
         let mut value = Vec::new();
-        for list in came {
+        for list in received {
             value.extend_from_slice(list);
             value.extend_from_slice(b", ");
         }
-        value.extend_from_slice(own.as_bytes());
+        value.extend_from_slice(last.as_bytes());
         self.add(name, &value);
     }
 
     /// Frames end bodies by themselves; a length that is known is told all the same.
-    fn framing(&mut self, framing: Framing) {
+    fn add_framing(&mut self, framing: Framing) {
         if let Framing::Length(length) = framing {
             self.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
         }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderValue, StatusCode, Version, header};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 
-use super::fields::Fields;
-use crate::http::reply::reason::Reason;
+use super::fields::FieldSink;
+use crate::http::reply::reason::ReplyReason;
 use crate::protocol::http1::RequestHead;
 
 /// So much of a text is told as a message: callers take only some KiB of fields.
@@ -54,13 +54,13 @@ pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
 }
 
 /// The status of a call, as its trailers (or its head, without a body) tell.
-pub(crate) fn status(fields: &HeaderMap) -> Option<u16> {
-    fields.get("grpc-status")?.to_str().ok()?.parse().ok()
+pub(crate) fn status(headers: &HeaderMap) -> Option<u16> {
+    headers.get("grpc-status")?.to_str().ok()?.parse().ok()
 }
 
 /// The status of HTTP that says what the head of an answer to a call tells of its endpoint: one without a body may
 /// have the code of an error beside a 200. Of those, a caller can bring about all but UNAVAILABLE.
-pub(crate) fn meant_status(status: u16, headers: &HeaderMap) -> u16 {
+pub(crate) fn effective_status(status: u16, headers: &HeaderMap) -> u16 {
     match self::status(headers) {
         Some(UNAVAILABLE) => 503,
         _ => status,
@@ -70,17 +70,17 @@ pub(crate) fn meant_status(status: u16, headers: &HeaderMap) -> u16 {
 /// Writes the fields of an answer of our own to a call; the code. The answer has no body.
 pub(crate) fn answer_fields(
     out: &mut HeaderMap,
-    reason: Reason,
+    reason: ReplyReason,
     head: &RequestHead,
     (request_id, date): (&str, &str),
 ) -> u16 {
-    let code = if reason == Reason::ResponseTimeout && timeout(&head.headers).is_some() {
+    let code = if reason == ReplyReason::ResponseTimeout && timeout(&head.headers).is_some() {
         DEADLINE_EXCEEDED
     } else {
-        code_of(reason.status())
+        code_for_status(reason.status())
     };
     crate::http::reply::reason::answer_fields(out, reason, request_id, date);
-    say(out, code, reason.details().as_bytes());
+    make_trailers_only(out, code, reason.details().as_bytes());
     code
 }
 
@@ -93,28 +93,28 @@ pub(crate) fn late_trailers(is_deadline: bool, details: &str) -> (HeaderMap, u16
         UNAVAILABLE
     };
     let mut trailers = HeaderMap::new();
-    tell(&mut trailers, code, details.as_bytes());
+    add_status(&mut trailers, code, details.as_bytes());
     (trailers, code)
 }
 
 /// Makes the fields of an answer from the config, which has this status and text, those of an answer to a call; the
 /// code. The answer has no body then.
 pub(crate) fn translate(out: &mut HeaderMap, status: StatusCode, text: &[u8]) -> u16 {
-    let code = code_of(status);
-    say(out, code, &text[..text.len().min(MESSAGE_BYTES_MAX)]);
+    let code = code_for_status(status);
+    make_trailers_only(out, code, &text[..text.len().min(MESSAGE_BYTES_MAX)]);
     code
 }
 
-fn say(out: &mut HeaderMap, code: u16, message: &[u8]) {
+fn make_trailers_only(out: &mut HeaderMap, code: u16, message: &[u8]) {
     out.remove(header::CONTENT_LENGTH);
     out.insert(
         header::CONTENT_TYPE,
         HeaderValue::from_static("application/grpc"),
     );
-    tell(out, code, message);
+    add_status(out, code, message);
 }
 
-fn tell(out: &mut HeaderMap, code: u16, message: &[u8]) {
+fn add_status(out: &mut HeaderMap, code: u16, message: &[u8]) {
     out.add("grpc-status", code.to_string().as_bytes());
     if !message.is_empty() {
         let encoded = percent_encode(message, ESCAPED_IN_MESSAGES).to_string();
@@ -122,7 +122,7 @@ fn tell(out: &mut HeaderMap, code: u16, message: &[u8]) {
     }
 }
 
-fn code_of(status: StatusCode) -> u16 {
+fn code_for_status(status: StatusCode) -> u16 {
     match status.as_u16() {
         400 => 13,
         401 => 16,
@@ -137,7 +137,7 @@ fn code_of(status: StatusCode) -> u16 {
 mod tests {
     use super::*;
 
-    fn one(name: &'static str, value: &str) -> HeaderMap {
+    fn header(name: &'static str, value: &str) -> HeaderMap {
         let mut map = HeaderMap::new();
         map.insert(name, value.parse().unwrap());
         map
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn calls_are_known_by_their_content_type() {
-        let is = |kind| is_grpc(&one("content-type", kind));
+        let is = |kind| is_grpc(&header("content-type", kind));
         assert!(is("application/grpc") && is("application/grpc+proto"));
         assert!(is("application/grpc; charset=utf-8"));
         assert!(
@@ -171,22 +171,22 @@ mod tests {
             ("1s", None),
             ("1 S", None),
         ] {
-            let read = timeout(&one("grpc-timeout", text));
+            let read = timeout(&header("grpc-timeout", text));
             assert_eq!(read, millis.map(Duration::from_millis), "{text:?}");
         }
     }
 
     #[test]
     fn callers_have_no_endpoint_taken_for_a_bad_one() {
-        let meant = |code: &str| meant_status(200, &one("grpc-status", code));
-        assert_eq!(["0", "2", "4", "12", "13"].map(meant), [200; 5]);
-        assert_eq!(meant("14"), 503);
-        assert_eq!(meant_status(502, &HeaderMap::new()), 502);
+        let effective = |code: &str| effective_status(200, &header("grpc-status", code));
+        assert_eq!(["0", "2", "4", "12", "13"].map(effective), [200; 5]);
+        assert_eq!(effective("14"), 503);
+        assert_eq!(effective_status(502, &HeaderMap::new()), 502);
     }
 
     #[test]
     fn texts_become_messages() {
-        let mut out = one("content-length", "9");
+        let mut out = header("content-length", "9");
         assert_eq!(
             translate(&mut out, StatusCode::FORBIDDEN, "5 % für\n".as_bytes()),
             7
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn statuses_are_mapped_as_envoy_does() {
         let mapped = [400, 401, 403, 404, 429, 502, 503, 504, 408, 431, 500];
-        let codes = mapped.map(|status| code_of(StatusCode::from_u16(status).unwrap()));
+        let codes = mapped.map(|status| code_for_status(StatusCode::from_u16(status).unwrap()));
         assert_eq!(codes, [13, 16, 7, 12, 14, 14, 14, 14, 2, 2, 2]);
     }
 }

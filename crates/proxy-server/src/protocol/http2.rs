@@ -19,12 +19,12 @@ pub(crate) mod keepalive;
 mod observer;
 mod opener;
 
-pub(crate) use allowance::Allowance;
+pub(crate) use allowance::TokenBucket;
 pub(crate) use fields::{INVALID_NAME, decoder_limit, has_invalid_name};
 pub(crate) use guard::{DATA_FRAME_BUDGET, ERROR_RESETS_MAX, Guard, Guarded};
 pub(crate) use inbox::{Body, PendingResponse};
 pub(crate) use observer::{Rejection, Role};
-pub(crate) use opener::{Opener, ResponseLimits};
+pub(crate) use opener::{ResponseLimits, StreamOpener};
 
 /// The first bytes that a client sends (RFC 9113, 3.4).
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

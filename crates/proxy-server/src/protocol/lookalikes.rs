@@ -7,8 +7,12 @@ use http::{HeaderMap, HeaderName, header};
 
 /// Removes the fields whose names are read as one of `ours`. A head without underscores costs a look
 /// at its names and no memory.
-pub(crate) fn remove_lookalikes(headers: &mut HeaderMap, ours: impl Fn(&HeaderName) -> bool) {
-    let is_lookalike = |name: &&HeaderName| read_as(name).is_some_and(|read| ours(&read));
+pub(crate) fn remove_lookalikes(
+    headers: &mut HeaderMap,
+    is_protected: impl Fn(&HeaderName) -> bool,
+) {
+    let is_lookalike =
+        |name: &&HeaderName| normalized(name).is_some_and(|read| is_protected(&read));
     let found: Vec<HeaderName> = headers.keys().filter(is_lookalike).cloned().collect();
     for name in found {
         headers.remove(name);
@@ -16,7 +20,7 @@ pub(crate) fn remove_lookalikes(headers: &mut HeaderMap, ours: impl Fn(&HeaderNa
 }
 
 /// What such a server reads instead of this name; `None`: the name itself.
-pub(super) fn read_as(name: &HeaderName) -> Option<HeaderName> {
+pub(super) fn normalized(name: &HeaderName) -> Option<HeaderName> {
     let name = name.as_str();
     memchr::memchr(b'_', name.as_bytes())?;
     HeaderName::from_bytes(name.replace('_', "-").as_bytes()).ok()
@@ -24,7 +28,7 @@ pub(super) fn read_as(name: &HeaderName) -> Option<HeaderName> {
 
 /// Whether we set this field of a request, or take it away from clients that are not trusted or that
 /// meant it for us alone. Names of one word cannot be imitated and are not here.
-pub(crate) fn is_ours(name: &HeaderName) -> bool {
+pub(crate) fn is_proxy_controlled(name: &HeaderName) -> bool {
     matches!(
         *name,
         header::CONTENT_LENGTH

@@ -8,36 +8,36 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use proxy_config::compiled::{CompiledConfig, Listener, ResourceName};
-use tls::Listening;
+use tls::ServerContext;
 
-use super::server::{Active, ListenerOutcome, Opened};
-use crate::certificates::ListenersTls;
-use crate::net::bind::{BindError, Place, Transport, bind, is_only_ours};
+use super::server::{BoundListener, ListenerOutcome, NewSockets};
+use crate::certificates::ListenerAcceptors;
+use crate::net::bind::{BindAddress, BindError, Transport, bind, is_shareable};
 
 /// What is to be done for a config.
-pub(super) struct Plan {
+pub(super) struct ListenerPlan {
     /// What will be served.
-    pub(super) active: Vec<Active>,
-    pub(super) opened: Opened,
+    pub(super) active: Vec<BoundListener>,
+    pub(super) opened: NewSockets,
     /// Listeners whose address is in use, perhaps by one that is about to close.
     pub(super) blocked: Vec<Blocked>,
     failed: Vec<(ResourceName, SocketAddr, BindError)>,
-    asked: Vec<(ResourceName, SocketAddr)>,
-    tls: ListenersTls,
+    configured: Vec<(ResourceName, SocketAddr)>,
+    acceptors: ListenerAcceptors,
 }
 
 /// A listener that waits for an address.
 pub(super) struct Blocked {
     /// What it is to be there.
-    next: Active,
+    next: BoundListener,
     /// What it was before, and is again if that comes to nothing.
-    old: Option<Active>,
+    old: Option<BoundListener>,
 }
 
-impl Plan {
+impl ListenerPlan {
     pub(super) fn new(
-        before: &[Active],
-        (config, tls): (&CompiledConfig, ListenersTls),
+        before: &[BoundListener],
+        (config, tls): (&CompiledConfig, ListenerAcceptors),
         workers: usize,
     ) -> Self {
         let mut plan = Self {
@@ -45,35 +45,38 @@ impl Plan {
             opened: Vec::new(),
             blocked: Vec::new(),
             failed: Vec::new(),
-            asked: Vec::new(),
-            tls,
+            configured: Vec::new(),
+            acceptors: tls,
         };
         for (name, listener) in &config.listeners {
             let address = listener.bind;
-            let asked = place(listener);
-            plan.asked.push((name.clone(), address));
+            let configured = bind_address(listener);
+            plan.configured.push((name.clone(), address));
             let old = || unclaimed(name, before, config);
-            let twin = plan
+            let duplicate = plan
                 .active
                 .iter()
-                .find(|a| a.asked == asked && address.port() != 0);
-            if let Some(twin) = twin {
+                .find(|a| a.configured == configured && address.port() != 0);
+            if let Some(twin) = duplicate {
                 let by = twin.name.to_string();
-                let error = BindError::Conflict { address, by };
+                let error = BindError::Conflict {
+                    address,
+                    other_listener: by,
+                };
                 plan.failed.push((name.clone(), address, error));
                 continue;
             }
-            if let Some(Err(fault)) = plan.tls.get(name) {
+            if let Some(Err(fault)) = plan.acceptors.get(name) {
                 let error = BindError::Tls(fault.clone());
                 plan.failed.push((name.clone(), address, error));
                 plan.active.extend(old());
                 continue;
             }
-            let kept = before
-                .iter()
-                .find(|known| known.asked == asked && (address.port() != 0 || known.name == *name));
+            let kept = before.iter().find(|known| {
+                known.configured == configured && (address.port() != 0 || known.name == *name)
+            });
             if let Some(kept) = kept {
-                plan.serve(name, listener, kept.place);
+                plan.keep(name, listener, kept.bound);
                 continue;
             }
             plan.open(name, listener, before, old(), workers);
@@ -86,33 +89,40 @@ impl Plan {
         &mut self,
         name: &ResourceName,
         listener: &Arc<Listener>,
-        before: &[Active],
-        old: Option<Active>,
+        before: &[BoundListener],
+        old: Option<BoundListener>,
         workers: usize,
     ) {
-        let next = self.at(name, listener, place(listener));
-        let asked = next.asked;
+        let next = self.bound_at(name, listener, bind_address(listener));
+        let configured = next.configured;
         // At its old address, but as what it is now.
-        let old = old.map(|old| match old.place.transport == asked.transport {
-            true => Active {
-                listener: listener.clone(),
-                tls: next.tls.clone(),
+        let old = old.map(|old| match old.bound.transport == configured.transport {
+            true => BoundListener {
+                config: listener.clone(),
+                acceptor: next.acceptor.clone(),
                 ..old
             },
             false => old,
         });
         // One that was closed before may still answer its clients from there.
-        let is_in_way = |a: &Active| a.place.overlaps(asked);
-        let may_go = asked.transport == Transport::Udp || before.iter().any(is_in_way);
-        let in_vain = old.as_ref().is_some_and(|old| old.in_vain == Some(asked));
-        match bind(asked, workers) {
+        let conflicts = |a: &BoundListener| a.bound.overlaps(configured);
+        let may_be_freed = configured.transport == Transport::Udp || before.iter().any(conflicts);
+        let failed_before = old
+            .as_ref()
+            .is_some_and(|old| old.failed_move == Some(configured));
+        match bind(configured, workers) {
             Ok((place, sockets)) => {
                 self.opened.push((place, sockets));
-                self.active.push(Active { place, ..next });
+                self.active.push(BoundListener {
+                    bound: place,
+                    ..next
+                });
             }
-            Err(BindError::InUse(_)) if may_go && !in_vain && is_only_ours(asked) => {
+            Err(BindError::InUse(_))
+                if may_be_freed && !failed_before && is_shareable(configured) =>
+            {
                 // Meanwhile, too, if it is not in its own way.
-                let stays = old.iter().filter(|old| !is_in_way(old));
+                let stays = old.iter().filter(|old| !conflicts(old));
                 self.active.extend(stays.cloned());
                 self.blocked.push(Blocked { next, old });
             }
@@ -123,68 +133,76 @@ impl Plan {
         }
     }
 
-    fn serve(&mut self, name: &ResourceName, listener: &Arc<Listener>, at: Place) {
-        self.active.push(self.at(name, listener, at));
+    fn keep(&mut self, name: &ResourceName, listener: &Arc<Listener>, at: BindAddress) {
+        self.active.push(self.bound_at(name, listener, at));
     }
 
     /// The listener as it should be, at this place.
-    fn at(&self, name: &ResourceName, listener: &Arc<Listener>, at: Place) -> Active {
-        Active {
+    fn bound_at(
+        &self,
+        name: &ResourceName,
+        listener: &Arc<Listener>,
+        at: BindAddress,
+    ) -> BoundListener {
+        BoundListener {
             name: name.clone(),
-            asked: place(listener),
-            place: at,
-            listener: listener.clone(),
-            tls: self.listener_tls(name),
-            in_vain: None,
+            configured: bind_address(listener),
+            bound: at,
+            config: listener.clone(),
+            acceptor: self.acceptor(name),
+            failed_move: None,
         }
     }
 
     /// What was loaded for it.
-    fn listener_tls(&self, name: &ResourceName) -> Option<Arc<Listening>> {
-        self.tls.get(name)?.as_ref().ok().cloned()
+    fn acceptor(&self, name: &ResourceName) -> Option<Arc<ServerContext>> {
+        self.acceptors.get(name)?.as_ref().ok().cloned()
     }
 
     /// The certificates that will be shown.
-    pub(super) fn listening(&self) -> BTreeMap<ResourceName, Arc<Listening>> {
+    pub(super) fn active_acceptors(&self) -> BTreeMap<ResourceName, Arc<ServerContext>> {
         let active = self.active.iter();
-        let shown = active.filter_map(|one| Some((one.name.clone(), one.tls.clone()?)));
-        shown.collect()
+        let acceptors = active.filter_map(|one| Some((one.name.clone(), one.acceptor.clone()?)));
+        acceptors.collect()
     }
 
     /// Where was served before and is not any more.
-    pub(super) fn closing(&self, before: &[Active]) -> Vec<Place> {
-        let stays = |place| self.active.iter().any(|active| active.place == place);
-        let places = before.iter().map(|known| known.place);
-        places.filter(|place| !stays(*place)).collect()
+    pub(super) fn closing(&self, before: &[BoundListener]) -> Vec<BindAddress> {
+        let stays = |place| self.active.iter().any(|active| active.bound == place);
+        let addresses = before.iter().map(|known| known.bound);
+        addresses.filter(|place| !stays(*place)).collect()
     }
 
     /// What is blocked wants these places, whoever still answers from there.
-    pub(super) fn wanted(&self) -> Vec<Place> {
-        self.blocked.iter().map(|it| it.next.place).collect()
+    pub(super) fn awaited(&self) -> Vec<BindAddress> {
+        self.blocked.iter().map(|it| it.next.bound).collect()
     }
 
     /// Binds what was blocked. What still is waits for its old address, if that was closed for it.
-    pub(super) fn open_blocked(&mut self, workers: usize) -> Opened {
+    pub(super) fn open_blocked(&mut self, workers: usize) -> NewSockets {
         let mut opened = Vec::new();
         for Blocked { next, old } in std::mem::take(&mut self.blocked) {
-            match bind(next.place, workers) {
+            match bind(next.bound, workers) {
                 Ok((place, sockets)) => {
                     opened.push((place, sockets));
                     self.active.retain(|active| active.name != next.name);
-                    self.active.push(Active { place, ..next });
+                    self.active.push(BoundListener {
+                        bound: place,
+                        ..next
+                    });
                 }
                 Err(error) => {
                     let name = next.name;
                     if !self.failed.iter().any(|(failed, ..)| *failed == name) {
-                        self.failed.push((name.clone(), next.listener.bind, error));
+                        self.failed.push((name.clone(), next.config.bind, error));
                     }
-                    let goes_on = self.active.iter().any(|active| active.name == name);
-                    let back = old.filter(|_| !goes_on).map(|old| Active {
-                        in_vain: Some(next.place),
+                    let is_still_bound = self.active.iter().any(|active| active.name == name);
+                    let restored = old.filter(|_| !is_still_bound).map(|old| BoundListener {
+                        failed_move: Some(next.bound),
                         ..old
                     });
                     self.blocked
-                        .extend(back.map(|next| Blocked { next, old: None }));
+                        .extend(restored.map(|next| Blocked { next, old: None }));
                 }
             }
         }
@@ -197,7 +215,7 @@ impl Plan {
             let active = self.active.iter().find(|active| active.name == *name);
             let result = match (failed, active) {
                 (Some((_, _, error)), _) => Err(error.clone()),
-                (None, Some(active)) => Ok(active.place.address),
+                (None, Some(active)) => Ok(active.bound.address),
                 (None, None) => Err(BindError::InUse(*bind)),
             };
             ListenerOutcome {
@@ -206,25 +224,29 @@ impl Plan {
                 result,
             }
         };
-        self.asked.iter().map(outcome).collect()
+        self.configured.iter().map(outcome).collect()
     }
 }
 
 /// What a listener was before, unless another one wants to be there now.
-fn unclaimed(name: &ResourceName, before: &[Active], config: &CompiledConfig) -> Option<Active> {
+fn unclaimed(
+    name: &ResourceName,
+    before: &[BoundListener],
+    config: &CompiledConfig,
+) -> Option<BoundListener> {
     let old = before.iter().find(|known| known.name == *name)?;
     let mut others = config.listeners.iter().filter(|(other, _)| *other != name);
-    let is_wanted = others.any(|(_, it)| place(it).overlaps(old.place));
-    (!is_wanted).then(|| old.clone())
+    let is_claimed = others.any(|(_, it)| bind_address(it).overlaps(old.bound));
+    (!is_claimed).then(|| old.clone())
 }
 
 /// Where a listener wants to be.
-fn place(listener: &Listener) -> Place {
+fn bind_address(listener: &Listener) -> BindAddress {
     let transport = match listener.is_udp() {
         true => Transport::Udp,
         false => Transport::Tcp,
     };
-    Place {
+    BindAddress {
         transport,
         address: listener.bind,
     }

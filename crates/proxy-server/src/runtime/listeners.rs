@@ -11,39 +11,39 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_local, yield_now};
 
 use crate::context::listener;
-use crate::context::{Apply, Close, Routing, Slot, Snapshot, Worker};
+use crate::context::{Apply, CloseCommand, Routing, Snapshot, Worker, WorkerListener};
 use crate::downstream::udp;
-use crate::net::bind::{Bound, Place, Transport};
+use crate::net::bind::{BindAddress, ListenSocket, Transport};
 
 /// The listeners of a worker.
 pub(crate) struct Listeners {
     worker: Rc<Worker>,
     /// What is in force.
     snapshot: Arc<Snapshot>,
-    open: Vec<Open>,
+    open: Vec<OpenListener>,
     /// Closed ones whose connections are still draining.
-    draining: Vec<Draining>,
+    draining: Vec<DrainingListener>,
     /// Whether there was a change that not everybody has heard of.
-    pub(crate) are_changed: bool,
+    pub(crate) has_unannounced_change: bool,
 }
 
-struct Draining {
-    place: Place,
-    slot: Rc<Slot>,
+struct DrainingListener {
+    place: BindAddress,
+    listener: Rc<WorkerListener>,
     task: JoinHandle<()>,
 }
 
-struct Open {
-    place: Place,
-    slot: Rc<Slot>,
-    close: oneshot::Sender<Close>,
+struct OpenListener {
+    place: BindAddress,
+    listener: Rc<WorkerListener>,
+    close: oneshot::Sender<CloseCommand>,
     task: JoinHandle<()>,
 }
 
 /// Whether clients of this listener would not all be let in by what is to be served at its place.
-fn asks_for_more(snapshot: &Snapshot, known: &Open) -> bool {
-    let serving = snapshot.serving.get(&known.place);
-    serving.is_some_and(|serving| !known.slot.may_serve(serving))
+fn becomes_stricter(snapshot: &Snapshot, open: &OpenListener) -> bool {
+    let active = snapshot.listeners.get(&open.place);
+    active.is_some_and(|active| !open.listener.admits_existing_clients(active))
 }
 
 impl Listeners {
@@ -53,7 +53,7 @@ impl Listeners {
             snapshot: Arc::default(),
             open: Vec::new(),
             draining: Vec::new(),
-            are_changed: false,
+            has_unannounced_change: false,
         }
     }
 
@@ -62,13 +62,13 @@ impl Listeners {
             snapshot,
             open,
             close,
-            wanted,
+            awaited,
             done,
         } = apply;
         let previous = self.worker.routing();
         self.snapshot = snapshot;
         // Before the clusters change, which may go along with a listener.
-        self.part(&previous, &close);
+        self.pin_routing(&previous, &close);
         let routing = Routing::new(&self.snapshot, self.worker.index, &previous);
         *self.worker.routing.borrow_mut() = Rc::new(routing);
         self.replace().await;
@@ -77,31 +77,32 @@ impl Listeners {
         }
         let limit = self.snapshot.config.defaults.drain_timeout;
         self.close(|place| close.contains(&place), limit).await;
-        self.vacate(&wanted).await;
-        self.are_changed = true;
+        self.vacate(&awaited).await;
+        self.has_unannounced_change = true;
         let _ = done.send(());
     }
 
     /// Lets the listeners that close, or ask more of their clients than before, go on by what was in force.
-    fn part(&self, before: &Routing, close: &[Place]) {
-        let leaves =
-            |known: &&Open| close.contains(&known.place) || asks_for_more(&self.snapshot, known);
+    fn pin_routing(&self, before: &Routing, close: &[BindAddress]) {
+        let leaves = |known: &&OpenListener| {
+            close.contains(&known.place) || becomes_stricter(&self.snapshot, known)
+        };
         let mut leaving = self.open.iter().filter(leaves).peekable();
         if leaving.peek().is_some() {
-            let kept = Rc::new(before.apart());
-            leaving.for_each(|known| known.slot.keep(&kept));
+            let kept = Rc::new(before.detached());
+            leaving.for_each(|known| known.listener.pin_routing(&kept));
         }
     }
 
     /// Serves at each place what is in force. Where more is asked of clients than before, those who are connected
     /// drain as if their listener had closed.
     async fn replace(&mut self) {
-        let refuses = |known: &mut Open| asks_for_more(&self.snapshot, known);
-        let leaving: Vec<Open> = self.open.extract_if(.., refuses).collect();
+        let is_stricter = |known: &mut OpenListener| becomes_stricter(&self.snapshot, known);
+        let leaving: Vec<OpenListener> = self.open.extract_if(.., is_stricter).collect();
         // All of them at once: nobody is served by old routes and new clusters.
         for known in &self.open {
-            if let Some(serving) = self.snapshot.serving.get(&known.place) {
-                known.slot.replace(serving);
+            if let Some(active) = self.snapshot.listeners.get(&known.place) {
+                known.listener.replace(active);
             }
         }
         let limit = self.snapshot.config.defaults.drain_timeout;
@@ -114,60 +115,65 @@ impl Listeners {
     }
 
     /// Sees to files by which clients are let in, which change without a config.
-    pub(crate) async fn review(&mut self) {
+    pub(crate) async fn check_client_cas(&mut self) {
         // What they went by is not to be kept for longer than they take.
         self.draining.retain(|one| !one.task.is_finished());
-        if self.open.iter().any(|known| known.slot.has_newer_terms()) {
-            self.part(&self.worker.routing(), &[]);
+        if self
+            .open
+            .iter()
+            .any(|known| known.listener.has_reloaded_client_cas())
+        {
+            self.pin_routing(&self.worker.routing(), &[]);
             self.replace().await;
         }
     }
 
-    fn open(&mut self, place: Place, socket: Bound) {
-        let Some(serving) = self.snapshot.serving.get(&place) else {
+    fn open(&mut self, place: BindAddress, socket: ListenSocket) {
+        let Some(active) = self.snapshot.listeners.get(&place) else {
             return;
         };
         // Those who still drain here belong to it again. (Sessions of UDP had to give their socket up.)
-        let drains_here = |one: &&Draining| one.place == place && place.transport == Transport::Tcp;
+        let drains_here =
+            |one: &&DrainingListener| one.place == place && place.transport == Transport::Tcp;
         let mut before = self
             .draining
             .iter()
             .filter(drains_here)
-            .map(|one| &one.slot);
-        let slot = match before.find(|slot| slot.resume(serving)) {
-            Some(slot) => slot.clone(),
-            None => Rc::new(Slot::new(self.worker.index, serving.clone())),
+            .map(|one| &one.listener);
+        let listener = match before.find(|listener| listener.cancel_drain(active)) {
+            Some(listener) => listener.clone(),
+            None => Rc::new(WorkerListener::new(self.worker.index, active.clone())),
         };
         let (close, closing) = oneshot::channel();
-        let (worker, share) = (self.worker.clone(), slot.clone());
+        let (worker, task_listener) = (self.worker.clone(), listener.clone());
         let task = match socket {
-            Bound::Tcp(socket) => TcpListener::from_std(socket)
-                .map(|socket| spawn_local(listener::run(worker, share, socket, closing))),
-            Bound::Udp(socket, all) => UdpSocket::from_std(socket)
-                .map(|socket| spawn_local(udp::run(worker, share, (socket, all), closing))),
+            ListenSocket::Tcp(socket) => TcpListener::from_std(socket)
+                .map(|socket| spawn_local(listener::run(worker, task_listener, socket, closing))),
+            ListenSocket::Udp(socket, all) => UdpSocket::from_std(socket)
+                .map(|socket| spawn_local(udp::run(worker, task_listener, (socket, all), closing))),
         };
         match task {
             Ok(task) => {
-                self.worker.slots.borrow_mut().push(slot.clone());
-                self.open.push(Open {
+                self.worker.listeners.borrow_mut().push(listener.clone());
+                self.open.push(OpenListener {
                     place,
-                    slot,
+                    listener,
                     close,
                     task,
                 });
             }
             Err(error) => {
                 tracing::error!(%error, %place, "a worker cannot watch its socket");
-                slot.begin_drain(self.snapshot.config.defaults.drain_timeout);
+                listener.start_drain(self.snapshot.config.defaults.drain_timeout);
             }
         }
     }
 
     /// Ends the sessions of closed listeners that keep others from these places.
-    async fn vacate(&mut self, wanted: &[Place]) {
-        let is_wanted = |place: Place| wanted.iter().any(|other| other.overlaps(place));
+    async fn vacate(&mut self, awaited: &[BindAddress]) {
+        let is_awaited = |place: BindAddress| awaited.iter().any(|other| other.overlaps(place));
         for one in &mut self.draining {
-            if one.place.transport == Transport::Udp && is_wanted(one.place) {
+            if one.place.transport == Transport::Udp && is_awaited(one.place) {
                 one.task.abort();
                 let _ = (&mut one.task).await;
                 // Its sessions have the socket, too, and end when they have their turn.
@@ -178,11 +184,11 @@ impl Listeners {
     }
 
     /// Closes the sockets at these places; their connections drain on.
-    async fn close(&mut self, chosen: impl Fn(Place) -> bool, limit: Duration) {
+    async fn close(&mut self, chosen: impl Fn(BindAddress) -> bool, limit: Duration) {
         let (closing, open) = self
             .open
             .drain(..)
-            .partition(|known: &Open| chosen(known.place));
+            .partition(|known: &OpenListener| chosen(known.place));
         self.open = open;
         for known in closing {
             self.retire(known, limit, false).await;
@@ -190,31 +196,38 @@ impl Listeners {
     }
 
     /// Lets the connections of a listener drain. Its socket is closed, or left for others.
-    async fn retire(&mut self, known: Open, limit: Duration, hands_over: bool) -> Option<Bound> {
-        self.worker.forget(&known.slot);
-        let (closed, told) = oneshot::channel();
-        let order = Close {
-            limit,
-            hands_over,
+    async fn retire(
+        &mut self,
+        known: OpenListener,
+        drain_timeout: Duration,
+        keep_socket: bool,
+    ) -> Option<ListenSocket> {
+        self.worker.remove_listener(&known.listener);
+        let (closed, reply) = oneshot::channel();
+        let command = CloseCommand {
+            drain_timeout,
+            keep_socket,
             closed,
         };
-        let mut left = None;
-        if known.close.send(order).is_ok() {
-            left = told.await.ok().flatten();
-            self.worker.under_way.wake_all();
+        let mut kept_socket = None;
+        if known.close.send(command).is_ok() {
+            kept_socket = reply.await.ok().flatten();
+            self.worker.in_flight.wake_all();
         }
-        self.draining.push(Draining {
+        self.draining.push(DrainingListener {
             place: known.place,
-            slot: known.slot,
+            listener: known.listener,
             task: known.task,
         });
-        left
+        kept_socket
     }
 
     pub(crate) async fn drain(mut self, limit: Duration) {
         // What was closed before may have had more time.
-        self.draining.iter().for_each(|one| one.slot.hasten(limit));
-        self.worker.under_way.wake_all();
+        self.draining
+            .iter()
+            .for_each(|one| one.listener.shorten_drain(limit));
+        self.worker.in_flight.wake_all();
         self.close(|_| true, limit).await;
         for one in self.draining {
             let _ = one.task.await;

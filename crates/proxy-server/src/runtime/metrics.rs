@@ -24,12 +24,12 @@ use crate::certificates::Certificates;
 use crate::cluster::SharedClusters;
 use crate::stats::access_log::LogQueue;
 use crate::stats::counters::{BUCKETS_MICROS, Counter, Histogram, ListenerCounters};
-use crate::stats::flags::Flag;
-use crate::stats::rejection::Refusal;
+use crate::stats::flags::ResponseFlag;
+use crate::stats::rejection::RejectReason;
 
 /// What is measured: everything that the workers count, as far as it is still in the config.
 #[derive(Debug, Default)]
-pub(crate) struct Sources {
+pub(crate) struct MetricSources {
     pub(crate) config: Arc<CompiledConfig>,
     pub(crate) health: Arc<HealthView>,
     /// By name.
@@ -41,7 +41,7 @@ pub(crate) struct Sources {
 /// The proxy's metrics. Cheap to clone; all clones tell the same.
 #[derive(Debug, Clone)]
 pub struct ProxyMetrics {
-    sources: Arc<Mutex<Sources>>,
+    sources: Arc<Mutex<MetricSources>>,
     log: LogQueue,
     /// By the number of the worker.
     workers: Arc<[RuntimeMetrics]>,
@@ -63,7 +63,7 @@ impl ProxyMetrics {
     }
 
     /// For how long each worker has been at work.
-    pub(crate) fn busy(&self) -> impl Iterator<Item = Duration> {
+    pub(crate) fn busy_time(&self) -> impl Iterator<Item = Duration> {
         // A worker's runtime has one thread.
         self.workers
             .iter()
@@ -76,7 +76,7 @@ impl ProxyMetrics {
     }
 
     /// Only control work locks this; no worker does.
-    pub(crate) fn sources(&self) -> MutexGuard<'_, Sources> {
+    pub(crate) fn sources(&self) -> MutexGuard<'_, MetricSources> {
         self.sources.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -91,10 +91,10 @@ impl Collector for ProxyMetrics {
         let help = "Time that a worker was at work, not waiting for anything to do";
         let mut metric =
             encoder.encode_descriptor("worker_busy_seconds", help, None, MetricType::Counter)?;
-        for (worker, busy) in self.busy().enumerate() {
+        for (worker, busy) in self.busy_time().enumerate() {
             let labels = [("worker", worker)];
-            let mut one = metric.encode_family(&labels)?;
-            one.encode_counter::<NoLabelSet, _, u64>(&busy.as_secs_f64(), None)?;
+            let mut series = metric.encode_family(&labels)?;
+            series.encode_counter::<NoLabelSet, _, u64>(&busy.as_secs_f64(), None)?;
         }
         let dropped = self.log.dropped();
         let help = "Access log lines lost because the output did not keep up";
@@ -107,9 +107,9 @@ impl Collector for ProxyMetrics {
 type Labels<'a> = [(&'static str, &'a str); 2];
 
 /// A counter of a listener: name, help, and where it is.
-type Of<T> = (&'static str, &'static str, fn(&T) -> &Counter);
+type Definition<T> = (&'static str, &'static str, fn(&T) -> &Counter);
 
-const LISTENER_COUNTERS: &[Of<ListenerCounters>] = &[
+const LISTENER_COUNTERS: &[Definition<ListenerCounters>] = &[
     ("http_downstream_cx", "Connections accepted", |c| {
         &c.connections
     }),
@@ -132,21 +132,21 @@ const LISTENER_COUNTERS: &[Of<ListenerCounters>] = &[
     }),
 ];
 
-const LISTENER_GAUGES: &[Of<ListenerCounters>] = &[
+const LISTENER_GAUGES: &[Definition<ListenerCounters>] = &[
     ("http_downstream_cx_active", "Connections open", |c| {
         &c.connections_active
     }),
     (
         "http_downstream_cx_resting",
         "HTTP/1 connections open that rest: without a request for a second, or less where many are open",
-        |c| &c.connections_resting,
+        |c| &c.connections_parked,
     ),
     ("http_downstream_rq_active", "Requests under way", |c| {
         &c.requests_active
     }),
 ];
 
-fn encode_listeners(encoder: &mut DescriptorEncoder<'_>, sources: &Sources) -> fmt::Result {
+fn encode_listeners(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
     let each = || sources.listeners.iter().map(|(name, c)| (&**name, &**c));
     for (name, help, counter) in LISTENER_COUNTERS {
         encode_each(
@@ -186,15 +186,15 @@ fn encode_listeners(encoder: &mut DescriptorEncoder<'_>, sources: &Sources) -> f
         MetricType::Counter,
     )?;
     for (listener, workers) in each() {
-        for flag in Flag::ALL {
+        for flag in ResponseFlag::ALL {
             let count = total(workers, |c| &c.flags[flag.index()]);
             if count > 0 {
-                let labels: Labels<'_> = [("listener", listener), ("flag", flag.short())];
+                let labels: Labels<'_> = [("listener", listener), ("flag", flag.code())];
                 encode_counter(&mut metric, &labels, count)?;
             }
         }
     }
-    encode_refused(encoder, sources)?;
+    encode_rejected(encoder, sources)?;
     let help = "Time from a request's head to the end of its response";
     let mut metric = encoder.encode_descriptor(
         "http_downstream_rq_time_seconds",
@@ -209,7 +209,7 @@ fn encode_listeners(encoder: &mut DescriptorEncoder<'_>, sources: &Sources) -> f
 }
 
 /// What came to a listener and was no request that can be served.
-fn encode_refused(encoder: &mut DescriptorEncoder<'_>, sources: &Sources) -> fmt::Result {
+fn encode_rejected(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
     let mut metric = encoder.encode_descriptor(
         "http_downstream_rq_refused",
         "Requests that are no HTTP, or doubtful, by what is wrong with them",
@@ -217,10 +217,10 @@ fn encode_refused(encoder: &mut DescriptorEncoder<'_>, sources: &Sources) -> fmt
         MetricType::Counter,
     )?;
     for (listener, workers) in &sources.listeners {
-        for refusal in Refusal::ALL {
-            let count = total(workers, |c| &c.refused[refusal.index()]);
+        for reason in RejectReason::ALL {
+            let count = total(workers, |c| &c.rejected[reason.index()]);
             if count > 0 {
-                let labels: Labels<'_> = [("listener", listener), ("reason", refusal.label())];
+                let labels: Labels<'_> = [("listener", listener), ("reason", reason.label())];
                 encode_counter(&mut metric, &labels, count)?;
             }
         }
@@ -262,8 +262,8 @@ fn encode_counter(
     labels: &impl EncodeLabelSet,
     count: u64,
 ) -> fmt::Result {
-    let mut one = metric.encode_family(labels)?;
-    one.encode_counter::<NoLabelSet, _, u64>(&count, None)
+    let mut series = metric.encode_family(labels)?;
+    series.encode_counter::<NoLabelSet, _, u64>(&count, None)
 }
 
 fn encode_gauge(metric: &mut Metric<'_>, labels: &impl EncodeLabelSet, value: u64) -> fmt::Result {
@@ -297,21 +297,23 @@ fn encode_histogram<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::certificates::private_keys::Unsealed;
+    use crate::certificates::private_keys::PlaintextKeys;
 
     #[test]
     fn workers_are_added_up() {
         let metrics = ProxyMetrics::new(
             LogQueue::start(Box::new(std::io::sink())).unwrap(),
             Arc::default(),
-            Arc::new(Certificates::start(Duration::from_secs(3600), Arc::new(Unsealed)).unwrap()),
+            Arc::new(
+                Certificates::start(Duration::from_secs(3600), Arc::new(PlaintextKeys)).unwrap(),
+            ),
         );
         let workers: Arc<[ListenerCounters]> = (0..2).map(|_| Default::default()).collect();
         for worker in &*workers {
             worker.requests.add(3);
             worker.responses[1].increment();
-            worker.flags[Flag::NoRoute.index()].increment();
-            worker.refused[Refusal::Version.index()].increment();
+            worker.flags[ResponseFlag::NoRoute.index()].increment();
+            worker.rejected[RejectReason::Version.index()].increment();
             worker.time.record(Duration::from_millis(2));
         }
         let name = "edge".to_owned();

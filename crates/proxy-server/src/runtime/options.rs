@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::certificates::private_keys::{PrivateKeys, Unsealed};
+use crate::certificates::private_keys::{PlaintextKeys, PrivateKeys};
 use crate::context::CONNECTIONS_MAX;
 
 /// How to start a proxy.
@@ -18,7 +18,7 @@ pub struct ProxyOptions {
     /// Where the access log goes, when the config turns it on.
     pub access_log: Box<dyn io::Write + Send>,
     /// How often the files with certificates are looked at.
-    pub look_every: Duration,
+    pub reload_interval: Duration,
     /// Who opens the private keys of Secrets.
     pub private_keys: Arc<dyn PrivateKeys>,
 }
@@ -29,8 +29,8 @@ impl Default for ProxyOptions {
             workers: 0,
             connections: CONNECTIONS_MAX,
             access_log: Box::new(io::stdout()),
-            look_every: tls::LOOK_EVERY,
-            private_keys: Arc::new(Unsealed),
+            reload_interval: tls::RELOAD_INTERVAL,
+            private_keys: Arc::new(PlaintextKeys),
         }
     }
 }

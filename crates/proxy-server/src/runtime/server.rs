@@ -9,23 +9,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mesh_health::HealthView;
-use proxy_balance::{Ask, Balancer, Eligible, slow_start_share};
-use proxy_config::Hashable;
+use proxy_balance::{Balancer, Eligible, PickContext, slow_start_share};
+use proxy_config::HashInput;
 use proxy_config::compiled::{
-    Cluster, CompiledConfig, Endpoint, Labels, Listener, Origin, ResourceName,
+    Cluster, CompiledConfig, DiscoveryTarget, Endpoint, Labels, Listener, ResourceName,
 };
-use tls::Listening;
+use tls::ServerContext;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 
-use crate::certificates::{Certificates, ClusterError, ListenersTls};
-use crate::cluster::{ClusterShared, Moves, News, Upkeep};
+use crate::certificates::{Certificates, ClusterError, ListenerAcceptors};
+use crate::cluster::{ClusterManager, ClusterShared, ClusterUpdates, UpdateLog};
 use crate::context::{
-    Apply, COMMANDS_MAX, CONNECTIONS_MAX, Command, Serving, Snapshot, WorkerStart,
+    ActiveListener, Apply, COMMANDS_MAX, CONNECTIONS_MAX, Command, Snapshot, WorkerStart,
 };
-use crate::http::foreseen_key;
-use crate::net::bind::{BindError, Bound, Place};
-use crate::runtime::listener_plan::Plan;
+use crate::http::explain_hash_key;
+use crate::net::bind::{BindAddress, BindError, ListenSocket};
+use crate::runtime::listener_plan::ListenerPlan;
 use crate::runtime::metrics::ProxyMetrics;
 use crate::runtime::options::{ProxyOptions, StartError};
 use crate::stats::access_log::LogQueue;
@@ -46,31 +46,31 @@ pub struct ListenerOutcome {
 #[derive(Debug)]
 pub struct ProxyServer {
     workers: Vec<mpsc::Sender<Command>>,
-    upkeep: Upkeep,
+    cluster_manager: ClusterManager,
     certificates: Arc<Certificates>,
     metrics: ProxyMetrics,
-    moves: Moves,
+    cluster_updates: ClusterUpdates,
     /// What is bound right now.
-    bound: Mutex<Vec<Active>>,
+    bound: Mutex<Vec<BoundListener>>,
     outcomes: watch::Sender<Vec<ListenerOutcome>>,
 }
 
 /// A listener that is served.
 #[derive(Debug, Clone)]
-pub(super) struct Active {
+pub(super) struct BoundListener {
     pub(super) name: ResourceName,
     /// As the config has it.
-    pub(super) asked: Place,
+    pub(super) configured: BindAddress,
     /// As the sockets have it.
-    pub(super) place: Place,
-    pub(super) listener: Arc<Listener>,
-    pub(super) tls: Option<Arc<Listening>>,
+    pub(super) bound: BindAddress,
+    pub(super) config: Arc<Listener>,
+    pub(super) acceptor: Option<Arc<ServerContext>>,
     /// Its address was given up for this one, which could not be had: that is not to happen again and again.
-    pub(super) in_vain: Option<Place>,
+    pub(super) failed_move: Option<BindAddress>,
 }
 
 /// Sockets to hand to the workers.
-pub(super) type Opened = Vec<(Place, Vec<Bound>)>;
+pub(super) type NewSockets = Vec<(BindAddress, Vec<ListenSocket>)>;
 
 impl ProxyServer {
     /// Starts the workers. Nothing is served before the first [`ProxyServer::apply`].
@@ -80,10 +80,10 @@ impl ProxyServer {
             count => count,
         };
         let log = LogQueue::start(options.access_log)?;
-        let (moved, news) = watch::channel(News::default());
-        let moves = Moves::new(news);
+        let (updates_sender, updates_receiver) = watch::channel(UpdateLog::default());
+        let cluster_updates = ClusterUpdates::new(updates_receiver);
         let mut workers = Vec::with_capacity(count);
-        let mut measured = Vec::with_capacity(count);
+        let mut runtime_metrics = Vec::with_capacity(count);
         for index in 0..count {
             let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
             let start = WorkerStart {
@@ -91,20 +91,20 @@ impl ProxyServer {
                 connections_max: options.connections.min(CONNECTIONS_MAX).div_ceil(count),
                 log: log.clone(),
                 commands: inbox,
-                moved: moves.clone(),
+                cluster_updates: cluster_updates.clone(),
             };
-            measured.push(start.spawn()?);
+            runtime_metrics.push(start.spawn()?);
             workers.push(commands);
         }
         let certificates = Arc::new(Certificates::start(
-            options.look_every,
+            options.reload_interval,
             options.private_keys,
         )?);
         Ok(Self {
             workers,
-            upkeep: Upkeep::start(moved)?,
-            moves,
-            metrics: ProxyMetrics::new(log, measured.into(), certificates.clone()),
+            cluster_manager: ClusterManager::start(updates_sender)?,
+            cluster_updates,
+            metrics: ProxyMetrics::new(log, runtime_metrics.into(), certificates.clone()),
             certificates,
             bound: Mutex::default(),
             outcomes: watch::Sender::default(),
@@ -117,17 +117,19 @@ impl ProxyServer {
     /// next call tries again.
     pub async fn apply(&self, config: Arc<CompiledConfig>) -> Vec<ListenerOutcome> {
         let mut bound = self.bound.lock().await;
-        let tls = self.listeners_tls(&config).await;
-        let mut plan = Plan::new(&bound, (&config, tls), self.workers.len());
+        let tls = self.load_listener_tls(&config).await;
+        let mut plan = ListenerPlan::new(&bound, (&config, tls), self.workers.len());
         let mut opened = std::mem::take(&mut plan.opened);
         loop {
             let before = self.metrics.sources().config.clone();
             let snapshot = Arc::new(self.snapshot(&config, &plan.active));
-            self.certificates.serve(plan.listening());
-            self.load_clusters(before, &snapshot).await;
-            self.upkeep.adopt(&config, &snapshot.clusters).await;
+            self.certificates.set_listeners(plan.active_acceptors());
+            self.load_cluster_tls(before, &snapshot).await;
+            self.cluster_manager
+                .apply(&config, &snapshot.clusters)
+                .await;
             let close = plan.closing(&bound);
-            self.command_apply(&snapshot, opened, (&close, &plan.wanted()))
+            self.apply_to_workers(&snapshot, opened, (&close, &plan.awaited()))
                 .await;
             bound.clone_from(&plan.active);
             // An address may have been in the way of one that is wanted (`0.0.0.0` and `127.0.0.1`
@@ -146,29 +148,32 @@ impl ProxyServer {
     /// with the workers' next turn.
     pub fn set_health(&self, view: Arc<HealthView>) {
         self.metrics.sources().health = view.clone();
-        self.upkeep.set_health(view);
+        self.cluster_manager.set_health(view);
     }
 
     /// Puts endpoints in force that were found: all that there are at each of these origins now. It
     /// costs what the clusters cost that look there, and is done with the workers' next turn.
-    pub fn set_found(&self, found: impl IntoIterator<Item = (Origin, Arc<[Endpoint]>)>) {
-        self.upkeep.set_found(found);
+    pub fn set_discovered(
+        &self,
+        discovered: impl IntoIterator<Item = (DiscoveryTarget, Arc<[Endpoint]>)>,
+    ) {
+        self.cluster_manager.set_discovered(discovered);
     }
 
     /// The cluster of this key (`namespace/name`) as it is served: with the endpoints that were found.
     pub fn cluster(&self, key: &str) -> Option<Arc<Cluster>> {
         let shared = self.shared(key)?;
-        Some(shared.members.newest()?.cluster.clone())
+        Some(shared.endpoint_set.newest()?.cluster.clone())
     }
 
     /// Whether so few endpoints of the cluster of this key (`namespace/name`), or of its subset, are healthy that all
     /// are used.
-    pub fn panics(&self, key: &str, subset: Option<&Labels>) -> bool {
+    pub fn is_in_panic_mode(&self, key: &str, subset: Option<&Labels>) -> bool {
         let shared = self.shared(key);
-        let members = shared.and_then(|shared| shared.members.newest());
-        members.is_some_and(|members| {
-            let number = members.groups.number(subset);
-            let group = number.and_then(|number| members.groups.group(number));
+        let endpoint_set = shared.and_then(|shared| shared.endpoint_set.newest());
+        endpoint_set.is_some_and(|endpoint_set| {
+            let number = endpoint_set.groups.index_of(subset);
+            let group = number.and_then(|number| endpoint_set.groups.group(number));
             group.is_some_and(Eligible::is_panic)
         })
     }
@@ -176,43 +181,43 @@ impl ProxyServer {
     /// The endpoint that the hash of a request, or else of a connection, leads to in the cluster of this key
     /// (`namespace/name`), or why none can be named. It is looked up in the table that the workers use, as for a
     /// first try while nothing is in flight.
-    pub fn hashed_to(
+    pub fn hashed_endpoint(
         &self,
         cluster: &str,
         subset: Option<&Labels>,
-        request: Option<&Hashable<'_>>,
+        request: Option<&HashInput<'_>>,
     ) -> Result<String, &'static str> {
         let shared = self.shared(cluster);
-        let members = shared.and_then(|shared| shared.members.newest());
-        let members = members.ok_or("the cluster is not served yet")?;
-        let ask = Ask {
-            key: Some(foreseen_key(&members.cluster, request)?),
+        let endpoint_set = shared.and_then(|shared| shared.endpoint_set.newest());
+        let endpoint_set = endpoint_set.ok_or("the cluster is not served yet")?;
+        let context = PickContext {
+            key: Some(explain_hash_key(&endpoint_set.cluster, request)?),
             avoid: &[],
         };
-        let number = members.groups.number(subset);
-        let group = number.and_then(|number| members.groups.group(number));
-        let mut balancer = Balancer::new(&members.cluster, 0);
+        let number = endpoint_set.groups.index_of(subset);
+        let group = number.and_then(|number| endpoint_set.groups.group(number));
+        let mut balancer = Balancer::new(&endpoint_set.cluster, 0);
         let idle = |_: usize| 0_u32;
-        let place = group.and_then(|group| balancer.pick(group, &idle, &mut rand::rng(), ask));
-        let endpoint = place.and_then(|place| members.cluster.endpoints.get(place));
+        let index = group.and_then(|group| balancer.pick(group, &idle, &mut rand::rng(), context));
+        let endpoint = index.and_then(|index| endpoint_set.cluster.endpoints.get(index));
         endpoint.map(Endpoint::label).ok_or("none can be used")
     }
 
     /// What an endpoint of the cluster of this key (`namespace/name`) gets of its weight right now, in percent;
     /// `None`: all of it, or it may not be chosen.
-    pub fn starting(&self, cluster: &str, address: SocketAddr) -> Option<u8> {
+    pub fn slow_start_percent(&self, cluster: &str, address: SocketAddr) -> Option<u8> {
         let shared = self.shared(cluster)?;
-        let members = shared.members.newest()?;
-        let slow_start = members.cluster.slow_start?;
-        let mut endpoints = members.cluster.endpoints.iter();
-        let place = endpoints.position(|endpoint| endpoint.address == address)?;
-        let since = members.eligible_since.get(place).copied().flatten()?;
+        let endpoint_set = shared.endpoint_set.newest()?;
+        let slow_start = endpoint_set.cluster.slow_start?;
+        let mut endpoints = endpoint_set.cluster.endpoints.iter();
+        let index = endpoints.position(|endpoint| endpoint.address == address)?;
+        let since = endpoint_set.eligible_since.get(index).copied().flatten()?;
         Some(slow_start_share(&slow_start, since.elapsed())).filter(|share| *share < 100)
     }
 
     /// Hears from now on which clusters have other endpoints.
-    pub fn moves(&self) -> Moves {
-        self.moves.clone()
+    pub fn cluster_updates(&self) -> ClusterUpdates {
+        self.cluster_updates.clone()
     }
 
     /// Why an endpoint of the cluster of this key (`namespace/name`) is taken out by outlier
@@ -222,16 +227,16 @@ impl ProxyServer {
         let ejections = shared.ejections.read();
         let mut active = ejections.active.iter();
         let (_, ejection) = active.find(|(ejected, _)| *ejected == address)?;
-        let left = ejection.until.saturating_duration_since(Instant::now());
-        Some((ejection.kind.as_str(), left))
+        let remaining = ejection.until.saturating_duration_since(Instant::now());
+        Some((ejection.kind.as_str(), remaining))
     }
 
     /// For how long yet a worker prefers others to an endpoint of the cluster of this key (`namespace/name`), because it
     /// could not be reached; `None`: none does.
-    pub fn passed_by(&self, cluster: &str, address: SocketAddr) -> Option<Duration> {
+    pub fn connect_backoff(&self, cluster: &str, address: SocketAddr) -> Option<Duration> {
         self.shared(cluster)?
-            .passed_by
-            .left(address, Instant::now().into())
+            .connect_backoffs
+            .remaining(address, Instant::now().into())
     }
 
     fn shared(&self, cluster: &str) -> Option<Arc<ClusterShared>> {
@@ -245,8 +250,8 @@ impl ProxyServer {
 
     /// For how long each worker has been at work since it started: not waiting for anything to do,
     /// whether or not the system gave it a core.
-    pub fn busy(&self) -> Vec<Duration> {
-        self.metrics.busy().collect()
+    pub fn busy_time(&self) -> Vec<Duration> {
+        self.metrics.busy_time().collect()
     }
 
     /// What became of each listener of the config in force.
@@ -264,9 +269,16 @@ impl ProxyServer {
     pub async fn drain(&self, limit: Duration) {
         let mut waits = Vec::new();
         for worker in &self.workers {
-            let (done, told) = oneshot::channel();
-            if worker.send(Command::Drain { limit, done }).await.is_ok() {
-                waits.push(told);
+            let (done, finished) = oneshot::channel();
+            if worker
+                .send(Command::Drain {
+                    drain_timeout: limit,
+                    done,
+                })
+                .await
+                .is_ok()
+            {
+                waits.push(finished);
             }
         }
         for wait in waits {
@@ -275,34 +287,34 @@ impl ProxyServer {
     }
 
     /// Loads the certificates of the listeners, where files may take as long as they like.
-    async fn listeners_tls(&self, config: &Arc<CompiledConfig>) -> ListenersTls {
+    async fn load_listener_tls(&self, config: &Arc<CompiledConfig>) -> ListenerAcceptors {
         if config.listeners.values().all(|one| one.tls.is_none()) {
-            return ListenersTls::new();
+            return ListenerAcceptors::new();
         }
         let (certificates, config) = (self.certificates.clone(), config.clone());
-        let loading = spawn_blocking(move || certificates.listeners(&config));
+        let loading = spawn_blocking(move || certificates.load_listeners(&config));
         loading.await.unwrap_or_default()
     }
 
     /// Loads the TLS of the clusters before anybody may call one.
-    async fn load_clusters(&self, before: Arc<CompiledConfig>, snapshot: &Arc<Snapshot>) {
-        let concerned = (snapshot.config.clusters.changed_since(&before.clusters))
+    async fn load_cluster_tls(&self, before: Arc<CompiledConfig>, snapshot: &Arc<Snapshot>) {
+        let is_affected = (snapshot.config.clusters.changed_since(&before.clusters))
             .any(|change| change.either(|cluster| cluster.tls.is_some()));
-        if !concerned && self.cluster_errors().borrow().is_empty() {
+        if !is_affected && self.cluster_errors().borrow().is_empty() {
             return;
         }
         let (certificates, snapshot) = (self.certificates.clone(), snapshot.clone());
         // It ends with an error only if it panicked; what was in force stays so.
-        let _ = spawn_blocking(move || certificates.call(&before, &snapshot)).await;
+        let _ = spawn_blocking(move || certificates.update_clusters(&before, &snapshot)).await;
     }
 
     /// What the workers shall see, and the sources of the metrics with it.
-    fn snapshot(&self, config: &Arc<CompiledConfig>, active: &[Active]) -> Snapshot {
+    fn snapshot(&self, config: &Arc<CompiledConfig>, active: &[BoundListener]) -> Snapshot {
         let workers = self.workers.len();
         let mut sources = self.metrics.sources();
         let before = sources.config.clone();
         for change in config.clusters.changed_since(&before.clusters) {
-            match (change.before, change.now) {
+            match (change.before, change.after) {
                 (None, Some(new)) => {
                     let shared = Arc::new(ClusterShared::new(workers));
                     sources.clusters.insert(new.key.clone(), shared);
@@ -312,53 +324,53 @@ impl ProxyServer {
             }
         }
         let mut listeners = BTreeMap::new();
-        let mut serving = BTreeMap::new();
+        let mut by_address = BTreeMap::new();
         for active in active {
             let label = active.name.to_string();
             let kept = sources.listeners.get(&label).cloned();
             let counters =
                 kept.unwrap_or_else(|| (0..workers).map(|_| Default::default()).collect());
             listeners.insert(label.clone(), counters.clone());
-            let entry = Serving {
-                listener: active.listener.clone(),
-                address: active.place.address,
+            let entry = ActiveListener {
+                config: active.config.clone(),
+                address: active.bound.address,
                 label: label.into(),
                 counters,
-                tls: active.tls.clone(),
+                acceptor: active.acceptor.clone(),
             };
-            serving.insert(active.place, entry);
+            by_address.insert(active.bound, entry);
         }
         sources.listeners = listeners;
         sources.config = config.clone();
         Snapshot {
             config: config.clone(),
             clusters: sources.clusters.clone(),
-            serving,
+            listeners: by_address,
         }
     }
 
     /// Gives every worker its share and waits until all are done.
-    async fn command_apply(
+    async fn apply_to_workers(
         &self,
         snapshot: &Arc<Snapshot>,
-        mut opened: Opened,
-        (close, wanted): (&[Place], &[Place]),
+        mut opened: NewSockets,
+        (close, wanted): (&[BindAddress], &[BindAddress]),
     ) {
         let mut waits = Vec::new();
         for (index, worker) in self.workers.iter().enumerate() {
             let share = opened
                 .iter_mut()
                 .filter_map(|(place, sockets)| sockets.pop().map(|socket| (*place, socket)));
-            let (done, told) = oneshot::channel();
+            let (done, finished) = oneshot::channel();
             let apply = Apply {
                 snapshot: snapshot.clone(),
                 open: share.collect(),
                 close: close.to_vec(),
-                wanted: wanted.to_vec(),
+                awaited: wanted.to_vec(),
                 done,
             };
             if worker.send(Command::Apply(apply)).await.is_ok() {
-                waits.push(told);
+                waits.push(finished);
             } else {
                 tracing::error!(worker = index, "a worker has stopped; restart the node");
             }

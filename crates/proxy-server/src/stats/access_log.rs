@@ -39,8 +39,11 @@ impl Line {
         self.name(name);
         self.0.push('"');
         // Without a branch for each byte, so that many are looked at together.
-        let is_odd = |byte| !matches!(byte, b' '..=b'~') | (byte == b'"') | (byte == b'\\');
-        match value.bytes().fold(false, |any, byte| any | is_odd(byte)) {
+        let needs_escape = |byte| !matches!(byte, b' '..=b'~') | (byte == b'"') | (byte == b'\\');
+        match value
+            .bytes()
+            .fold(false, |any, byte| any | needs_escape(byte))
+        {
             true => self.escape(value),
             false => self.0.push_str(value),
         }
@@ -125,7 +128,7 @@ impl LogQueue {
         self.dropped.load(Ordering::Relaxed)
     }
 
-    fn hand_over(&self, buffer: Buffer) {
+    fn submit(&self, buffer: Buffer) {
         if let Err(TrySendError::Full(buffer) | TrySendError::Disconnected(buffer)) =
             self.queue.try_send(buffer)
         {
@@ -160,7 +163,7 @@ impl AccessLog {
         buffer.bytes.extend_from_slice(b"}\n");
         buffer.lines += 1;
         if buffer.bytes.len() >= BUFFER_BYTES {
-            self.queue.hand_over(std::mem::take(&mut *buffer));
+            self.queue.submit(std::mem::take(&mut *buffer));
         }
     }
 
@@ -168,7 +171,7 @@ impl AccessLog {
     pub(crate) fn flush(&self) {
         let mut buffer = self.buffer.borrow_mut();
         if buffer.lines > 0 {
-            self.queue.hand_over(std::mem::take(&mut *buffer));
+            self.queue.submit(std::mem::take(&mut *buffer));
         }
     }
 }
@@ -186,9 +189,9 @@ mod tests {
     use super::*;
 
     /// Blocks in its first write until it is told to go on.
-    struct Slow(Receiver<()>);
+    struct BlockedOutput(Receiver<()>);
 
-    impl Write for Slow {
+    impl Write for BlockedOutput {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
             self.0.recv().ok();
             Ok(bytes.len())
@@ -205,10 +208,10 @@ mod tests {
         line.text("a", "q\"b\\s\n\u{1}é");
         line.number("n", 7);
         line.millis("d", Duration::from_micros(1050));
-        for odd in ["\"", "\\", "\n", "\u{7f}", "\u{85}", "\u{2028}", "\u{202e}"] {
+        for special in ["\"", "\\", "\n", "\u{7f}", "\u{85}", "\u{2028}", "\u{202e}"] {
             let before = line.0.len();
-            line.text("odd", odd);
-            assert!(line.0[before..].starts_with(",\"odd\":\"\\"), "{odd:?}");
+            line.text("odd", special);
+            assert!(line.0[before..].starts_with(",\"odd\":\"\\"), "{special:?}");
         }
         let parsed: serde_json::Value = serde_json::from_str(&format!("{}}}", line.0)).unwrap();
         assert_eq!(parsed["a"], "q\"b\\s\n\u{1}é");
@@ -217,8 +220,8 @@ mod tests {
 
     #[test]
     fn a_slow_output_loses_lines_and_counts_them_but_blocks_nobody() {
-        let (go, wait) = channel();
-        let queue = LogQueue::start(Box::new(Slow(wait))).unwrap();
+        let (unblock, wait) = channel();
+        let queue = LogQueue::start(Box::new(BlockedOutput(wait))).unwrap();
         let log = AccessLog::new(queue.clone());
         let buffers = QUEUE_BUFFERS as u64 + 10;
         for _ in 0..buffers {
@@ -227,6 +230,6 @@ mod tests {
         }
         // One buffer may be in the writer's hands.
         assert!((9..=10).contains(&queue.dropped()), "{}", queue.dropped());
-        drop(go);
+        drop(unblock);
     }
 }

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::downstream::handshake::HandshakeFailure;
-use crate::downstream::passthrough::Inspected;
-use crate::stats::flags::Flag;
-use crate::stats::rejection::Refusal;
+use crate::downstream::passthrough::InspectionResult;
+use crate::stats::flags::ResponseFlag;
+use crate::stats::rejection::RejectReason;
 
 /// A number that one thread changes and any thread reads. Because there is one writer, a change is
 /// a plain load and store, not a locked instruction.
@@ -52,8 +52,8 @@ pub(crate) struct Histogram {
 }
 
 impl Histogram {
-    pub(crate) fn record(&self, took: Duration) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+    pub(crate) fn record(&self, duration: Duration) {
+        let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let at = BUCKETS_MICROS.iter().position(|bound| micros <= *bound);
         self.buckets[at.unwrap_or(BUCKETS_MICROS.len())].increment();
         self.sum_micros.add(micros);
@@ -67,7 +67,7 @@ pub(crate) struct ListenerCounters {
     pub(crate) connections: Counter,
     pub(crate) connections_active: Counter,
     /// Of those, the ones that wait for a request for long.
-    pub(crate) connections_resting: Counter,
+    pub(crate) connections_parked: Counter,
     pub(crate) requests: Counter,
     pub(crate) requests_active: Counter,
     /// Answered with another URL, as the route says.
@@ -79,9 +79,9 @@ pub(crate) struct ListenerCounters {
     pub(crate) bytes_received: Counter,
     pub(crate) bytes_sent: Counter,
     /// Connections that did not begin with the PROXY protocol as they should.
-    pub(crate) proxy_protocol_refused: Counter,
-    /// What the first messages of TLS told that is passed on, by [`Inspected::index`].
-    pub(crate) inspected: [Counter; Inspected::ALL.len()],
+    pub(crate) proxy_protocol_rejected: Counter,
+    /// What the first messages of TLS told that is passed on, by [`InspectionResult::index`].
+    pub(crate) result: [Counter; InspectionResult::ALL.len()],
     pub(crate) udp: UdpCounters,
     /// TLS connections that came about.
     pub(crate) handshakes: Counter,
@@ -89,10 +89,10 @@ pub(crate) struct ListenerCounters {
     pub(crate) handshakes_resumed: Counter,
     /// By [`HandshakeFailure::index`].
     pub(crate) handshake_failures: [Counter; HandshakeFailure::COUNT],
-    /// By [`Flag::index`].
-    pub(crate) flags: [Counter; Flag::ALL.len()],
-    /// By [`Refusal::index`].
-    pub(crate) refused: [Counter; Refusal::ALL.len()],
+    /// By [`ResponseFlag::index`].
+    pub(crate) flags: [Counter; ResponseFlag::ALL.len()],
+    /// By [`RejectReason::index`].
+    pub(crate) rejected: [Counter; RejectReason::ALL.len()],
     pub(crate) time: Histogram,
 }
 
@@ -143,16 +143,16 @@ pub(crate) struct ClusterCounters {
 
 /// Counts down again when something is over.
 #[derive(Debug)]
-pub(crate) struct Active<'a>(&'a Counter);
+pub(crate) struct GaugeGuard<'a>(&'a Counter);
 
-impl<'a> Active<'a> {
-    pub(crate) fn count(counter: &'a Counter) -> Self {
+impl<'a> GaugeGuard<'a> {
+    pub(crate) fn new(counter: &'a Counter) -> Self {
         counter.increment();
         Self(counter)
     }
 }
 
-impl Drop for Active<'_> {
+impl Drop for GaugeGuard<'_> {
     fn drop(&mut self) {
         self.0.decrement();
     }
@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn what_is_active_counts_down_again() {
         let counter = Counter::default();
-        let active = Active::count(&counter);
+        let active = GaugeGuard::new(&counter);
         assert_eq!(counter.read(), 1);
         drop(active);
         assert_eq!(counter.read(), 0);

@@ -4,7 +4,7 @@
 
 /// A response flag, as log and metrics show it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Flag {
+pub(crate) enum ResponseFlag {
     /// No route matched.
     NoRoute,
     /// The route's cluster does not exist.
@@ -40,11 +40,11 @@ pub(crate) enum Flag {
     /// The listener closed and its drain time was over.
     DrainTimeout,
     /// The last try that the route allows failed, too. Beside the flag that says how.
-    RetriesUsedUp,
+    RetryLimitExceeded,
 }
 
-impl Flag {
-    /// All flags, in the order of [`Flag::index`].
+impl ResponseFlag {
+    /// All flags, in the order of [`ResponseFlag::index`].
     pub(crate) const ALL: [Self; 18] = [
         Self::NoRoute,
         Self::NoCluster,
@@ -63,16 +63,16 @@ impl Flag {
         Self::RequestTimeout,
         Self::Overload,
         Self::DrainTimeout,
-        Self::RetriesUsedUp,
+        Self::RetryLimitExceeded,
     ];
 
-    /// Its place in [`Flag::ALL`].
+    /// Its place in [`ResponseFlag::ALL`].
     pub(crate) fn index(self) -> usize {
         self as usize
     }
 
     /// Envoy's abbreviation. `RT` and `LC` are our own, for what it has none for, and it means nothing else by them.
-    pub(crate) fn short(self) -> &'static str {
+    pub(crate) fn code(self) -> &'static str {
         match self {
             Self::NoRoute => "NR",
             Self::NoCluster => "NC",
@@ -91,7 +91,7 @@ impl Flag {
             Self::RequestTimeout => "RT",
             Self::Overload => "OM",
             Self::DrainTimeout => "LC",
-            Self::RetriesUsedUp => "URX",
+            Self::RetryLimitExceeded => "URX",
         }
     }
 }
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn every_flag_is_listed_at_its_index() {
-        for (index, flag) in Flag::ALL.iter().enumerate() {
+        for (index, flag) in ResponseFlag::ALL.iter().enumerate() {
             assert_eq!(flag.index(), index);
         }
     }
@@ -110,8 +110,8 @@ mod tests {
     #[test]
     fn operators_can_look_up_every_flag() {
         let page = include_str!("../../../../docs/operations.md");
-        for flag in Flag::ALL {
-            let row = format!("\n| `{}` |", flag.short());
+        for flag in ResponseFlag::ALL {
+            let row = format!("\n| `{}` |", flag.code());
             assert!(page.contains(&row), "docs/operations.md lacks {flag:?}");
         }
     }

@@ -2,11 +2,11 @@
 //!
 //! Owns the words of the metric. Never decides what is refused.
 
-use crate::protocol::http1::HeadFault;
+use crate::protocol::http1::HeadError;
 
 /// What was wrong with a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub(crate) enum RejectReason {
     /// The head is no HTTP/1, or could be understood in two ways.
     MalformedHead,
     /// The body is framed wrongly.
@@ -29,8 +29,8 @@ pub(crate) enum Refusal {
     Http2,
 }
 
-impl Refusal {
-    /// All of them, in the order of [`Refusal::index`].
+impl RejectReason {
+    /// All of them, in the order of [`RejectReason::index`].
     pub(crate) const ALL: [Self; 10] = [
         Self::MalformedHead,
         Self::MalformedBody,
@@ -45,17 +45,17 @@ impl Refusal {
     ];
 
     /// What a refused head is counted as.
-    pub(crate) fn of_head(fault: HeadFault) -> Self {
-        match fault {
-            HeadFault::Malformed(_) => Self::MalformedHead,
-            HeadFault::TooLarge => Self::HeadTooLarge,
-            HeadFault::TargetTooLong => Self::TargetTooLong,
-            HeadFault::Version => Self::Version,
-            HeadFault::TransferCoding => Self::TransferCoding,
+    pub(crate) fn of_head(error: HeadError) -> Self {
+        match error {
+            HeadError::Malformed(_) => Self::MalformedHead,
+            HeadError::TooLarge => Self::HeadTooLarge,
+            HeadError::TargetTooLong => Self::TargetTooLong,
+            HeadError::Version => Self::Version,
+            HeadError::TransferCoding => Self::TransferCoding,
         }
     }
 
-    /// Its place in [`Refusal::ALL`].
+    /// Its place in [`RejectReason::ALL`].
     pub(crate) fn index(self) -> usize {
         self as usize
     }
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn every_refusal_is_listed_at_its_index() {
-        for (index, refusal) in Refusal::ALL.iter().enumerate() {
+        for (index, refusal) in RejectReason::ALL.iter().enumerate() {
             assert_eq!(refusal.index(), index);
         }
     }

@@ -17,7 +17,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::harness::{Backend, PATIENCE, Rig, config, held_back, ok, read_head, read_request};
+use crate::harness::{
+    Backend, TIMEOUT, TestProxy, config, ok, read_head, read_request, wait_for_backpressure,
+};
 use crate::http2;
 
 const LARGE: usize = 10 * 1024 * 1024;
@@ -30,7 +32,7 @@ fn pattern(len: usize) -> Vec<u8> {
 /// An upstream on hyper, an independent reading of HTTP, that sends back what it gets: `/whole` in
 /// one piece with its length, `/stream` by chunks while it still comes.
 async fn echo() -> Backend {
-    async fn answer(
+    async fn respond(
         request: Request<Incoming>,
     ) -> Result<Response<BoxBody<Bytes, hyper::Error>>, hyper::Error> {
         if request.uri().path() == "/stream" {
@@ -44,7 +46,7 @@ async fn echo() -> Backend {
         Ok(Response::new(BodyExt::boxed(body)))
     }
     Backend::raw(|stream, _| async move {
-        let service = hyper::service::service_fn(answer);
+        let service = hyper::service::service_fn(respond);
         let _ = hyper::server::conn::http1::Builder::new()
             .serve_connection(TokioIo::new(stream), service)
             .await;
@@ -55,7 +57,7 @@ async fn echo() -> Backend {
 #[tokio::test]
 async fn large_bodies_come_through_both_ways_in_both_framings() {
     let backend = echo().await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let sent = pattern(LARGE);
     for (chunked, path) in [
         (false, "/whole"),
@@ -99,7 +101,7 @@ async fn trailers_pass_to_those_who_take_them() {
             .to_vec()
     })
     .await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     for (te, expected) in [
         ("te: trailers\r\n", "2\r\nhi\r\n0\r\nx-sum: 7\r\n\r\n"),
         ("", "2\r\nhi\r\n0\r\n\r\n"),
@@ -134,12 +136,12 @@ async fn a_slow_client_holds_the_upstream_back() {
         }
     })
     .await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     client.head().await.unwrap();
     // The client reads no more, and far from everything is taken.
-    let stalled = held_back(&sent).await;
+    let stalled = wait_for_backpressure(&sent).await;
     assert!(stalled < 50 * 1024 * 1024, "{stalled} bytes are somewhere");
 }
 
@@ -151,9 +153,9 @@ async fn an_upstream_that_dies_mid_body_is_noticed_by_the_client() {
         "connection: close",
     ] {
         let passed_on = Arc::new(Notify::new());
-        let told = passed_on.clone();
+        let notified = passed_on.clone();
         let backend = Backend::raw(move |mut stream, _| {
-            let told = told.clone();
+            let told = notified.clone();
             async move {
                 read_head(&mut stream, &mut Vec::new()).await;
                 let bytes = format!("HTTP/1.1 200 OK\r\n{head}\r\n\r\n5\r\nhello\r\n");
@@ -168,14 +170,14 @@ async fn an_upstream_that_dies_mid_body_is_noticed_by_the_client() {
             }
         })
         .await;
-        let rig = Rig::start(&config("", "", &[backend.address])).await;
+        let rig = TestProxy::start(&config("", "", &[backend.address])).await;
         let mut client = rig.connect().await;
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-        let first_bytes = timeout(PATIENCE, client.stream.readable()).await;
+        let first_bytes = timeout(TIMEOUT, client.stream.readable()).await;
         first_bytes.expect("an answer in time").unwrap();
         passed_on.notify_one();
         assert!(client.try_response().await.is_none(), "{head}");
-        rig.counts("http_downstream_rq_flags_total", "\"UC\"", 1.0)
+        rig.wait_for_metric("http_downstream_rq_flags_total", "\"UC\"", 1.0)
             .await;
     }
 }
@@ -190,7 +192,7 @@ async fn a_body_that_ends_with_the_connection_becomes_chunks() {
             .unwrap();
     })
     .await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
     for _ in 0..2 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
@@ -222,7 +224,7 @@ async fn both_directions_flow_at_once() {
         }
     })
     .await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
     client
         .send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 6\r\n\r\n")
@@ -231,7 +233,7 @@ async fn both_directions_flow_at_once() {
     for piece in ["ab", "cd", "ef"] {
         client.send(piece).await;
         let mut echo = [0; 2];
-        let read = timeout(PATIENCE, client.stream.read_exact(&mut echo)).await;
+        let read = timeout(TIMEOUT, client.stream.read_exact(&mut echo)).await;
         read.expect("an echo in time").unwrap();
         assert_eq!(echo, piece.as_bytes());
     }
@@ -239,9 +241,9 @@ async fn both_directions_flow_at_once() {
 
 #[tokio::test]
 async fn a_client_that_leaves_frees_the_upstream() {
-    let (left, mut told) = tokio::sync::mpsc::channel(1);
+    let (closed, mut closes) = tokio::sync::mpsc::channel(1);
     let backend = Backend::raw(move |mut stream, _| {
-        let left = left.clone();
+        let left = closed.clone();
         async move {
             let mut buffer = Vec::new();
             read_request(&mut stream, &mut buffer, 0).await;
@@ -251,7 +253,7 @@ async fn a_client_that_leaves_frees_the_upstream() {
         }
     })
     .await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     crate::harness::eventually("a request upstream", || {
@@ -259,7 +261,7 @@ async fn a_client_that_leaves_frees_the_upstream() {
     })
     .await;
     drop(client);
-    timeout(PATIENCE, told.recv())
+    timeout(TIMEOUT, closes.recv())
         .await
         .expect("the upstream to be left")
         .unwrap();
@@ -267,7 +269,8 @@ async fn a_client_that_leaves_frees_the_upstream() {
         rig.metric("http_downstream_rq_flags_total", "\"DC\"") == 1.0
     })
     .await;
-    rig.counts("cluster_upstream_rq_active", "", 0.0).await;
+    rig.wait_for_metric("cluster_upstream_rq_active", "", 0.0)
+        .await;
 }
 
 #[tokio::test]
@@ -282,13 +285,13 @@ async fn bodies_that_stand_still_are_cut() {
             let mut bytes = ok("hello");
             bytes.truncate(bytes.len() - 2);
             stream.write_all(&bytes).await.unwrap();
-            sleep(PATIENCE).await;
+            sleep(TIMEOUT).await;
         }
     })
     .await;
     let yaml = config("", "", &[backend.address])
         + "---\nkind: Defaults\nname: default\nstream_idle_timeout: 150ms\n";
-    let rig = Rig::start(&yaml).await;
+    let rig = TestProxy::start(&yaml).await;
     let mut client = rig.connect().await;
     client
         .send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 5\r\n\r\nab")
@@ -298,7 +301,7 @@ async fn bodies_that_stand_still_are_cut() {
     let mut client = rig.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert!(client.try_response().await.is_none());
-    rig.counts("http_downstream_rq_flags_total", "\"SI\"", 2.0)
+    rig.wait_for_metric("http_downstream_rq_flags_total", "\"SI\"", 2.0)
         .await;
 }
 
@@ -322,7 +325,7 @@ async fn a_connection_that_was_not_given_the_whole_request_serves_no_other() {
     let heads: Arc<Mutex<Vec<(usize, String)>>> = Arc::default();
     let seen = heads.clone();
     let (answered, is_answered) = tokio::sync::watch::channel(false);
-    let serving = tokio::spawn(async move {
+    let active = tokio::spawn(async move {
         let mut open = tokio::task::JoinSet::new();
         for connection in 0.. {
             let (mut stream, _) = listener.accept().await.unwrap();
@@ -351,7 +354,7 @@ async fn a_connection_that_was_not_given_the_whole_request_serves_no_other() {
             });
         }
     });
-    let rig = Rig::start(&config("", "", &[address])).await;
+    let rig = TestProxy::start(&config("", "", &[address])).await;
     let mut client = rig.connect().await;
     let put = format!("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: {BODY}\r\n\r\n");
     client.send(&(put + &"x".repeat(BODY))).await;
@@ -364,7 +367,7 @@ async fn a_connection_that_was_not_given_the_whole_request_serves_no_other() {
     let heads = heads.lock().unwrap().clone();
     assert_eq!(heads.len(), 3, "{heads:?}");
     assert!(heads[2].1.starts_with("GET /next"), "{heads:?}");
-    serving.abort();
+    active.abort();
 }
 
 #[tokio::test]
@@ -373,7 +376,7 @@ async fn a_body_larger_than_the_route_takes_is_refused() {
     let plain = "upgrades: [websocket]\n    max_request_body: 1KiB";
     let hedge = "retry: { when: [gateway-error], times: 1, hedge: true, per_try_timeout: 5s }";
     for route in [plain, &format!("{plain}\n    {hedge}")] {
-        let rig = Rig::start(&config(route, "", &[backend.address])).await;
+        let rig = TestProxy::start(&config(route, "", &[backend.address])).await;
         let (fits, more) = ("x".repeat(1024), "x".repeat(1025));
         for (framing, body, status) in [
             ("content-length: 1024", fits.clone(), 200),
@@ -400,16 +403,20 @@ async fn a_body_larger_than_the_route_takes_is_refused() {
             let mut client = rig.connect().await;
             let head = format!("PUT /whole HTTP/1.1\r\nhost: a\r\n{framing}\r\n\r\n");
             client.send(&(head + &body)).await;
-            let answer = client.response().await;
-            assert_eq!(answer.status, status, "{route}, {framing}: {}", answer.head);
+            let response = client.response().await;
+            assert_eq!(
+                response.status, status,
+                "{route}, {framing}: {}",
+                response.head
+            );
         }
         let client = http2::Client::connect(rig.address("edge")).await;
         let put = || http2::ask("PUT", "/whole");
-        let answer = client.post(put(), fits.as_bytes(), None).await.unwrap();
-        assert_eq!(answer.status, 200);
-        let answer = client.post(put(), more.as_bytes(), None).await.unwrap();
-        assert_eq!(answer.status, 413);
-        rig.counts("http_downstream_rq_refused_total", "body_too_large", 4.0)
+        let response = client.post(put(), fits.as_bytes(), None).await.unwrap();
+        assert_eq!(response.status, 200);
+        let response = client.post(put(), more.as_bytes(), None).await.unwrap();
+        assert_eq!(response.status, 413);
+        rig.wait_for_metric("http_downstream_rq_refused_total", "body_too_large", 4.0)
             .await;
     }
 }
@@ -422,7 +429,7 @@ async fn a_route_may_take_more_than_others() {
     let request = format!("PUT /whole HTTP/1.1\r\nhost: a\r\ncontent-length: 2000\r\n\r\n{body}");
     for (route, status) in [("", 413), ("max_request_body: 0B", 200)] {
         let text = config(route, "", &[backend.address]) + all;
-        let rig = Rig::start(&text).await;
+        let rig = TestProxy::start(&text).await;
         let mut client = rig.connect().await;
         client.send(&request).await;
         assert_eq!(client.response().await.status, status, "{route}");
@@ -434,8 +441,8 @@ async fn an_upload_that_grows_too_large_behind_its_answer_is_cut_and_told() {
     let backend = Backend::raw(|mut stream, _| async move {
         read_head(&mut stream, &mut Vec::new()).await.unwrap();
         // Of an answer that never ends.
-        let begun = b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nbegun";
-        stream.write_all(begun).await.unwrap();
+        let started = b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nbegun";
+        stream.write_all(started).await.unwrap();
         while stream
             .read(&mut [0; 4096])
             .await
@@ -443,21 +450,21 @@ async fn an_upload_that_grows_too_large_behind_its_answer_is_cut_and_told() {
         {}
     })
     .await;
-    let rig = Rig::start(&config("max_request_body: 1KiB", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("max_request_body: 1KiB", "", &[backend.address])).await;
     let mut client = rig.connect().await;
     client
         .send("PUT / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n1\r\nx\r\n")
         .await;
-    let mut answer = vec![0; 512];
+    let mut response = vec![0; 512];
     let mut seen = 0;
-    while !answer[..seen].ends_with(b"begun") {
-        seen += client.stream.read(&mut answer[seen..]).await.unwrap();
+    while !response[..seen].ends_with(b"begun") {
+        seen += client.stream.read(&mut response[seen..]).await.unwrap();
     }
     client
         .send(&format!("401\r\n{}\r\n", "x".repeat(1025)))
         .await;
-    rig.counts("http_downstream_rq_refused_total", "body_too_large", 1.0)
+    rig.wait_for_metric("http_downstream_rq_refused_total", "body_too_large", 1.0)
         .await;
-    rig.counts("http_downstream_rq_flags_total", "\"DPE\"", 1.0)
+    rig.wait_for_metric("http_downstream_rq_flags_total", "\"DPE\"", 1.0)
         .await;
 }

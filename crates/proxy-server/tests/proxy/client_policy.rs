@@ -8,8 +8,8 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::rustls::ClientConfig;
 
-use crate::harness::{Backend, Client, PATIENCE, Rig, config};
-use crate::http2::{self, RST_STREAM, Raw, answer, ask};
+use crate::harness::{Backend, Client, TIMEOUT, TestProxy, config};
+use crate::http2::{self, RST_STREAM, Raw, ask, read_response};
 use crate::pki::{Authority, Pair, connect, try_connect};
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
@@ -29,22 +29,22 @@ fn tls(own: &Pair, clients: Option<&str>) -> String {
     format!("tls: {{ certificates: [{}]{clients} }}\n", own.yaml())
 }
 
-fn of(ca: &Authority) -> String {
+fn trusting(ca: &Authority) -> String {
     format!("trusted_ca: {}", ca.ca().display())
 }
 
 /// Two connections, by HTTP/1 and HTTP/2, on which something was asked before.
-struct Kept {
-    one: Client<Box<dyn Socket>>,
-    two: http2::Client,
+struct KeptConnections {
+    http1: Client<Box<dyn Socket>>,
+    http2: http2::Client,
 }
 
 trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Socket for S {}
 
-impl Kept {
-    async fn new(rig: &Rig, tls: Option<ClientConfig>) -> Self {
+impl KeptConnections {
+    async fn new(rig: &TestProxy, tls: Option<ClientConfig>) -> Self {
         let edge = rig.address("edge");
         let tls = tls.map(Arc::new);
         let open = async || {
@@ -55,43 +55,43 @@ impl Kept {
             stream
         };
         let mut kept = Self {
-            one: Client::on(open().await),
-            two: http2::Client::on(open().await).await,
+            http1: Client::on(open().await),
+            http2: http2::Client::on(open().await).await,
         };
-        kept.are_told("old").await;
+        kept.expect_responses("old").await;
         kept
     }
 
     /// Both go on, and are told this.
-    async fn are_told(&mut self, text: &str) {
-        self.one.send(GET).await;
-        let answer = self.one.response().await;
-        assert_eq!(answer.text(), text);
-        assert!(answer.header("connection").is_empty());
-        assert_eq!(self.two.get("/").await.text(), text);
+    async fn expect_responses(&mut self, text: &str) {
+        self.http1.send(GET).await;
+        let response = self.http1.response().await;
+        assert_eq!(response.text(), text);
+        assert!(response.header("connection").is_empty());
+        assert_eq!(self.http2.get("/").await.text(), text);
     }
 
     /// Both end in good order, and see nothing of what is there now.
-    async fn leave(mut self) {
-        let _ = self.one.stream.write_all(GET.as_bytes()).await;
-        let _ = self.one.stream.flush().await;
-        if let Some(last) = self.one.try_response().await {
+    async fn expect_drained(mut self) {
+        let _ = self.http1.stream.write_all(GET.as_bytes()).await;
+        let _ = self.http1.stream.flush().await;
+        if let Some(last) = self.http1.try_response().await {
             assert_eq!(last.text(), "old");
             assert_eq!(last.header("connection"), ["close"]);
-            assert!(self.one.ends().await);
+            assert!(self.http1.is_closed().await);
         }
-        while let Ok(mut send) = self.two.send.clone().ready().await {
+        while let Ok(mut send) = self.http2.send.clone().ready().await {
             let request = ask("GET", "/").body(()).unwrap();
             let Ok((response, _)) = send.send_request(request, true) else {
                 break;
             };
-            match answer(response).await {
+            match read_response(response).await {
                 Ok(answer) => assert_eq!(answer.text(), "old"),
                 Err(error) => assert!(error.is_go_away() || error.is_io(), "{error}"),
             }
         }
         // It is over, whether or not a last frame of the client's found nobody.
-        let _ = self.two.end().await;
+        let _ = self.http2.end().await;
     }
 }
 
@@ -100,31 +100,31 @@ async fn who_did_not_show_what_is_asked_for_now_leaves() {
     let (ca, next) = (Authority::new(), Authority::new());
     let own = ca.issue("own", &["a.example"]);
     let known = ca.issue("known", &["client.example"]);
-    let other_name = format!("{}, subject_alt_names: [other.example]", of(&ca));
+    let other_name = format!("{}, subject_alt_names: [other.example]", trusting(&ca));
     let newest = format!(
         "tls: {{ minimum_version: TLSv1_3, certificates: [{}] }}\n",
         own.yaml()
     );
-    let introduced = "proxy_protocol: { mode: required, trusted_sources: [192.0.2.1] }\n";
+    let proxy_protocol = "proxy_protocol: { mode: required, trusted_sources: [192.0.2.1] }\n";
     let (secure, certified) = (Some(ca.client(None)), Some(ca.client(Some(&known))));
     let cases = [
         (String::new(), &None, tls(&own, None)),
-        (String::new(), &None, introduced.into()),
+        (String::new(), &None, proxy_protocol.into()),
         // Whom a header told could still pass for somebody else.
         (
-            introduced.replace("required", "optional"),
+            proxy_protocol.replace("required", "optional"),
             &None,
             String::new(),
         ),
-        (tls(&own, None), &secure, tls(&own, Some(&of(&ca)))),
+        (tls(&own, None), &secure, tls(&own, Some(&trusting(&ca)))),
         (tls(&own, None), &secure, newest),
         (
-            tls(&own, Some(&of(&ca))),
+            tls(&own, Some(&trusting(&ca))),
             &certified,
-            tls(&own, Some(&of(&next))),
+            tls(&own, Some(&trusting(&next))),
         ),
         (
-            tls(&own, Some(&of(&ca))),
+            tls(&own, Some(&trusting(&ca))),
             &certified,
             tls(&own, Some(&other_name)),
         ),
@@ -137,11 +137,11 @@ async fn who_did_not_show_what_is_asked_for_now_leaves() {
     for (before, client, now) in cases {
         // By the same listener, and by another one that takes its address over.
         for name in ["edge", "stricter"] {
-            let mut rig = Rig::start(&listener(&before, "old")).await;
-            let kept = Kept::new(&rig, client.clone()).await;
+            let mut rig = TestProxy::start(&listener(&before, "old")).await;
+            let kept = KeptConnections::new(&rig, client.clone()).await;
             let now = listener(&now, "new").replace("name: edge", &format!("name: {name}"));
             rig.apply(&now).await;
-            kept.leave().await;
+            kept.expect_drained().await;
         }
     }
 }
@@ -159,17 +159,17 @@ async fn who_would_be_let_in_still_stays() {
     std::fs::write(&both, bundle.concat()).unwrap();
     let more = format!("trusted_ca: {}", both.display());
 
-    let mut rig = Rig::start(&listener(&tls(&own, Some(&of(&ca))), "old")).await;
-    let mut kept = Kept::new(&rig, Some(ca.client(Some(&known)))).await;
+    let mut rig = TestProxy::start(&listener(&tls(&own, Some(&trusting(&ca))), "old")).await;
+    let mut kept = KeptConnections::new(&rig, Some(ca.client(Some(&known)))).await;
     for (settings, text) in [
-        (tls(&other, Some(&of(&ca))), "new"),
+        (tls(&other, Some(&trusting(&ca))), "new"),
         (tls(&own, Some(&more)), "old"),
         (tls(&own, Some(&format!("{more}, mode: optional"))), "new"),
         (tls(&own, None), "old"),
         (String::new(), "new"),
     ] {
         rig.apply(&listener(&settings, text)).await;
-        kept.are_told(text).await;
+        kept.expect_responses(text).await;
     }
 }
 
@@ -181,14 +181,14 @@ async fn a_ca_that_leaves_its_file_takes_its_clients_along() {
     let trusted = ca.path().join("clients.pem");
     std::fs::copy(ca.ca(), &trusted).unwrap();
     let terms = format!("trusted_ca: {}", trusted.display());
-    let rig = Rig::start(&listener(&tls(&own, Some(&terms)), "old")).await;
+    let rig = TestProxy::start(&listener(&tls(&own, Some(&terms)), "old")).await;
     let edge = rig.address("edge");
     let mut client = connect(ca.client(Some(&known)), edge, "a.example").await;
     client.send(GET).await;
     assert_eq!(client.response().await.text(), "old");
     std::fs::copy(next.ca(), &trusted).unwrap();
     // It is idle, so nothing has to be refused.
-    assert!(client.ends_whole().await);
+    assert!(client.is_closed_cleanly().await);
     let mut client = connect(ca.client(Some(&newer)), edge, "a.example").await;
     client.send(GET).await;
     assert_eq!(client.response().await.text(), "old");
@@ -196,10 +196,10 @@ async fn a_ca_that_leaves_its_file_takes_its_clients_along() {
 
 #[tokio::test]
 async fn a_client_that_does_not_leave_is_not_served_on() {
-    let (ca, backend) = (Authority::new(), Backend::saying("").await);
+    let (ca, backend) = (Authority::new(), Backend::with_body("").await);
     let own = ca.issue("own", &["a.example"]);
     let yaml = config("", "", &[backend.address]);
-    let mut rig = Rig::start(&yaml).await;
+    let mut rig = TestProxy::start(&yaml).await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     let head = [
         (":method", "HEAD"),
@@ -212,11 +212,11 @@ async fn a_client_that_does_not_leave_is_not_served_on() {
     let secure = format!("protocol: http\n{}", tls(&own, None));
     rig.apply(&yaml.replace("protocol: http\n", &secure)).await;
     // It never answers the PING by which the other end learns that its GOAWAY has come.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     for stream in (3..).step_by(2) {
         assert!(Instant::now() < deadline, "it is served on");
         raw.get(stream, &head).await;
-        let answer = loop {
+        let response = loop {
             // It is closed where this test stood still for so long.
             let Some(frame) = raw.next().await else {
                 return;
@@ -225,8 +225,8 @@ async fn a_client_that_does_not_leave_is_not_served_on() {
                 break frame;
             }
         };
-        if answer.kind == RST_STREAM {
-            assert_eq!(answer.code(), Reason::REFUSED_STREAM);
+        if response.kind == RST_STREAM {
+            assert_eq!(response.code(), Reason::REFUSED_STREAM);
             break;
         }
     }
@@ -234,7 +234,7 @@ async fn a_client_that_does_not_leave_is_not_served_on() {
 
 #[tokio::test]
 async fn a_tcp_session_has_the_time_of_a_drain() {
-    let (ca, backend) = (Authority::new(), Backend::saying("old").await);
+    let (ca, backend) = (Authority::new(), Backend::with_body("old").await);
     let own = ca.issue("own", &["a.example"]);
     let yaml = |settings: &str| {
         format!(
@@ -243,12 +243,12 @@ async fn a_tcp_session_has_the_time_of_a_drain() {
             backend.address
         )
     };
-    let mut rig = Rig::start(&yaml("")).await;
+    let mut rig = TestProxy::start(&yaml("")).await;
     let mut client = rig.connect().await;
     client.send(GET).await;
     assert_eq!(client.response().await.text(), "old");
     rig.apply(&yaml(&tls(&own, None))).await;
-    assert!(client.ends().await);
+    assert!(client.is_closed().await);
     // Both workers go on with their sockets.
     for _ in 0..16 {
         let mut client = connect(ca.client(None), rig.address("edge"), "a.example").await;
@@ -262,8 +262,8 @@ async fn a_tcp_session_has_the_time_of_a_drain() {
 async fn a_drain_goes_by_the_routes_and_clusters_that_were_there() {
     let (ca, old, new) = (
         Authority::new(),
-        Backend::saying("old").await,
-        Backend::saying("new").await,
+        Backend::with_body("old").await,
+        Backend::with_body("new").await,
     );
     let own = ca.issue("own", &["a.example"]);
     let before = config("", "", &[old.address]);
@@ -272,10 +272,10 @@ async fn a_drain_goes_by_the_routes_and_clusters_that_were_there() {
         .replace("name: web", "name: next")
         .replace("to: web", "to: next");
     let secure = format!("protocol: http\n{}", tls(&own, None));
-    let ask_for_more = [&same_name, &after].map(|yaml| yaml.replace("protocol: http\n", &secure));
+    let stricter = [&same_name, &after].map(|yaml| yaml.replace("protocol: http\n", &secure));
     let (_, goes) = after.split_once("---\n").unwrap();
-    for next in [&ask_for_more[0], &ask_for_more[1], goes] {
-        let mut rig = Rig::start(&before).await;
+    for next in [&stricter[0], &stricter[1], goes] {
+        let mut rig = TestProxy::start(&before).await;
         let mut client = rig.connect().await;
         client.send(GET).await;
         assert_eq!(client.response().await.text(), "old");
@@ -283,8 +283,8 @@ async fn a_drain_goes_by_the_routes_and_clusters_that_were_there() {
         client.send(first).await;
         rig.apply(next).await;
         client.send(rest).await;
-        let answer = client.response().await;
-        assert_eq!(answer.text(), "old");
-        assert_eq!(answer.header("connection"), ["close"]);
+        let response = client.response().await;
+        assert_eq!(response.text(), "old");
+        assert_eq!(response.header("connection"), ["close"]);
     }
 }

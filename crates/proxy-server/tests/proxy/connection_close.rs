@@ -10,7 +10,8 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::harness::{
-    Backend, Client, PATIENCE, Rig, config, fresh_address, held_back, ok, read_head,
+    Backend, Client, TIMEOUT, TestProxy, config, fresh_address, ok, read_head,
+    wait_for_backpressure,
 };
 use crate::http2::{ACK, DATA, Frame, GET, GOAWAY, PING, RST_STREAM, Raw, WINDOW_UPDATE};
 use crate::pki::{Authority, try_connect};
@@ -20,7 +21,7 @@ const NOTHING: &str = "kind: Defaults\nname: default\n";
 /// The kernel holds so much for a client that does not read, most of it on the proxy's side.
 const LARGE: usize = 512 * 1024;
 /// Longer than one that is idle has in a drain, and then to take the last word.
-const SILENCE: Duration = Duration::from_millis(3500);
+const LONG_PAUSE: Duration = Duration::from_millis(3500);
 const REQUEST: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 /// SETTINGS_INITIAL_WINDOW_SIZE: nothing waits for a window.
 const WIDE: [u8; 6] = [0, 4, 0x40, 0, 0, 0];
@@ -51,26 +52,27 @@ async fn read<S: AsyncRead + AsyncWrite + Unpin>(raw: &mut Raw<S>, pause: Durati
 
 /// Asks for much, which comes while the listener drains.
 async fn drain<S: AsyncRead + AsyncWrite + Unpin>(
-    mut rig: Rig,
+    mut rig: TestProxy,
     mut raw: Raw<S>,
-    answers: &Semaphore,
+    responses: &Semaphore,
 ) {
     raw.get(1, &GET).await;
-    rig.counts("cluster_upstream_rq_total", "", 1.0).await;
+    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+        .await;
     rig.apply(NOTHING).await;
-    answers.add_permits(1);
+    responses.add_permits(1);
     // All in all that is longer than one is waited for that says nothing.
     let pause = Duration::from_millis(100);
     assert_eq!(read(&mut raw, pause).await, LARGE);
     // It does not end its side, and is not waited for long.
-    let drained = timeout(PATIENCE, rig.proxy.drain(Duration::from_secs(3600)));
+    let drained = timeout(TIMEOUT, rig.server.drain(Duration::from_secs(3600)));
     drained.await.expect("an end without the client's");
 }
 
 /// An upstream that answers with much, once it may.
-async fn much() -> (Backend, Arc<Semaphore>) {
-    let answers = Arc::new(Semaphore::new(0));
-    let gate = answers.clone();
+async fn gated_large_response() -> (Backend, Arc<Semaphore>) {
+    let responses = Arc::new(Semaphore::new(0));
+    let gate = responses.clone();
     let backend = Backend::raw(move |mut stream, _| {
         let gate = gate.clone();
         async move {
@@ -79,35 +81,35 @@ async fn much() -> (Backend, Arc<Semaphore>) {
             let _ = stream.write_all(&ok(&"x".repeat(LARGE))).await;
         }
     });
-    (backend.await, answers)
+    (backend.await, responses)
 }
 
 #[tokio::test]
 async fn a_slow_client_gets_the_end_of_its_last_answer_behind_the_end_of_the_connection() {
-    let (backend, answers) = much().await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let (backend, responses) = gated_large_response().await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let stream = TcpStream::connect(rig.address("edge")).await.unwrap();
     let raw = open(stream).await;
-    drain(rig, raw, &answers).await;
+    drain(rig, raw, &responses).await;
 }
 
 /// A proxy that speaks TLS, and a connection to it.
-async fn secured(backend: &Backend) -> (Rig, impl AsyncRead + AsyncWrite + Unpin) {
+async fn tls_proxy(backend: &Backend) -> (TestProxy, impl AsyncRead + AsyncWrite + Unpin) {
     let ca = Authority::new();
     let pair = ca.issue("a", &["a"]);
     let tls = format!("protocol: http\ntls:\n  certificates: [{}]", pair.yaml());
     let yaml = config("", "", &[backend.address]).replace("protocol: http", &tls);
-    let rig = Rig::start(&yaml).await;
+    let rig = TestProxy::start(&yaml).await;
     let stream = try_connect(ca.client(None), rig.address("edge"), "a").await;
     (rig, stream.unwrap())
 }
 
 #[tokio::test]
 async fn over_tls_it_does_so_too() {
-    let (backend, answers) = much().await;
-    let (rig, stream) = secured(&backend).await;
+    let (backend, responses) = gated_large_response().await;
+    let (rig, stream) = tls_proxy(&backend).await;
     let raw = open(stream).await;
-    drain(rig, raw, &answers).await;
+    drain(rig, raw, &responses).await;
 }
 
 #[tokio::test]
@@ -116,15 +118,16 @@ async fn a_drain_waits_for_a_client_that_does_not_read_yet() {
     const ANSWERS: u32 = 100;
     const SIZE: usize = 60_000;
     let backend = Backend::http(|_| ok(&"x".repeat(SIZE))).await;
-    let mut rig = Rig::start(&config("", "", &[backend.address])).await;
+    let mut rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let stream = TcpStream::connect(rig.address("edge")).await.unwrap();
     let mut raw = open(stream).await;
     for n in 0..ANSWERS {
         raw.get(2 * n + 1, &GET).await;
     }
-    rig.counts("cluster_upstream_rq_total", "", f64::from(ANSWERS))
+    rig.wait_for_metric("cluster_upstream_rq_total", "", f64::from(ANSWERS))
         .await;
-    rig.counts("http_downstream_rq_active", "", 0.0).await;
+    rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+        .await;
     rig.apply(NOTHING).await;
     // Longer than a drain lets connections be that have nothing to do.
     sleep(Duration::from_millis(1500)).await;
@@ -150,72 +153,76 @@ async fn it_does_so_too_where_only_a_frame_is_left_of_the_last_stream() {
         }
     })
     .await;
-    let mut rig = Rig::start(&config("", "", &[backend.address])).await;
+    let mut rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let stream = TcpStream::connect(rig.address("edge")).await.unwrap();
     let mut raw = open(stream).await;
     raw.get(1, &GET).await;
-    held_back(&sent).await;
+    wait_for_backpressure(&sent).await;
     raw.send(&[Frame::new(RST_STREAM, 0, 1, &[0; 4])]).await;
-    rig.counts("http_downstream_rq_active", "", 0.0).await;
+    rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+        .await;
     rig.apply(NOTHING).await;
-    sleep(SILENCE).await;
+    sleep(LONG_PAUSE).await;
     assert!(raw.until(GOAWAY).await.is_some(), "cut off");
 }
 
 /// Waits until the proxy has given the whole answer to its kernel.
-async fn answered(rig: &Rig, answers: &Semaphore) {
-    answers.add_permits(1);
-    rig.counts("cluster_upstream_rq_total", "", 1.0).await;
-    rig.counts("http_downstream_rq_active", "", 0.0).await;
+async fn response_written(rig: &TestProxy, responses: &Semaphore) {
+    responses.add_permits(1);
+    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+        .await;
+    rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+        .await;
 }
 
 #[tokio::test]
 async fn a_client_of_http2_may_pause_while_the_kernel_holds_its_answer() {
-    let (backend, answers) = much().await;
-    let mut rig = Rig::start(&config("", "", &[backend.address])).await;
+    let (backend, responses) = gated_large_response().await;
+    let mut rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut raw = open(rig.connect().await.stream).await;
     raw.get(1, &GET).await;
-    answered(&rig, &answers).await;
+    response_written(&rig, &responses).await;
     rig.apply(NOTHING).await;
-    sleep(SILENCE).await;
+    sleep(LONG_PAUSE).await;
     assert_eq!(read(&mut raw, Duration::ZERO).await, LARGE);
 }
 
 /// After a pause it sends a second request, and only then reads the first answer.
-async fn ask_ahead<S: AsyncRead + AsyncWrite + Unpin>(mut client: Client<S>) {
-    sleep(SILENCE).await;
+async fn pipeline_after_pause<S: AsyncRead + AsyncWrite + Unpin>(mut client: Client<S>) {
+    sleep(LONG_PAUSE).await;
     client.send(REQUEST).await;
     assert_eq!(client.response().await.body.len(), LARGE);
-    assert!(client.ends_whole().await);
+    assert!(client.is_closed_cleanly().await);
 }
 
 #[tokio::test]
 async fn a_pipelined_request_does_not_cut_an_answer_from_during_a_drain() {
-    let (backend, answers) = much().await;
-    let mut rig = Rig::start(&config("", "", &[backend.address])).await;
+    let (backend, responses) = gated_large_response().await;
+    let mut rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
     client.send(REQUEST).await;
-    rig.counts("cluster_upstream_rq_total", "", 1.0).await;
+    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+        .await;
     rig.apply(NOTHING).await;
-    answers.add_permits(1);
-    ask_ahead(client).await;
+    responses.add_permits(1);
+    pipeline_after_pause(client).await;
 }
 
 #[tokio::test]
 async fn a_pipelined_request_does_not_cut_an_answer_from_before_a_drain() {
-    let (backend, answers) = much().await;
-    let (mut rig, stream) = secured(&backend).await;
+    let (backend, responses) = gated_large_response().await;
+    let (mut rig, stream) = tls_proxy(&backend).await;
     let mut client = Client::on(stream);
     client.send(REQUEST).await;
-    answered(&rig, &answers).await;
+    response_written(&rig, &responses).await;
     rig.apply(NOTHING).await;
-    ask_ahead(client).await;
+    pipeline_after_pause(client).await;
 }
 
 #[tokio::test]
 async fn a_client_that_has_its_answer_cannot_hold_a_drain_by_sending() {
-    let backend = Backend::saying("ok").await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let backend = Backend::with_body("ok").await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
     client.send("nonsense\r\n\r\n").await;
     assert_eq!(client.response().await.status, 400);
@@ -224,23 +231,24 @@ async fn a_client_that_has_its_answer_cannot_hold_a_drain_by_sending() {
             sleep(Duration::from_millis(50)).await;
         }
     });
-    let drained = timeout(PATIENCE, rig.proxy.drain(Duration::from_secs(3600)));
+    let drained = timeout(TIMEOUT, rig.server.drain(Duration::from_secs(3600)));
     drained.await.expect("an end without the client's");
 }
 
 #[tokio::test]
 async fn a_drain_that_is_called_off_does_not_cut_an_answer() {
-    let (backend, answers) = much().await;
+    let (backend, responses) = gated_large_response().await;
     let yaml = config("", "", &[backend.address]);
-    let mut rig = Rig::start(&yaml).await;
+    let mut rig = TestProxy::start(&yaml).await;
     let mut client = rig.connect().await;
     client.send(REQUEST).await;
-    rig.counts("cluster_upstream_rq_total", "", 1.0).await;
+    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+        .await;
     rig.apply(&yaml.replace("EDGE", &fresh_address().to_string()))
         .await;
-    answered(&rig, &answers).await;
+    response_written(&rig, &responses).await;
     // Longer than it would linger without a drain.
-    sleep(SILENCE).await;
+    sleep(LONG_PAUSE).await;
     rig.apply(&yaml).await;
-    ask_ahead(client).await;
+    pipeline_after_pause(client).await;
 }

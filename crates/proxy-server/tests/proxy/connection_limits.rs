@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::harness::{Backend, Client, PATIENCE, Rig, config, eventually, ok, read_request};
+use crate::harness::{Backend, Client, TIMEOUT, TestProxy, config, eventually, ok, read_request};
 use crate::http2::{self, GOAWAY, Raw};
 
 #[tokio::test]
@@ -35,7 +35,7 @@ async fn connections_are_limited_for_the_whole_node_and_requests_wait_their_turn
     })
     .await;
     let limits = "limits: { connections: 3, pending: 100 }";
-    let rig = Rig::start(&config("", limits, &[backend.address])).await;
+    let rig = TestProxy::start(&config("", limits, &[backend.address])).await;
     let address = rig.address("edge");
     let mut clients = JoinSet::new();
     for _ in 0..20 {
@@ -74,16 +74,16 @@ async fn more_than_may_wait_are_refused_at_once() {
     })
     .await;
     let limits = "limits: { connections: 1, pending: 1 }";
-    let rig = Rig::start(&config("", limits, &[backend.address])).await;
-    let ask = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
+    let rig = TestProxy::start(&config("", limits, &[backend.address])).await;
+    let request = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
     let mut first = rig.connect().await;
-    first.send(ask).await;
+    first.send(request).await;
     eventually("the first is sent", || {
         rig.metric("cluster_upstream_rq_total", "") == 1.0
     })
     .await;
     let mut second = rig.connect().await;
-    second.send(ask).await;
+    second.send(request).await;
     eventually("the second waits", || {
         rig.metric("cluster_upstream_rq_pending_active", "") == 1.0
     })
@@ -91,7 +91,7 @@ async fn more_than_may_wait_are_refused_at_once() {
     let third = rig.get("/").await;
     assert_eq!(third.status, 503);
     assert!(third.header("proxy-status")[0].contains("error=connection_limit_reached"));
-    rig.counts("http_downstream_rq_flags_total", "\"UO\"", 1.0)
+    rig.wait_for_metric("http_downstream_rq_flags_total", "\"UO\"", 1.0)
         .await;
     gate.add_permits(2);
     assert_eq!(first.response().await.status, 200);
@@ -102,11 +102,11 @@ async fn more_than_may_wait_are_refused_at_once() {
 async fn waiting_ends_with_the_connect_timeout() {
     let backend = Backend::raw(|mut stream, _| async move {
         read_request(&mut stream, &mut Vec::new(), 0).await;
-        sleep(PATIENCE).await;
+        sleep(TIMEOUT).await;
     })
     .await;
     let limits = "limits: { connections: 1, pending: 10 }\nconnect_timeout: 100ms";
-    let rig = Rig::start(&config("", limits, &[backend.address])).await;
+    let rig = TestProxy::start(&config("", limits, &[backend.address])).await;
     let mut first = rig.connect().await;
     first.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     eventually("the first is sent", || {
@@ -117,10 +117,10 @@ async fn waiting_ends_with_the_connect_timeout() {
 }
 
 /// A request as most are.
-const ASK: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
+const REQUEST: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 
 /// A node without room, who has its places, and how many were refused until then.
-async fn full(backend: &Backend) -> (Rig, Vec<Client>, u32) {
+async fn overloaded_proxy(backend: &Backend) -> (TestProxy, Vec<Client>, u32) {
     // One for each of two workers.
     let options = ProxyOptions {
         connections: 2,
@@ -128,24 +128,24 @@ async fn full(backend: &Backend) -> (Rig, Vec<Client>, u32) {
     };
     let logged = "---\nkind: Defaults\naccess_log: json\n";
     let config = config("", "", &[backend.address]) + logged;
-    let rig = Rig::start_with(options, &config).await;
+    let rig = TestProxy::start_with(options, &config).await;
     // The kernel chooses the worker, so it takes some until both are full.
     let mut served = Vec::new();
     let mut refused = 0;
     while refused < 20 || served.len() < 2 {
         let mut client = rig.connect().await;
-        client.send(ASK).await;
-        let answer = client.response().await;
-        if answer.status == 200 {
+        client.send(REQUEST).await;
+        let response = client.response().await;
+        if response.status == 200 {
             // With the next request begun, it does not make room for others.
             client.send("GET / HTTP/1.1\r\n").await;
             served.push(client);
             continue;
         }
         refused += 1;
-        assert_eq!(answer.status, 503);
-        assert_eq!(answer.text(), "too many clients are connected\n");
-        assert_eq!(answer.header("connection"), ["close"]);
+        assert_eq!(response.status, 503);
+        assert_eq!(response.text(), "too many clients are connected\n");
+        assert_eq!(response.header("connection"), ["close"]);
     }
     assert_eq!(served.len(), 2);
     (rig, served, refused)
@@ -153,8 +153,8 @@ async fn full(backend: &Backend) -> (Rig, Vec<Client>, u32) {
 
 #[tokio::test]
 async fn clients_for_whom_there_is_no_room_are_told_so_at_once() {
-    let backend = Backend::saying("x").await;
-    let (rig, mut served, refused) = full(&backend).await;
+    let backend = Backend::with_body("x").await;
+    let (rig, mut served, refused) = overloaded_proxy(&backend).await;
     let all = || {
         let lines = rig.log.lines().into_iter();
         lines
@@ -165,9 +165,9 @@ async fn clients_for_whom_there_is_no_room_are_told_so_at_once() {
     let line = &all()[0];
     assert_eq!((&line["status"], &line["host"]), (&503.into(), &"a".into()));
     let mut raw = Raw::connect(rig.address("edge")).await;
-    let goodbye = raw.until(GOAWAY).await.expect("a word of farewell");
-    assert_eq!(goodbye.code(), h2::Reason::NO_ERROR);
-    rig.counts(
+    let goaway = raw.until(GOAWAY).await.expect("a word of farewell");
+    assert_eq!(goaway.code(), h2::Reason::NO_ERROR);
+    rig.wait_for_metric(
         "http_downstream_rq_flags_total",
         "\"OM\"",
         f64::from(refused + 1),
@@ -188,39 +188,41 @@ async fn clients_for_whom_there_is_no_room_are_told_so_at_once() {
 
 #[tokio::test]
 async fn clients_that_stay_after_they_were_told_do_not_pile_up() {
-    let backend = Backend::saying("x").await;
-    let (rig, _served, _) = full(&backend).await;
-    let mut told = Vec::new();
-    let until_one_is_not = async {
+    let backend = Backend::with_body("x").await;
+    let (rig, _served, _) = overloaded_proxy(&backend).await;
+    let mut rejected = Vec::new();
+    let until_one_is_closed = async {
         loop {
             let mut client = rig.connect().await;
             // It may be closed already.
-            let _ = client.stream.write_all(ASK.as_bytes()).await;
+            let _ = client.stream.write_all(REQUEST.as_bytes()).await;
             match client.stream.read(&mut [0; 12]).await {
-                Ok(1..) => told.push(client),
+                Ok(1..) => rejected.push(client),
                 _ => break,
             }
         }
     };
-    timeout(PATIENCE, until_one_is_not).await.expect("a limit");
-    assert!(told.len() >= 128, "{}", told.len());
+    timeout(TIMEOUT, until_one_is_closed)
+        .await
+        .expect("a limit");
+    assert!(rejected.len() >= 128, "{}", rejected.len());
 }
 
 #[tokio::test]
 async fn a_client_that_rests_makes_room_for_one_that_asks() {
-    let backend = Backend::saying("x").await;
+    let backend = Backend::with_body("x").await;
     // One for each of two workers.
     let options = ProxyOptions {
         connections: 2,
         ..ProxyOptions::default()
     };
-    let rig = Rig::start_with(options, &config("", "", &[backend.address])).await;
-    let mut resting = Vec::new();
+    let rig = TestProxy::start_with(options, &config("", "", &[backend.address])).await;
+    let mut parked = Vec::new();
     while rig.metric("http_downstream_cx_active", "") < 2.0 {
         let mut client = rig.connect().await;
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         if client.response().await.status == 200 {
-            resting.push(client);
+            parked.push(client);
         }
     }
     eventually("both rest", || {
@@ -236,13 +238,13 @@ async fn a_client_that_rests_makes_room_for_one_that_asks() {
 
 #[tokio::test]
 async fn a_client_of_http2_without_a_stream_makes_room_too() {
-    let backend = Backend::saying("x").await;
+    let backend = Backend::with_body("x").await;
     // One for each of two workers.
     let options = ProxyOptions {
         connections: 2,
         ..ProxyOptions::default()
     };
-    let rig = Rig::start_with(options, &config("", "", &[backend.address])).await;
+    let rig = TestProxy::start_with(options, &config("", "", &[backend.address])).await;
     // The kernel chooses the worker: of three, two meet at one.
     let mut clients = Vec::new();
     for _ in 0..3 {

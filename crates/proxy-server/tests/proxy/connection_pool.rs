@@ -9,12 +9,12 @@ use http::Response;
 use tokio::io::AsyncWriteExt;
 use tokio::time::sleep;
 
-use crate::harness::{Backend, Client, Rig, config, ok, read_request};
+use crate::harness::{Backend, Client, TestProxy, config, ok, read_request};
 use crate::http2::{
     self, ACK, Call, END_HEADERS, END_STREAM, Frame, HEADERS, PING, Raw, block, upstream,
 };
 
-async fn ask(client: &mut Client) {
+async fn get(client: &mut Client) {
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert_eq!(client.response().await.status, 200);
 }
@@ -26,35 +26,38 @@ fn connections(backend: &Backend) -> Vec<usize> {
 
 #[tokio::test]
 async fn a_connection_carries_as_many_requests_as_it_may() {
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let limit = "connections: { max_requests_per_connection: 2 }";
-    let rig = Rig::start(&config("", limit, &[backend.address])).await;
+    let rig = TestProxy::start(&config("", limit, &[backend.address])).await;
     // One client is served by one worker, and so by one pool.
     let mut client = rig.connect().await;
     for _ in 0..5 {
-        ask(&mut client).await;
+        get(&mut client).await;
     }
     assert_eq!(connections(&backend), [0, 0, 1, 1, 2]);
-    rig.counts("cluster_upstream_cx_total", "", 3.0).await;
-    rig.counts("cluster_upstream_cx_active", "", 1.0).await;
+    rig.wait_for_metric("cluster_upstream_cx_total", "", 3.0)
+        .await;
+    rig.wait_for_metric("cluster_upstream_cx_active", "", 1.0)
+        .await;
 }
 
 #[tokio::test]
 async fn a_connection_that_is_too_old_is_used_no_more_and_closed() {
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let limit = "connections: { max_connection_duration: 20ms }";
-    let rig = Rig::start(&config("", limit, &[backend.address])).await;
+    let rig = TestProxy::start(&config("", limit, &[backend.address])).await;
     let mut client = rig.connect().await;
-    ask(&mut client).await;
+    get(&mut client).await;
     // It is older than that by then, whatever else happened.
     sleep(Duration::from_millis(25)).await;
-    ask(&mut client).await;
+    get(&mut client).await;
     assert_eq!(connections(&backend), [0, 1]);
-    rig.counts("cluster_upstream_cx_active", "", 0.0).await;
+    rig.wait_for_metric("cluster_upstream_cx_active", "", 0.0)
+        .await;
 }
 
 /// An upstream of HTTP/2 that answers with the number of the connection.
-async fn numbering() -> Backend {
+async fn connection_numbering_upstream() -> Backend {
     upstream(
         server::Builder::new(),
         |(_request, mut respond): Call, number| async move {
@@ -67,39 +70,42 @@ async fn numbering() -> Backend {
 }
 
 /// Which connection answered.
-async fn number(client: &mut Client) -> String {
+async fn connection_number(client: &mut Client) -> String {
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     client.response().await.text().to_owned()
 }
 
 #[tokio::test]
 async fn a_connection_of_http2_carries_as_many_requests_as_it_may() {
-    for (most, expected) in [(2, "00112"), (1, "01234")] {
-        let backend = numbering().await;
-        let limit = format!("http: h2\nconnections: {{ max_requests_per_connection: {most} }}");
-        let rig = Rig::start(&config("", &limit, &[backend.address])).await;
+    for (max_requests, expected) in [(2, "00112"), (1, "01234")] {
+        let backend = connection_numbering_upstream().await;
+        let limit =
+            format!("http: h2\nconnections: {{ max_requests_per_connection: {max_requests} }}");
+        let rig = TestProxy::start(&config("", &limit, &[backend.address])).await;
         let mut client = rig.connect().await;
         let mut numbers = String::new();
         for _ in 0..5 {
-            numbers += &number(&mut client).await;
+            numbers += &connection_number(&mut client).await;
         }
         assert_eq!(numbers, expected);
         // Those that are used up are closed.
-        let left = if most == 2 { 1.0 } else { 0.0 };
-        rig.counts("cluster_upstream_cx_active", "", left).await;
+        let left = if max_requests == 2 { 1.0 } else { 0.0 };
+        rig.wait_for_metric("cluster_upstream_cx_active", "", left)
+            .await;
     }
 }
 
 #[tokio::test]
 async fn a_connection_of_http2_that_is_too_old_is_used_no_more_and_closed() {
-    let backend = numbering().await;
+    let backend = connection_numbering_upstream().await;
     let limit = "http: h2\nconnections: { max_connection_duration: 20ms }";
-    let rig = Rig::start(&config("", limit, &[backend.address])).await;
+    let rig = TestProxy::start(&config("", limit, &[backend.address])).await;
     let mut client = rig.connect().await;
-    assert_eq!(number(&mut client).await, "0");
+    assert_eq!(connection_number(&mut client).await, "0");
     sleep(Duration::from_millis(25)).await;
-    assert_eq!(number(&mut client).await, "1");
-    rig.counts("cluster_upstream_cx_active", "", 0.0).await;
+    assert_eq!(connection_number(&mut client).await, "1");
+    rig.wait_for_metric("cluster_upstream_cx_active", "", 0.0)
+        .await;
 }
 
 const PINGS: &str =
@@ -121,7 +127,7 @@ async fn an_upstream_that_answers_to_pings_keeps_its_connection() {
         while raw.next().await.is_some() {}
     })
     .await;
-    let rig = Rig::start(&config("", PINGS, &[backend.address])).await;
+    let rig = TestProxy::start(&config("", PINGS, &[backend.address])).await;
     assert_eq!(rig.get("/").await.status, 204);
 }
 
@@ -133,15 +139,16 @@ async fn an_upstream_that_is_silent_to_pings_loses_its_connection() {
     })
     .await;
     let route = "retry: { times: 0 }";
-    let rig = Rig::start(&config(route, PINGS, &[backend.address])).await;
-    let answer = rig.get("/").await;
-    assert_eq!(answer.status, 502);
+    let rig = TestProxy::start(&config(route, PINGS, &[backend.address])).await;
+    let response = rig.get("/").await;
+    assert_eq!(response.status, 502);
     assert!(
-        answer.head.contains("connection_terminated"),
+        response.head.contains("connection_terminated"),
         "{}",
-        answer.head
+        response.head
     );
-    rig.counts("cluster_upstream_cx_active", "", 0.0).await;
+    rig.wait_for_metric("cluster_upstream_cx_active", "", 0.0)
+        .await;
 }
 
 /// The other answers are "x".
@@ -159,28 +166,30 @@ async fn connections_to_an_endpoint_that_is_no_more_go_though_a_request_there_go
         }
     })
     .await;
-    let mut rig = Rig::start(&config("", "", &[backend.address])).await;
+    let mut rig = TestProxy::start(&config("", "", &[backend.address])).await;
     // One client has one worker.
     let client = http2::Client::connect(rig.address("edge")).await;
-    let (response, _) = client.begin(http2::ask("GET", NEVER_ENDS), true).await;
+    let (response, _) = client.start(http2::ask("GET", NEVER_ENDS), true).await;
     let mut long = response.await.unwrap();
     assert_eq!(client.get("/").await.text(), "x");
-    rig.counts("cluster_upstream_cx_active", "", 2.0).await;
-    let next = Backend::saying("next").await;
+    rig.wait_for_metric("cluster_upstream_cx_active", "", 2.0)
+        .await;
+    let next = Backend::with_body("next").await;
     rig.apply(&config("", "", &[next.address])).await;
     assert_eq!(client.get("/").await.text(), "next");
     // That of the long answer, and the new one.
-    rig.counts("cluster_upstream_cx_active", "", 2.0).await;
+    rig.wait_for_metric("cluster_upstream_cx_active", "", 2.0)
+        .await;
     assert!(!long.body_mut().is_end_stream());
 }
 
 /// An upstream of HTTP/2 that answers "x", or never.
-async fn answering_or_not(builder: server::Builder) -> Backend {
+async fn responding_or_hanging(builder: server::Builder) -> Backend {
     upstream(builder, |(request, respond): Call, _| async move {
         if request.uri().path() == NEVER_ENDS {
             pending::<()>().await;
         }
-        http2::say(respond, "x");
+        http2::send_text(respond, "x");
     })
     .await
 }
@@ -190,14 +199,14 @@ async fn at_the_limit_an_idle_connection_elsewhere_makes_room() {
     let mut builder = server::Builder::new();
     builder.max_concurrent_streams(1);
     let backends = [
-        answering_or_not(builder.clone()).await,
-        answering_or_not(builder).await,
+        responding_or_hanging(builder.clone()).await,
+        responding_or_hanging(builder).await,
     ];
     let limit = "http: h2\nbalance: round_robin\nlimits: { connections: 2 }\nconnect_timeout: 1m";
     let endpoints = backends.each_ref().map(|backend| backend.address);
-    let rig = Rig::start(&config("", limit, &endpoints)).await;
+    let rig = TestProxy::start(&config("", limit, &endpoints)).await;
     let client = http2::Client::connect(rig.address("edge")).await;
-    let _long = client.begin(http2::ask("GET", NEVER_ENDS), true).await;
+    let _long = client.start(http2::ask("GET", NEVER_ENDS), true).await;
     // One of two goes where the only stream is taken.
     for _ in 0..4 {
         assert_eq!(client.get("/").await.text(), "x");
@@ -206,19 +215,20 @@ async fn at_the_limit_an_idle_connection_elsewhere_makes_room() {
 
 #[tokio::test]
 async fn a_worker_gives_up_no_connection_in_use_for_another_one_that_has_none() {
-    let backend = answering_or_not(server::Builder::new()).await;
+    let backend = responding_or_hanging(server::Builder::new()).await;
     let limit = "http: h2\nlimits: { connections: 1 }\nconnect_timeout: 1m";
-    let rig = Rig::start(&config("", limit, &[backend.address])).await;
+    let rig = TestProxy::start(&config("", limit, &[backend.address])).await;
     let first = http2::Client::connect(rig.address("edge")).await;
-    let _long = first.begin(http2::ask("GET", NEVER_ENDS), true).await;
-    rig.counts("cluster_upstream_cx_active", "", 1.0).await;
+    let _long = first.start(http2::ask("GET", NEVER_ENDS), true).await;
+    rig.wait_for_metric("cluster_upstream_cx_active", "", 1.0)
+        .await;
     // Some client has the other worker.
     let mut others = Vec::new();
     while rig.metric("cluster_upstream_rq_pending_active", "") == 0.0 {
         assert!(others.len() < 100, "all clients have the same worker");
         let other = http2::Client::connect(rig.address("edge")).await;
-        let asked = other.begin(http2::ask("GET", "/"), true).await;
-        others.push((other, asked));
+        let request = other.start(http2::ask("GET", "/"), true).await;
+        others.push((other, request));
         sleep(Duration::from_millis(10)).await;
     }
     // Workers look at their connections twice a second.
@@ -232,16 +242,17 @@ async fn a_worker_gives_up_no_connection_in_use_for_another_one_that_has_none() 
 async fn at_the_limit_no_more_idle_connections_go_than_there_is_need_of() {
     let mut backends = Vec::new();
     for _ in 0..4 {
-        backends.push(numbering().await);
+        backends.push(connection_numbering_upstream().await);
     }
     let limit = "http: h2\nbalance: round_robin\nlimits: { connections: 3 }";
     let endpoints: Vec<_> = backends.iter().map(|backend| backend.address).collect();
-    let rig = Rig::start(&config("", limit, &endpoints)).await;
+    let rig = TestProxy::start(&config("", limit, &endpoints)).await;
     let mut client = rig.connect().await;
     for _ in &backends {
-        number(&mut client).await;
+        connection_number(&mut client).await;
     }
-    rig.counts("cluster_upstream_cx_active", "", 3.0).await;
+    rig.wait_for_metric("cluster_upstream_cx_active", "", 3.0)
+        .await;
 }
 
 #[tokio::test]
@@ -251,9 +262,9 @@ async fn a_connection_whose_204_announces_a_body_is_not_used_again() {
         ("transfer-encoding: chunked", [0, 1]),
         ("content-length: 0", [0, 0]),
     ] {
-        let answer = format!("HTTP/1.1 204 No Content\r\n{field}\r\n\r\n");
-        let backend = Backend::http(move |_| answer.clone().into_bytes()).await;
-        let rig = Rig::start(&config("", "", &[backend.address])).await;
+        let response = format!("HTTP/1.1 204 No Content\r\n{field}\r\n\r\n");
+        let backend = Backend::http(move |_| response.clone().into_bytes()).await;
+        let rig = TestProxy::start(&config("", "", &[backend.address])).await;
         let mut client = rig.connect().await;
         for _ in 0..2 {
             client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;

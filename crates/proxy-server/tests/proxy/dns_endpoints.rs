@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use proxy_config::compiled::{Endpoint, Labels, Origin, Source};
+use proxy_config::compiled::{DiscoveryTarget, Endpoint, EndpointSource, Labels};
 
-use crate::harness::{Backend, Rig, ok};
+use crate::harness::{Backend, TestProxy, ok};
 use crate::pki::Authority;
 
 const EDGE: &str = "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n\
@@ -13,7 +13,7 @@ const EDGE: &str = "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n
     ---\nkind: Cluster\nname: web\nCLUSTER\n";
 
 /// What DNS says to this name.
-fn found(name: &str, address: SocketAddr) -> (Origin, Arc<[Endpoint]>) {
+fn resolved(name: &str, address: SocketAddr) -> (DiscoveryTarget, Arc<[Endpoint]>) {
     let name: proxy_config::DnsName = name.parse().unwrap();
     let endpoint = Endpoint {
         address,
@@ -23,9 +23,9 @@ fn found(name: &str, address: SocketAddr) -> (Origin, Arc<[Endpoint]>) {
         priority: 0,
         labels: Labels::default(),
         hostname: Some(name.hostname().into()),
-        source: Source::Resolved(name.clone()),
+        source: EndpointSource::Resolved(name.clone()),
     };
-    (Origin::Name(name), [endpoint].into())
+    (DiscoveryTarget::Name(name), [endpoint].into())
 }
 
 fn config(route: &str, cluster: &str) -> String {
@@ -34,11 +34,12 @@ fn config(route: &str, cluster: &str) -> String {
 
 #[tokio::test]
 async fn the_name_may_be_the_host_that_an_endpoint_is_told() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let endpoints = "endpoints: ['api.test:80']";
-    let mut rig = Rig::start(&config("to: web", endpoints)).await;
+    let mut rig = TestProxy::start(&config("to: web", endpoints)).await;
     assert_eq!(rig.get("/").await.status, 503, "nothing is known of it yet");
-    rig.proxy.set_found([found("api.test:80", backend.address)]);
+    rig.server
+        .set_discovered([resolved("api.test:80", backend.address)]);
     // A new config begins with what was found before.
     rig.apply(&config(
         "{ to: web, rewrite: { host_from_endpoint: true } }",
@@ -47,7 +48,7 @@ async fn the_name_may_be_the_host_that_an_endpoint_is_told() {
     .await;
     assert_eq!(rig.get("/").await.status, 200);
     assert_eq!(backend.seen()[0].header("host"), ["api.test"]);
-    let cluster = rig.proxy.cluster("default/web").unwrap();
+    let cluster = rig.server.cluster("default/web").unwrap();
     assert_eq!(cluster.endpoints[0].weight, 3);
     assert_eq!(cluster.endpoints[0].zone.as_deref(), Some("b"));
     // One without a name is told what the client asked for.
@@ -72,10 +73,10 @@ async fn a_certificate_has_to_be_for_the_name_that_was_asked_for() {
         let tls = format!("tls: {{ trusted_ca: {} }}", ca.ca().display());
         config("to: web", &format!("endpoints: ['{name}']\n{tls}"))
     };
-    let mut rig = Rig::start(&cluster("api.example:443")).await;
-    rig.proxy.set_found([
-        found("api.example:443", backend.address),
-        found("other.example:443", backend.address),
+    let mut rig = TestProxy::start(&cluster("api.example:443")).await;
+    rig.server.set_discovered([
+        resolved("api.example:443", backend.address),
+        resolved("other.example:443", backend.address),
     ]);
     for (name, status) in [
         ("other.example:443", 503),

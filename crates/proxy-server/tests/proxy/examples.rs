@@ -15,19 +15,19 @@ use serde_json::{Value, json};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout};
 
-use crate::harness::{Backend, Client, PATIENCE, Response, Rig, fresh_address, ok};
-use crate::http2::{Call, say, upstream};
+use crate::harness::{Backend, Client, Response, TIMEOUT, TestProxy, fresh_address, ok};
+use crate::http2::{Call, send_text, upstream};
 use crate::pki::{Authority, Pair, connect};
 
 /// An example, whose endpoints are upstreams of ours.
 struct Example {
     resources: Vec<Value>,
-    proof: Proof,
+    identity: Identity,
     _backends: Vec<Backend>,
 }
 
 /// What everybody in an example proves with who it is.
-struct Proof {
+struct Identity {
     ca: Authority,
     pair: Pair,
 }
@@ -39,11 +39,11 @@ impl Example {
         let mut resources: Vec<Value> = resources
             .map(|one| serde_json::from_slice(&one.canonical_json()).unwrap())
             .collect();
-        let proof = Proof::of(&resources);
-        let passed_on = passed_on(&resources);
+        let proof = Identity::of(&resources);
+        let passthrough = passthrough_clusters(&resources);
         let mut backends = Vec::new();
         for resource in &mut resources {
-            proof.stand_in(resource);
+            proof.substitute(resource);
             let fields = resource.as_object_mut().unwrap();
             fields.remove("nodes");
             match fields["kind"].as_str().unwrap() {
@@ -57,14 +57,15 @@ impl Example {
                         tls.as_object_mut().unwrap().remove("pinned_sha256");
                         tls["trusted_ca"] = json!(proof.ca.ca());
                     }
-                    let ends_tls = fields.contains_key("tls") || passed_on.contains(&cluster);
+                    let terminates_tls =
+                        fields.contains_key("tls") || passthrough.contains(&cluster);
                     let is_h2 = fields.get("http") == Some(&json!("h2"));
                     let endpoints = fields.entry("endpoints").or_insert_with(|| json!([""]));
                     for endpoint in endpoints.as_array_mut().unwrap() {
-                        let backend = match (ends_tls, is_h2) {
-                            (false, false) => saying(&cluster).await,
-                            (false, true) => saying_over_h2(&cluster).await,
-                            (true, false) => saying_over_tls(&cluster, &proof).await,
+                        let backend = match (terminates_tls, is_h2) {
+                            (false, false) => named_upstream(&cluster).await,
+                            (false, true) => named_h2_upstream(&cluster).await,
+                            (true, false) => named_tls_upstream(&cluster, &proof).await,
                             (true, true) => {
                                 panic!("{name}: no upstream speaks HTTP/2 over TLS yet")
                             }
@@ -81,32 +82,32 @@ impl Example {
         }
         Self {
             resources,
-            proof,
+            identity: proof,
             _backends: backends,
         }
     }
 
     /// The answer to a request for this host.
-    async fn ask(&self, listener: &Value, host: &str, request: &str) -> Response {
+    async fn send(&self, listener: &Value, host: &str, request: &str) -> Response {
         let address = address(listener);
         if listener["tls"].is_null() {
             let mut client = Client::connect(address).await;
             client.send(request).await;
             return client.response().await;
         }
-        let own = self.proof.ca.client(Some(&self.proof.pair));
+        let own = self.identity.ca.client(Some(&self.identity.pair));
         let mut client = connect(own, address, host).await;
         client.send(request).await;
         client.response().await
     }
 
-    fn of(&self, kind: &str) -> impl Iterator<Item = &Value> {
+    fn of_kind(&self, kind: &str) -> impl Iterator<Item = &Value> {
         self.resources.iter().filter(move |one| one["kind"] == kind)
     }
 
     /// The http listeners that a virtual host attaches to.
     fn listeners<'a>(&'a self, host: &'a Value) -> impl Iterator<Item = &'a Value> {
-        self.of("Listener").filter(|listener| {
+        self.of_kind("Listener").filter(|listener| {
             let name = listener["name"].as_str().unwrap();
             let own = |one: &Value| one.as_str().unwrap().rsplit('/').next() == Some(name);
             let wanted = host["listeners"].as_array();
@@ -115,7 +116,7 @@ impl Example {
     }
 }
 
-impl Proof {
+impl Identity {
     fn of(resources: &[Value]) -> Self {
         // What is asked for where no host is named.
         let mut names = BTreeSet::from(["localhost".to_owned()]);
@@ -129,9 +130,9 @@ impl Proof {
     }
 
     /// Takes the place of each file and Secret.
-    fn stand_in(&self, value: &mut Value) {
+    fn substitute(&self, value: &mut Value) {
         if let Value::Array(all) = value {
-            return all.iter_mut().for_each(|one| self.stand_in(one));
+            return all.iter_mut().for_each(|one| self.substitute(one));
         }
         for (field, value) in value.as_object_mut().into_iter().flatten() {
             let own = match field.as_str() {
@@ -139,7 +140,7 @@ impl Proof {
                 "private_key" => &self.pair.key,
                 "trusted_ca" => &self.ca.ca(),
                 _ => {
-                    self.stand_in(value);
+                    self.substitute(value);
                     continue;
                 }
             };
@@ -178,7 +179,7 @@ fn names_in(value: &Value, names: &mut BTreeSet<String>) {
 }
 
 /// The clusters that get TLS as it came.
-fn passed_on(resources: &[Value]) -> BTreeSet<String> {
+fn passthrough_clusters(resources: &[Value]) -> BTreeSet<String> {
     let listeners = resources.iter();
     let listeners = listeners.filter(|one| one["protocol"] == "tls_passthrough");
     let all = listeners.flat_map(|listener| {
@@ -201,7 +202,7 @@ fn is_tunnel(host: &Value) -> bool {
 }
 
 /// An upstream that says its cluster's name, to datagrams too.
-async fn saying(cluster: &str) -> Backend {
+async fn named_upstream(cluster: &str) -> Backend {
     let (backend, socket) = loop {
         let name = cluster.to_owned();
         let backend = Backend::http(move |_| ok(&name)).await;
@@ -219,18 +220,20 @@ async fn saying(cluster: &str) -> Backend {
     backend
 }
 
-async fn saying_over_h2(cluster: &str) -> Backend {
+async fn named_h2_upstream(cluster: &str) -> Backend {
     let name = cluster.to_owned();
     upstream(server::Builder::new(), move |(_, respond): Call, _| {
         let name = name.clone();
-        async move { say(respond, name) }
+        async move { send_text(respond, name) }
     })
     .await
 }
 
-async fn saying_over_tls(cluster: &str, proof: &Proof) -> Backend {
+async fn named_tls_upstream(cluster: &str, proof: &Identity) -> Backend {
     let name = cluster.to_owned();
-    let acceptor = proof.ca.server_of(&proof.pair, &["http/1.1", "acme-tls/1"]);
+    let acceptor = proof
+        .ca
+        .server_with_alpn(&proof.pair, &["http/1.1", "acme-tls/1"]);
     let open = move |stream| {
         let accept = acceptor.accept(stream);
         async move { accept.await.ok() }
@@ -258,22 +261,22 @@ async fn expect(
     let domains = host["domains"].as_array().unwrap().iter();
     let mut domains = domains.map(|domain| domain.as_str().unwrap());
     let exact = domains.find(|domain| !domain.contains('*'));
-    let asked = wanted["host"].as_str().or(exact).unwrap_or("localhost");
+    let authority = wanted["host"].as_str().or(exact).unwrap_or("localhost");
     let method = wanted["method"].as_str().unwrap_or("GET");
     let mut request = format!(
-        "{method} {} HTTP/1.1\r\nhost: {asked}\r\n",
+        "{method} {} HTTP/1.1\r\nhost: {authority}\r\n",
         wanted["get"].as_str().unwrap()
     );
     for (name, value) in wanted["headers"].as_object().into_iter().flatten() {
         request += &format!("{name}: {}\r\n", value.as_str().unwrap());
     }
     request += "\r\n";
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let answer = example.ask(listener, asked, &request).await;
+        let response = example.send(listener, authority, &request).await;
         let holds = if let Some(to) = wanted["to"].as_str() {
             // Perhaps one of a split: then others may answer first.
-            answer.text() == to.rsplit('/').next().unwrap()
+            response.text() == to.rsplit('/').next().unwrap()
         } else if let Some(url) = wanted["redirect"].as_str() {
             // Expectations are of requests over http.
             let over_tls = url.replacen("http:", "https:", 1);
@@ -282,28 +285,28 @@ async fn expect(
             } else {
                 &over_tls
             };
-            answer.header("location") == [url]
+            response.header("location") == [url]
         } else {
-            answer.status == wanted["status"].as_u64().unwrap_or(404) as u16
+            response.status == wanted["status"].as_u64().unwrap_or(404) as u16
         };
         if holds {
             return Ok(());
         }
         if Instant::now() > deadline {
-            return Err(format!("{wanted}: {}", answer.head));
+            return Err(format!("{wanted}: {}", response.head));
         }
     }
 }
 
 /// What a client asks for in its first message leads to its cluster.
-async fn pass_tls(example: &Example, listener: &Value) {
+async fn check_passthrough(example: &Example, listener: &Value) {
     let routes = listener["routes"].as_array().unwrap().iter();
     let asked = routes.map(|route| {
         let (names, alpn) = (&route["match"]["server_names"], &route["match"]["alpn"]);
         (names[0].as_str(), alpn[0].as_str(), &route["to"])
     });
     for (name, alpn, to) in asked.chain([(None, None, &listener["to"])]) {
-        let mut config = example.proof.ca.client(None);
+        let mut config = example.identity.ca.client(None);
         config.alpn_protocols = alpn
             .map(|alpn| alpn.as_bytes().to_vec())
             .into_iter()
@@ -311,39 +314,39 @@ async fn pass_tls(example: &Example, listener: &Value) {
         let name = name.unwrap_or("localhost");
         let mut client = connect(config, address(listener), name).await;
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-        let answer = client.response().await;
+        let response = client.response().await;
         assert!(
-            targets(to).contains(&answer.text().to_owned()),
+            targets(to).contains(&response.text().to_owned()),
             "{listener}: {name} {alpn:?}"
         );
     }
 }
 
 /// A listener without HTTP gives what comes to one of its clusters.
-async fn pass(listener: &Value) {
+async fn check_tcp_or_udp(listener: &Value) {
     let address = address(listener);
-    let answered = if listener["protocol"] == "udp" {
+    let cluster = if listener["protocol"] == "udp" {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         socket.connect(address).await.unwrap();
         socket.send(b"x").await.unwrap();
-        let mut answer = [0; 64];
-        let read = timeout(PATIENCE, socket.recv(&mut answer)).await;
-        String::from_utf8_lossy(&answer[..read.unwrap().unwrap()]).into_owned()
+        let mut response = [0; 64];
+        let read = timeout(TIMEOUT, socket.recv(&mut response)).await;
+        String::from_utf8_lossy(&response[..read.unwrap().unwrap()]).into_owned()
     } else {
         let mut client = Client::connect(address).await;
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         client.response().await.text().to_owned()
     };
     assert!(
-        targets(&listener["to"]).contains(&answered),
-        "{listener}: {answered}"
+        targets(&listener["to"]).contains(&cluster),
+        "{listener}: {cluster}"
     );
 }
 
 #[tokio::test]
 async fn every_example_serves_as_it_says() {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../config-examples");
-    for entry in std::fs::read_dir(folder).unwrap() {
+    let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../config-examples");
+    for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         if path.extension().is_none_or(|it| it != "yaml") {
             continue;
@@ -352,27 +355,30 @@ async fn every_example_serves_as_it_says() {
         let text = std::fs::read_to_string(&path).unwrap();
         let example = Example::read(&name, &text).await;
         let config: Vec<_> = example.resources.iter().map(Value::to_string).collect();
-        let _rig = Rig::start(&config.join("\n---\n")).await;
-        let mut asked = BTreeSet::new();
-        for host in example.of("VirtualHost").filter(|host| !is_tunnel(host)) {
+        let _rig = TestProxy::start(&config.join("\n---\n")).await;
+        let mut covered = BTreeSet::new();
+        for host in example
+            .of_kind("VirtualHost")
+            .filter(|host| !is_tunnel(host))
+        {
             let expected = host["expect"].as_array();
             let expected = expected.unwrap_or_else(|| panic!("{name}: add `expect` to {host}"));
             for listener in example.listeners(host) {
                 for wanted in expected {
                     let found = expect(&example, listener, host, wanted).await;
-                    found.unwrap_or_else(|fault| panic!("{name}: {fault}"));
+                    found.unwrap_or_else(|error| panic!("{name}: {error}"));
                 }
-                asked.insert(address(listener));
+                covered.insert(address(listener));
             }
         }
-        for listener in example.of("Listener") {
+        for listener in example.of_kind("Listener") {
             match listener["protocol"].as_str().unwrap() {
                 "http" => assert!(
-                    asked.contains(&address(listener)),
+                    covered.contains(&address(listener)),
                     "{name}: nobody asks {listener}"
                 ),
-                "tls_passthrough" => pass_tls(&example, listener).await,
-                _ => pass(listener).await,
+                "tls_passthrough" => check_passthrough(&example, listener).await,
+                _ => check_tcp_or_udp(listener).await,
             }
         }
     }

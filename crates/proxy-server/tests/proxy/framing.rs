@@ -2,24 +2,24 @@
 
 use tokio::io::AsyncWriteExt;
 
-use crate::harness::{Backend, Client, Rig, config, ok};
+use crate::harness::{Backend, Client, TestProxy, config, ok};
 
 /// The status that answers these bytes; the connection must end after it.
-async fn refused(rig: &Rig, bytes: &[u8]) -> u16 {
+async fn rejected(rig: &TestProxy, bytes: &[u8]) -> u16 {
     let mut client = rig.connect().await;
     client.stream.write_all(bytes).await.unwrap();
     let response = client.response().await;
     assert_eq!(response.header("connection"), ["close"]);
     assert!(response.header("proxy-status")[0].starts_with("skein; error=http_request_error"));
     assert_eq!(response.header("x-request-id")[0].len(), 36);
-    assert!(client.ends().await, "more than one answer");
+    assert!(client.is_closed().await, "more than one answer");
     response.status
 }
 
 #[tokio::test]
 async fn doubtful_requests_are_refused_and_nothing_of_them_is_sent() {
-    let backend = Backend::saying("hi").await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let backend = Backend::with_body("hi").await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let smuggled = "GET /smuggled HTTP/1.1\r\nhost: a\r\n\r\n";
     for (why, head) in [
         (
@@ -50,19 +50,20 @@ async fn doubtful_requests_are_refused_and_nothing_of_them_is_sent() {
         ("no colon", "transfer-encoding\r\n"),
     ] {
         let bytes = format!("POST / HTTP/1.1\r\nhost: a\r\n{head}\r\n0\r\n\r\n{smuggled}");
-        assert_eq!(refused(&rig, bytes.as_bytes()).await, 400, "{why}");
+        assert_eq!(rejected(&rig, bytes.as_bytes()).await, 400, "{why}");
     }
     assert!(backend.seen().is_empty(), "{:?}", backend.seen());
-    rig.counts("http_downstream_rq_flags_total", "DPE", 14.0)
+    rig.wait_for_metric("http_downstream_rq_flags_total", "DPE", 14.0)
         .await;
     let refused = "http_downstream_rq_refused_total";
-    rig.counts(refused, "reason=\"malformed_head\"", 14.0).await;
+    rig.wait_for_metric(refused, "reason=\"malformed_head\"", 14.0)
+        .await;
 }
 
 #[tokio::test]
 async fn malformed_requests_are_refused() {
-    let backend = Backend::saying("hi").await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let backend = Backend::with_body("hi").await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     for (why, bytes, status) in [
         ("no host", "GET / HTTP/1.1\r\n\r\n", 400),
         ("an empty host", "GET / HTTP/1.0\r\nhost:\r\n\r\n", 400),
@@ -101,37 +102,37 @@ async fn malformed_requests_are_refused() {
         ("no http", "hello there\r\n\r\n", 400),
         ("tls", "\u{16}\u{3}\u{1}\r\n\r\n", 400),
     ] {
-        assert_eq!(refused(&rig, bytes.as_bytes()).await, status, "{why}");
+        assert_eq!(rejected(&rig, bytes.as_bytes()).await, status, "{why}");
     }
     assert!(backend.seen().is_empty(), "{:?}", backend.seen());
 }
 
 #[tokio::test]
 async fn huge_heads_and_targets_are_refused() {
-    let backend = Backend::saying("hi").await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let backend = Backend::with_body("hi").await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let huge = format!(
         "GET / HTTP/1.1\r\nhost: a\r\nx: {}\r\n\r\n",
         "y".repeat(70_000)
     );
-    assert_eq!(refused(&rig, huge.as_bytes()).await, 431);
+    assert_eq!(rejected(&rig, huge.as_bytes()).await, 431);
     let far = format!("GET /?{} HTTP/1.1\r\nhost: a\r\n\r\n", "y".repeat(70_000));
-    assert_eq!(refused(&rig, far.as_bytes()).await, 414);
+    assert_eq!(rejected(&rig, far.as_bytes()).await, 414);
     let endless = vec![b'a'; 70_000];
-    assert_eq!(refused(&rig, &endless).await, 431);
+    assert_eq!(rejected(&rig, &endless).await, 431);
     let many = format!(
         "GET / HTTP/1.1\r\nhost: a\r\n{}\r\n",
         "x: y\r\n".repeat(101)
     );
-    assert_eq!(refused(&rig, many.as_bytes()).await, 431);
+    assert_eq!(rejected(&rig, many.as_bytes()).await, 431);
     let target = format!("GET /{} HTTP/1.1\r\nhost: a\r\n\r\n", "y".repeat(20_000));
-    assert_eq!(refused(&rig, target.as_bytes()).await, 414);
+    assert_eq!(rejected(&rig, target.as_bytes()).await, 414);
 }
 
 #[tokio::test]
 async fn bad_chunks_end_both_connections() {
-    let backend = Backend::saying("hi").await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let backend = Backend::with_body("hi").await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     for chunks in [
         "x\r\n",
         "-1\r\n",
@@ -141,24 +142,24 @@ async fn bad_chunks_end_both_connections() {
     ] {
         let bytes =
             format!("POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n{chunks}");
-        assert_eq!(refused(&rig, bytes.as_bytes()).await, 400, "{chunks:?}");
+        assert_eq!(rejected(&rig, bytes.as_bytes()).await, 400, "{chunks:?}");
     }
     assert!(backend.seen().is_empty(), "{:?}", backend.seen());
 }
 
 #[tokio::test]
 async fn a_half_sent_head_is_answered_408_and_silence_with_an_end() {
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let yaml = config("", "", &[backend.address])
         + "---\nkind: Defaults\nname: default\nhead_timeout: 100ms\nidle_timeout: 150ms\n";
-    let rig = Rig::start(&yaml).await;
-    assert_eq!(refused(&rig, b"GET / HTTP/1.1\r\nhost:").await, 408);
+    let rig = TestProxy::start(&yaml).await;
+    assert_eq!(rejected(&rig, b"GET / HTTP/1.1\r\nhost:").await, 408);
     let mut silent = rig.connect().await;
-    assert!(silent.ends().await);
+    assert!(silent.is_closed().await);
     let mut idle = rig.connect().await;
     idle.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert_eq!(idle.response().await.status, 200);
-    assert!(idle.ends().await);
+    assert!(idle.is_closed().await);
 }
 
 #[tokio::test]
@@ -173,7 +174,7 @@ async fn malformed_answers_become_502() {
         "HTTP/1.1 200 OK\r\na b: c\r\n\r\n",
     ] {
         let backend = Backend::http(move |_| answer.into()).await;
-        let rig = Rig::start(&config(
+        let rig = TestProxy::start(&config(
             "retry: { when: [connect-failure], times: 1 }",
             "",
             &[backend.address],
@@ -183,7 +184,7 @@ async fn malformed_answers_become_502() {
         assert_eq!(response.status, 502, "{answer:?}");
         assert!(response.header("proxy-status")[0].contains("error=http_protocol_error"));
         assert!(!response.text().contains("127.0.0.1"), "internals");
-        rig.counts("http_downstream_rq_flags_total", "\"UPE\"", 1.0)
+        rig.wait_for_metric("http_downstream_rq_flags_total", "\"UPE\"", 1.0)
             .await;
     }
 }
@@ -196,7 +197,7 @@ async fn an_answer_with_both_framings_is_read_by_chunks_and_its_connection_dropp
             .to_vec()
     })
     .await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
     for _ in 0..2 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
@@ -216,7 +217,7 @@ async fn bytes_behind_an_answer_are_never_given_to_the_next_client() {
         bytes
     })
     .await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
     for _ in 0..3 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
@@ -234,10 +235,10 @@ async fn the_rest_of_an_unread_body_is_no_request() {
         crate::harness::read_head(&mut stream, &mut buffer).await;
         stream.write_all(&ok("no")).await.unwrap();
         // Held open, so that the answer is not lost to a reset.
-        tokio::time::sleep(crate::harness::PATIENCE).await;
+        tokio::time::sleep(crate::harness::TIMEOUT).await;
     })
     .await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = Client::connect(rig.address("edge")).await;
     client
         .send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1000\r\n\r\n")
@@ -252,5 +253,5 @@ async fn the_rest_of_an_unread_body_is_no_request() {
         .write_all(b"GET /smuggled HTTP/1.1\r\nhost: a\r\n\r\n")
         .await;
     drop(rest);
-    assert!(client.ends().await);
+    assert!(client.is_closed().await);
 }

@@ -7,13 +7,15 @@ use std::time::{Duration, Instant};
 use h2::server;
 use http::Response;
 
-use crate::harness::{Backend, Rig, config, eventually};
-use crate::http2::{Answer, Call, Client, answer, ask, echo, fields, read_all, send_all, upstream};
+use crate::harness::{Backend, TestProxy, config, eventually};
+use crate::http2::{
+    Call, Client, FullResponse, ask, echo, fields, read_all, read_response, send_all, upstream,
+};
 
-async fn rig(backend: &Backend, route: &str) -> Rig {
+async fn start_proxy(backend: &Backend, route: &str) -> TestProxy {
     let config = config(route, "http: h2", &[backend.address]);
     let defaults = "---\nkind: Defaults\nname: default\naccess_log: json\n";
-    Rig::start(&format!("{config}{defaults}")).await
+    TestProxy::start(&format!("{config}{defaults}")).await
 }
 
 fn call() -> http::request::Builder {
@@ -22,29 +24,35 @@ fn call() -> http::request::Builder {
 }
 
 /// The status and the message of a call whose answer has no body.
-fn trailers_only(answer: &Answer) -> (&str, &str) {
-    assert_eq!((answer.status.as_u16(), answer.body.len()), (200, 0));
-    assert_eq!(answer.header("content-type"), "application/grpc");
+fn trailers_only(response: &FullResponse) -> (&str, &str) {
+    assert_eq!((response.status.as_u16(), response.body.len()), (200, 0));
+    assert_eq!(response.header("content-type"), "application/grpc");
     assert_eq!(
-        (answer.header("content-length"), answer.trailers.is_none()),
+        (
+            response.header("content-length"),
+            response.trailers.is_none()
+        ),
         ("", true)
     );
-    (answer.header("grpc-status"), answer.header("grpc-message"))
+    (
+        response.header("grpc-status"),
+        response.header("grpc-message"),
+    )
 }
 
 #[tokio::test]
 async fn a_call_comes_through_with_its_status() {
     let backend = upstream(server::Builder::new(), echo).await;
-    let rig = rig(&backend, "").await;
+    let rig = start_proxy(&backend, "").await;
     let client = Client::connect(rig.address("edge")).await;
     let message = b"\0\0\0\0\x03abc";
     let status = fields(&[("grpc-status", "5"), ("grpc-message", "none")]);
-    let answer = client
+    let response = client
         .post(call(), message, Some(status.clone()))
         .await
         .unwrap();
     assert_eq!(
-        (&answer.body[..], answer.trailers),
+        (&response.body[..], response.trailers),
         (&message[..], Some(status))
     );
     eventually("a line", || rig.log.lines().len() == 1).await;
@@ -67,7 +75,7 @@ async fn an_answer_without_a_body_stays_one() {
         },
     )
     .await;
-    let rig = rig(&backend, "").await;
+    let rig = start_proxy(&backend, "").await;
     let client = Client::connect(rig.address("edge")).await;
     let answer = client.post(call(), b"x", None).await.unwrap();
     assert_eq!(trailers_only(&answer), ("7", "no"));
@@ -77,10 +85,10 @@ async fn an_answer_without_a_body_stays_one() {
 
 #[tokio::test]
 async fn a_status_without_a_body_is_tried_again_if_the_route_says_so() {
-    for (condition, code, tries) in [("unavailable", "14", 3), ("internal", "14", 1)] {
+    for (condition, code, attempts) in [("unavailable", "14", 3), ("internal", "14", 1)] {
         let count = Arc::new(AtomicUsize::new(0));
         let counted = count.clone();
-        let answers = move |(request, mut respond): Call, _| {
+        let responses = move |(request, mut respond): Call, _| {
             let count = counted.clone();
             async move {
                 let _ = read_all(&mut request.into_body()).await;
@@ -94,14 +102,14 @@ async fn a_status_without_a_body_is_tried_again_if_the_route_says_so() {
                 respond.send_response(response, true).unwrap();
             }
         };
-        let backend = upstream(server::Builder::new(), answers).await;
+        let backend = upstream(server::Builder::new(), responses).await;
         let retry = format!("retry: {{ when: [{condition}], times: 2 }}");
-        let rig = rig(&backend, &retry).await;
+        let rig = start_proxy(&backend, &retry).await;
         let client = Client::connect(rig.address("edge")).await;
         let answer = client.post(call(), b"x", None).await.unwrap();
-        let status = if tries == 3 { "0" } else { code };
+        let status = if attempts == 3 { "0" } else { code };
         assert_eq!(trailers_only(&answer).0, status, "{condition}");
-        assert_eq!(count.load(Ordering::Relaxed), tries);
+        assert_eq!(count.load(Ordering::Relaxed), attempts);
     }
 }
 
@@ -109,7 +117,7 @@ async fn a_status_without_a_body_is_tried_again_if_the_route_says_so() {
 async fn a_status_in_trailers_is_passed_on_whatever_the_route_says() {
     let count = Arc::new(AtomicUsize::new(0));
     let counted = count.clone();
-    let answers = move |(request, mut respond): Call, _| {
+    let responses = move |(request, mut respond): Call, _| {
         counted.fetch_add(1, Ordering::Relaxed);
         async move {
             let _ = read_all(&mut request.into_body()).await;
@@ -120,8 +128,8 @@ async fn a_status_in_trailers_is_passed_on_whatever_the_route_says() {
                 .unwrap();
         }
     };
-    let backend = upstream(server::Builder::new(), answers).await;
-    let rig = rig(&backend, "retry: { when: [unavailable], times: 2 }").await;
+    let backend = upstream(server::Builder::new(), responses).await;
+    let rig = start_proxy(&backend, "retry: { when: [unavailable], times: 2 }").await;
     let client = Client::connect(rig.address("edge")).await;
     let answer = client.post(call(), b"x", None).await.unwrap();
     assert_eq!(answer.trailers, Some(fields(&[("grpc-status", "14")])));
@@ -130,15 +138,17 @@ async fn a_status_in_trailers_is_passed_on_whatever_the_route_says() {
 
 #[tokio::test]
 async fn what_skein_answers_itself_is_a_status_of_grpc() {
-    let backend = Backend::saying("x").await;
+    let backend = Backend::with_body("x").await;
     let yaml = config("", "http: h2", &["127.0.0.1:1".parse().unwrap()]).replace("\"*\"", "a");
-    let rig = Rig::start(&format!(
+    let rig = TestProxy::start(&format!(
         "{yaml}---\nkind: Defaults\nname: default\naccess_log: json\n"
     ))
     .await;
     drop(backend);
     let client = Client::connect(rig.address("edge")).await;
-    let refused = answer(client.begin(call(), true).await.0).await.unwrap();
+    let refused = read_response(client.start(call(), true).await.0)
+        .await
+        .unwrap();
     assert_eq!(
         trailers_only(&refused),
         ("14", "the upstream cannot be reached")
@@ -149,7 +159,9 @@ async fn what_skein_answers_itself_is_a_status_of_grpc() {
             .contains("connection_refused")
     );
     let elsewhere = call().uri("http://b/shop.Cart/Add");
-    let unknown = answer(client.begin(elsewhere, true).await.0).await.unwrap();
+    let unknown = read_response(client.start(elsewhere, true).await.0)
+        .await
+        .unwrap();
     assert_eq!(trailers_only(&unknown), ("12", "no route matches"));
     eventually("two lines", || rig.log.lines().len() == 2).await;
     assert_eq!(rig.log.lines()[0]["grpc_status"], 14);
@@ -168,20 +180,24 @@ async fn what_a_route_answers_itself_is_a_status_of_grpc_too() {
          - {{ respond: {{ status: 503, body: \"back at 100 %\" }} }}\n\
          ---\nkind: Defaults\naccess_log: json\n"
     );
-    let rig = Rig::start(&yaml).await;
+    let rig = TestProxy::start(&yaml).await;
     let client = Client::connect(rig.address("edge")).await;
-    for (path, said) in [
+    for (path, expected) in [
         ("/a.B/C", ("14", "back at 100 %25")),
         ("/a.B/Moved", ("2", "")),
     ] {
         let call = call().uri(format!("http://a{path}"));
-        let told = answer(client.begin(call, true).await.0).await.unwrap();
-        assert_eq!(trailers_only(&told), said, "{path}");
+        let reply = read_response(client.start(call, true).await.0)
+            .await
+            .unwrap();
+        assert_eq!(trailers_only(&reply), expected, "{path}");
     }
     // Whoever writes an answer for calls gets that one.
     let call = call().uri("http://a/a.B/Own");
-    let told = answer(client.begin(call, true).await.0).await.unwrap();
-    assert_eq!((told.header("grpc-status"), told.body.len()), ("0", 0));
+    let reply = read_response(client.start(call, true).await.0)
+        .await
+        .unwrap();
+    assert_eq!((reply.header("grpc-status"), reply.body.len()), ("0", 0));
     let plain = client.get("/").await;
     assert_eq!(
         (plain.status.as_u16(), plain.text()),
@@ -203,16 +219,16 @@ async fn a_callers_own_time_counts_and_the_routes_bounds_it() {
         ("timeout: 20ms", "1H"),
         ("timeout: 0s\n    grpc_timeout_max: 20ms", "1H"),
     ] {
-        let rig = rig(&backend, route).await;
+        let rig = start_proxy(&backend, route).await;
         let client = Client::connect(rig.address("edge")).await;
         // The call is still being sent: its time counts from its begin.
         let (response, _sending) = client
-            .begin(call().header("grpc-timeout", timeout), false)
+            .start(call().header("grpc-timeout", timeout), false)
             .await;
-        let late = answer(response).await.unwrap();
-        let told = trailers_only(&late);
+        let late = read_response(response).await.unwrap();
+        let status = trailers_only(&late);
         assert_eq!(
-            told,
+            status,
             ("4", "the upstream did not answer in time (see timeout)"),
             "{route}"
         );
@@ -226,7 +242,7 @@ async fn a_call_without_a_time_of_its_own_has_the_routes() {
         std::future::pending::<()>().await;
     })
     .await;
-    let rig = rig(&backend, "timeout: 20ms\n    grpc_timeout_max: 1h").await;
+    let rig = start_proxy(&backend, "timeout: 20ms\n    grpc_timeout_max: 1h").await;
     let client = Client::connect(rig.address("edge")).await;
     let late = client.post(call(), b"x", None).await.unwrap();
     assert_eq!(trailers_only(&late).0, "14");
@@ -272,7 +288,7 @@ async fn a_call_whose_time_is_over_in_mid_answer_ends_with_a_status() {
         ),
     ];
     let calls = ends.map(async |(route, timeout, code, message)| {
-        let rig = rig(&backend, route).await;
+        let rig = start_proxy(&backend, route).await;
         let client = Client::connect(rig.address("edge")).await;
         let request = timeout
             .into_iter()
@@ -293,7 +309,7 @@ async fn a_call_whose_time_is_over_in_mid_answer_ends_with_a_status() {
 
 #[tokio::test]
 async fn what_a_service_says_behind_its_answer_passes_under_any_name() {
-    const SAID: [(&str, &str); 4] = [
+    const TRAILERS: [(&str, &str); 4] = [
         ("grpc-status", "0"),
         ("x-request-id", "7"),
         ("authorization", "next"),
@@ -303,7 +319,7 @@ async fn what_a_service_says_behind_its_answer_passes_under_any_name() {
         server::Builder::new(),
         |(request, mut respond): Call, _| async move {
             let (_, came) = read_all(&mut request.into_body()).await.unwrap();
-            let mut trailers = fields(&SAID);
+            let mut trailers = fields(&TRAILERS);
             trailers.extend(fields(&[("content-length", "9")]));
             let stream = respond.send_response(Response::new(()), false).unwrap();
             send_all(
@@ -315,15 +331,15 @@ async fn what_a_service_says_behind_its_answer_passes_under_any_name() {
         },
     )
     .await;
-    let rig = rig(&backend, "").await;
+    let rig = start_proxy(&backend, "").await;
     let client = Client::connect(rig.address("edge")).await;
-    let answer = client
-        .post(call(), b"x", Some(fields(&SAID)))
+    let response = client
+        .post(call(), b"x", Some(fields(&TRAILERS)))
         .await
         .unwrap();
     // A client cannot say the same behind its request.
-    assert_eq!(answer.text(), "1");
-    assert_eq!(answer.trailers, Some(fields(&SAID)));
+    assert_eq!(response.text(), "1");
+    assert_eq!(response.trailers, Some(fields(&TRAILERS)));
 }
 
 #[tokio::test]
@@ -343,7 +359,7 @@ async fn a_reset_at_the_end_of_a_calls_time_is_that_end() {
         },
     )
     .await;
-    let rig = rig(&backend, "").await;
+    let rig = start_proxy(&backend, "").await;
     let client = Client::connect(rig.address("edge")).await;
     for header in ["x-begun", "x-other"].repeat(20) {
         let request = call().header("grpc-timeout", "20m").header(header, "1");

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use model::{ConfigRevision, NodeName};
-use proxy_config::compiled::{CompiledConfig, Target};
+use proxy_config::compiled::{CompiledConfig, TargetNode};
 use proxy_config::{Compiled, ConfigSet, compile, parse_documents};
 use proxy_server::{ListenerOutcome, ProxyOptions, ProxyServer};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -18,11 +18,11 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Longer than anything that works takes.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A proxy with a config.
-pub(crate) struct Rig {
-    pub(crate) proxy: ProxyServer,
+pub(crate) struct TestProxy {
+    pub(crate) server: ProxyServer,
     pub(crate) log: Log,
     edge: SocketAddr,
     previous: Option<Compiled>,
@@ -30,7 +30,7 @@ pub(crate) struct Rig {
     revision: u64,
 }
 
-impl Rig {
+impl TestProxy {
     /// A proxy of two workers, if no other number is asked for, with this config, all of it in force.
     pub(crate) async fn start(yaml: &str) -> Self {
         Self::start_with(ProxyOptions::default(), yaml).await
@@ -45,11 +45,11 @@ impl Rig {
                 count => count,
             },
             access_log: Box::new(log.clone()),
-            look_every: Duration::from_millis(10),
+            reload_interval: Duration::from_millis(10),
             ..options
         });
         let mut rig = Self {
-            proxy: proxy.unwrap(),
+            server: proxy.unwrap(),
             log,
             edge: fresh_address(),
             previous: None,
@@ -74,8 +74,8 @@ impl Rig {
         self.revision += 1;
         let revision = ConfigRevision(self.revision);
         let compiled = compile(&set, &target, self.previous.as_ref(), revision);
-        assert!(compiled.refused.is_empty(), "{:?}", compiled.refused);
-        self.outcomes = self.proxy.apply(compiled.config.clone()).await;
+        assert!(compiled.rejected.is_empty(), "{:?}", compiled.rejected);
+        self.outcomes = self.server.apply(compiled.config.clone()).await;
         self.previous = Some(compiled);
         self.outcomes.clone()
     }
@@ -104,7 +104,7 @@ impl Rig {
     /// The page of metrics.
     pub(crate) fn metrics(&self) -> String {
         let mut registry = prometheus_client::registry::Registry::default();
-        self.proxy.metrics().register(&mut registry);
+        self.server.metrics().register(&mut registry);
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
         text
@@ -123,9 +123,9 @@ impl Rig {
     }
 }
 
-impl Rig {
+impl TestProxy {
     /// Waits until a metric has this value: what is over is counted after the client knows.
-    pub(crate) async fn counts(&self, name: &str, labels: &str, value: f64) {
+    pub(crate) async fn wait_for_metric(&self, name: &str, labels: &str, value: f64) {
         let what = format!("{name} {labels} {value}");
         eventually(&what, || self.metric(name, labels) == value).await;
     }
@@ -141,8 +141,8 @@ pub(crate) fn compiled(yaml: &str) -> Arc<CompiledConfig> {
     compile(&set, &target(), None, ConfigRevision(1)).config
 }
 
-fn target() -> Target {
-    Target {
+fn target() -> TargetNode {
+    TargetNode {
         node: "node-1".parse::<NodeName>().unwrap(),
         labels: BTreeMap::new(),
         proxy_ip: [127, 0, 0, 1].into(),
@@ -163,7 +163,7 @@ pub(crate) fn config(route: &str, cluster: &str, endpoints: &[SocketAddr]) -> St
 
 /// Waits until `condition` holds.
 pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "never: {what}");
         sleep(Duration::from_millis(5)).await;
@@ -171,15 +171,15 @@ pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) 
 }
 
 /// Waits until an upstream that counts what it sent, as fast as it can, is held back; how much that was.
-pub(crate) async fn held_back(sent: &AtomicUsize) -> usize {
+pub(crate) async fn wait_for_backpressure(sent: &AtomicUsize) -> usize {
     let still = async {
-        let (mut before, mut looks) = (0, 0);
-        while looks < 10 {
+        let (mut before, mut stable_polls) = (0, 0);
+        while stable_polls < 10 {
             // It has its turn meanwhile.
             sleep(Duration::from_millis(20)).await;
             let now = sent.load(Ordering::Relaxed);
-            looks = if now > 0 && now == before {
-                looks + 1
+            stable_polls = if now > 0 && now == before {
+                stable_polls + 1
             } else {
                 0
             };
@@ -187,7 +187,7 @@ pub(crate) async fn held_back(sent: &AtomicUsize) -> usize {
         }
         before
     };
-    let still = timeout(PATIENCE, still).await;
+    let still = timeout(TIMEOUT, still).await;
     still.expect("the upstream to be held back")
 }
 
@@ -226,14 +226,14 @@ impl io::Write for Log {
 
 /// A request as an upstream saw it.
 #[derive(Debug, Clone)]
-pub(crate) struct Seen {
+pub(crate) struct SeenRequest {
     pub(crate) head: String,
     pub(crate) body: Vec<u8>,
     /// The number of the connection that it came on.
     pub(crate) connection: usize,
 }
 
-impl Seen {
+impl SeenRequest {
     /// The values of a header, in order.
     pub(crate) fn header(&self, name: &str) -> Vec<&str> {
         header(&self.head, name)
@@ -252,7 +252,7 @@ fn header<'a>(head: &'a str, name: &str) -> Vec<&'a str> {
 /// An upstream.
 pub(crate) struct Backend {
     pub(crate) address: SocketAddr,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    seen: Arc<Mutex<Vec<SeenRequest>>>,
     task: JoinHandle<()>,
 }
 
@@ -286,33 +286,33 @@ impl Backend {
     }
 
     /// One that answers each request with the bytes that `answer` makes of it.
-    pub(crate) async fn http<A>(answer: A) -> Self
+    pub(crate) async fn http<A>(response: A) -> Self
     where
-        A: Fn(&Seen) -> Vec<u8> + Send + Sync + 'static,
+        A: Fn(&SeenRequest) -> Vec<u8> + Send + Sync + 'static,
     {
-        Self::http_over(|stream| std::future::ready(Some(stream)), answer).await
+        Self::http_over(|stream| std::future::ready(Some(stream)), response).await
     }
 
     /// One that does this, on what `open` makes of each connection.
-    pub(crate) async fn http_over<O, W, S, A>(open: O, answer: A) -> Self
+    pub(crate) async fn http_over<O, W, S, A>(open: O, response: A) -> Self
     where
         O: Fn(TcpStream) -> W + Send + Sync + 'static,
         W: Future<Output = Option<S>> + Send,
         S: AsyncRead + AsyncWrite + Unpin + Send,
-        A: Fn(&Seen) -> Vec<u8> + Send + Sync + 'static,
+        A: Fn(&SeenRequest) -> Vec<u8> + Send + Sync + 'static,
     {
-        let seen: Arc<Mutex<Vec<Seen>>> = Arc::default();
-        let (requests, told) = (seen.clone(), Arc::new((open, answer)));
+        let seen: Arc<Mutex<Vec<SeenRequest>>> = Arc::default();
+        let (requests, handlers) = (seen.clone(), Arc::new((open, response)));
         let mut backend = Self::raw(move |stream, connection| {
-            let (requests, told) = (requests.clone(), told.clone());
+            let (requests, handlers) = (requests.clone(), handlers.clone());
             async move {
-                let Some(mut stream) = told.0(stream).await else {
+                let Some(mut stream) = handlers.0(stream).await else {
                     return;
                 };
                 let mut buffer = Vec::new();
                 while let Some(request) = read_request(&mut stream, &mut buffer, connection).await {
                     requests.lock().unwrap().push(request.clone());
-                    let bytes = told.1(&request);
+                    let bytes = handlers.1(&request);
                     let sent = stream.write_all(&bytes).await;
                     if sent.is_err() || stream.flush().await.is_err() {
                         break;
@@ -326,23 +326,23 @@ impl Backend {
     }
 
     /// One that answers everything with 200 and this text.
-    pub(crate) async fn saying(text: &'static str) -> Self {
+    pub(crate) async fn with_body(text: &'static str) -> Self {
         Self::http(move |_| ok(text)).await
     }
 
     /// The requests so far.
-    pub(crate) fn seen(&self) -> Vec<Seen> {
+    pub(crate) fn seen(&self) -> Vec<SeenRequest> {
         self.seen.lock().unwrap().clone()
     }
 }
 
 /// An address at which nothing answers, not even by a refusal.
-pub(crate) struct Gone {
+pub(crate) struct Blackhole {
     pub(crate) address: SocketAddr,
     _full: (TcpListener, TcpStream),
 }
 
-impl Gone {
+impl Blackhole {
     pub(crate) async fn new() -> Self {
         // The kernel does not answer for a socket whose queue is full.
         let socket = TcpSocket::new_v4().unwrap();
@@ -373,7 +373,7 @@ pub(crate) async fn read_request(
     stream: &mut (impl AsyncRead + Unpin),
     buffer: &mut Vec<u8>,
     connection: usize,
-) -> Option<Seen> {
+) -> Option<SeenRequest> {
     let head = read_head(stream, buffer).await?;
     let body = if header(&head, "transfer-encoding") == ["chunked"] {
         read_chunks(stream, buffer).await?
@@ -382,7 +382,7 @@ pub(crate) async fn read_request(
         let length = length.first().map_or(0, |length| length.parse().unwrap());
         read_exactly(stream, buffer, length).await?
     };
-    Some(Seen {
+    Some(SeenRequest {
         head,
         body,
         connection,
@@ -509,7 +509,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
 
     /// The response, unless the connection ends before its end.
     pub(crate) async fn try_response(&mut self) -> Option<Response> {
-        timeout(PATIENCE, self.read_response())
+        timeout(TIMEOUT, self.read_response())
             .await
             .expect("a response in time")
     }
@@ -517,7 +517,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     /// The next head, whatever follows it.
     pub(crate) async fn head(&mut self) -> Option<String> {
         let head = read_head(&mut self.stream, &mut self.buffer);
-        timeout(PATIENCE, head).await.expect("a head in time")
+        timeout(TIMEOUT, head).await.expect("a head in time")
     }
 
     async fn read_response(&mut self) -> Option<Response> {
@@ -538,14 +538,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     }
 
     /// Whether the connection ends, and with nothing more on it.
-    pub(crate) async fn ends(&mut self) -> bool {
-        let read = timeout(PATIENCE, self.stream.read_buf(&mut self.buffer)).await;
+    pub(crate) async fn is_closed(&mut self) -> bool {
+        let read = timeout(TIMEOUT, self.stream.read_buf(&mut self.buffer)).await;
         matches!(read.expect("an end in time"), Ok(0) | Err(_)) && self.buffer.is_empty()
     }
 
     /// Whether the connection ends without anything more, and not as if something was cut off.
-    pub(crate) async fn ends_whole(&mut self) -> bool {
-        let read = timeout(PATIENCE, self.stream.read_buf(&mut self.buffer)).await;
+    pub(crate) async fn is_closed_cleanly(&mut self) -> bool {
+        let read = timeout(TIMEOUT, self.stream.read_buf(&mut self.buffer)).await;
         matches!(read.expect("an end in time"), Ok(0)) && self.buffer.is_empty()
     }
 }

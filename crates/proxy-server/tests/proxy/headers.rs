@@ -1,6 +1,6 @@
 //! What the config changes of headers, on every level, as both neighbours see it.
 
-use crate::harness::{Backend, Rig, ok};
+use crate::harness::{Backend, TestProxy, ok};
 use crate::http2;
 
 /// A config with changes of all levels: (listener, virtual host, route, cluster).
@@ -18,14 +18,14 @@ fn config((edge, host, route, cluster): (&str, &str, &str, &str), backend: &Back
 
 #[tokio::test]
 async fn the_most_specific_change_of_a_request_has_the_last_word() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let levels = (
         "request: { set: { x-who: edge, x-path: '%REQ(:path)%', x-edge: a } }",
         "request: { set: { x-who: host }, add: { x-list: host }, remove: [x-edge, x-gone] }",
         "request: { set: { x-who: route }, add: { x-list: route }, add_if_absent: { x-own: none, x-new: n } }",
         "request: { set: { x-who: '%UPSTREAM_CLUSTER% 100%%' }, add: { x-list: '%REQ(x-none)%' } }",
     );
-    let rig = Rig::start(&config(levels, &backend)).await;
+    let rig = TestProxy::start(&config(levels, &backend)).await;
     let mut client = rig.connect().await;
     let fields = "x-who: me\r\nx-list: me\r\nx-own: mine\r\nx-gone: 1\r\nX-Edge: 2\r\n";
     for path in ["/a/../b?c=d", "/plain"] {
@@ -67,7 +67,7 @@ async fn variables_tell_of_the_request_and_of_its_answer() {
         "response: { set: { x-from: '%UPSTREAM_HOST% %RESPONSE_CODE%' } }",
     );
     let yaml = config(levels, &backend) + "---\nkind: Defaults\ntrusted_hops: 1\n";
-    let rig = Rig::start(&yaml).await;
+    let rig = TestProxy::start(&yaml).await;
     let mut client = rig.connect().await;
     client
         .send(
@@ -108,7 +108,7 @@ async fn a_neighbour_cannot_name_away_what_is_set() {
         "request: { set: { x-set: ours } }, response: { set: { x-set: ours } }",
         "",
     );
-    let rig = Rig::start(&config(levels, &backend)).await;
+    let rig = TestProxy::start(&config(levels, &backend)).await;
     let mut client = rig.connect().await;
     let request = "POST / HTTP/1.1\r\nhost: h\r\nconnection: x-set, x-secret, close\r\n\
                    x-secret: 1\r\nx-set: forged\r\ncontent-length: 3\r\n\r\nabc";
@@ -117,7 +117,7 @@ async fn a_neighbour_cannot_name_away_what_is_set() {
     assert_eq!(response.header("x-set"), ["ours"]);
     assert!(response.header("x-secret").is_empty());
     // What the client asked for its connection is done all the same.
-    assert!(client.ends().await);
+    assert!(client.is_closed().await);
     let seen = backend.seen().pop().unwrap();
     assert_eq!(
         (seen.header("x-set"), &*seen.body),
@@ -134,7 +134,7 @@ async fn each_try_of_a_request_has_its_changes_once() {
     })
     .await;
     let route = "request: { add: { x-a: '1' } } }, retry: { when: [5xx]";
-    let rig = Rig::start(&config(("", "", route, ""), &backend)).await;
+    let rig = TestProxy::start(&config(("", "", route, ""), &backend)).await;
     assert_eq!(rig.get("/").await.text(), "ok");
     let seen = backend.seen();
     assert_eq!(seen.len(), 2);
@@ -143,7 +143,7 @@ async fn each_try_of_a_request_has_its_changes_once() {
 
 #[tokio::test]
 async fn answers_of_our_own_are_changed_once_a_route_took_the_request() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let levels = (
         "response: { set: { x-edge: '1' } }",
         "response: { set: { x-host: '%RESPONSE_CODE% %UPSTREAM_CLUSTER%%UPSTREAM_HOST%' } }",
@@ -158,7 +158,7 @@ async fn answers_of_our_own_are_changed_once_a_route_took_the_request() {
          - { match: { path: /none }, to: none }",
     ) + "---\nkind: Cluster\nname: none\nendpoints: [\"127.0.0.1:1\"]\n\
          headers: { response: { set: { x-cluster: none, proxy-status: hidden } } }\n";
-    let rig = Rig::start(&yaml).await;
+    let rig = TestProxy::start(&yaml).await;
     let mut client = rig.connect().await;
     for (path, status, host, cluster) in [
         ("/own", 404, "404", vec![]),
@@ -197,14 +197,17 @@ async fn a_client_of_http2_sees_and_sends_the_same_changes() {
         "request: { remove: [x-gone] }, response: { remove: [server] }",
         "request: { set: { x-who: '%UPSTREAM_CLUSTER%' } }",
     );
-    let rig = Rig::start(&config(levels, &backend)).await;
+    let rig = TestProxy::start(&config(levels, &backend)).await;
     let client = http2::Client::connect(rig.address("edge")).await;
     let request = http2::ask("POST", "/")
         .header("x-list", "me")
         .header("x-gone", "1");
-    let answer = client.post(request, b"body", None).await.unwrap();
-    assert_eq!((answer.text(), answer.header("x-back")), ("ok", "200"));
-    assert_eq!((answer.header("server"), answer.header("x-hop")), ("", ""));
+    let response = client.post(request, b"body", None).await.unwrap();
+    assert_eq!((response.text(), response.header("x-back")), ("ok", "200"));
+    assert_eq!(
+        (response.header("server"), response.header("x-hop")),
+        ("", "")
+    );
     let seen = &backend.seen()[0];
     for (name, values) in [
         ("x-who", vec!["web"]),
@@ -231,10 +234,10 @@ const IMITATED: [&str; 8] = [
 
 #[tokio::test]
 async fn underscores_imitate_no_field_of_ours() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let edge = "request: { set: { x-tenant: ours, x_forwarded_proto: ours }, remove: [x-gone] }";
     let yaml = config((edge, "", "", ""), &backend) + "---\nkind: Defaults\ntrusted_hops: 1\n";
-    let rig = Rig::start(&yaml).await;
+    let rig = TestProxy::start(&yaml).await;
     let forged = IMITATED.map(|name| format!("{name}: 7\r\n")).concat();
     let mut old = rig.connect().await;
     old.send(&format!(

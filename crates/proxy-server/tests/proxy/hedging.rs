@@ -11,30 +11,30 @@ use http::Response;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
-use crate::harness::{Backend, PATIENCE, Rig, config, eventually, ok, read_request, status};
+use crate::harness::{Backend, TIMEOUT, TestProxy, config, eventually, ok, read_request, status};
 use crate::http2::{self, Call, ask, upstream};
 
 const ENFORCED: &str = "cluster_outlier_detection_ejections_enforced_total";
 
 /// What an upstream saw.
 #[derive(Default)]
-struct Seen {
+struct Stats {
     requests: AtomicUsize,
     /// Requests whose connection was closed before they were answered.
-    given_up: AtomicUsize,
+    abandoned: AtomicUsize,
 }
 
 /// Answers each request after so many milliseconds, if the proxy still waits then.
-async fn slow(milliseconds: u64, answer: Vec<u8>) -> (Backend, Arc<Seen>) {
-    answering(move || (milliseconds, answer.clone())).await
+async fn slow(milliseconds: u64, response: Vec<u8>) -> (Backend, Arc<Stats>) {
+    responding(move || (milliseconds, response.clone())).await
 }
 
 /// The same with what `next` says for each request.
-async fn answering<N>(next: N) -> (Backend, Arc<Seen>)
+async fn responding<N>(next: N) -> (Backend, Arc<Stats>)
 where
     N: Fn() -> (u64, Vec<u8>) + Send + Sync + 'static,
 {
-    let (seen, next) = (Arc::new(Seen::default()), Arc::new(next));
+    let (seen, next) = (Arc::new(Stats::default()), Arc::new(next));
     let count = seen.clone();
     let backend = Backend::raw(move |mut stream, _| {
         let (count, next) = (count.clone(), next.clone());
@@ -43,16 +43,16 @@ where
             while let Some(request) = read_request(&mut stream, &mut buffer, 0).await {
                 assert!(request.body.is_empty() || request.body == b"body");
                 count.requests.fetch_add(1, Ordering::Relaxed);
-                let (milliseconds, answer) = next();
+                let (milliseconds, response) = next();
                 let mut rest = [0; 1];
                 tokio::select! {
                     () = sleep(Duration::from_millis(milliseconds)) => {}
                     _ = stream.read(&mut rest) => {
-                        count.given_up.fetch_add(1, Ordering::Relaxed);
+                        count.abandoned.fetch_add(1, Ordering::Relaxed);
                         return;
                     }
                 }
-                if stream.write_all(&answer).await.is_err() {
+                if stream.write_all(&response).await.is_err() {
                     return;
                 }
             }
@@ -70,16 +70,17 @@ async fn a_try_whose_time_is_over_may_still_answer() {
     let (first, a) = slow(400, ok("late")).await;
     let (second, b) = slow(400, ok("late")).await;
     let endpoints = [first.address, second.address];
-    let mut rig = Rig::start(&config(&hedged(""), "", &endpoints)).await;
+    let mut rig = TestProxy::start(&config(&hedged(""), "", &endpoints)).await;
     assert_eq!(rig.get("/").await.text(), "late");
-    let requests = |seen: &Seen| seen.requests.load(Ordering::Relaxed);
+    let requests = |seen: &Stats| seen.requests.load(Ordering::Relaxed);
     assert_eq!((requests(&a), requests(&b)), (1, 1), "both were asked");
     eventually("the other one is given up", || {
-        let given_up = [&a, &b].map(|seen| seen.given_up.load(Ordering::Relaxed));
+        let given_up = [&a, &b].map(|seen| seen.abandoned.load(Ordering::Relaxed));
         given_up.iter().sum::<usize>() == 1
     })
     .await;
-    rig.counts("cluster_upstream_rq_retry_total", "", 1.0).await;
+    rig.wait_for_metric("cluster_upstream_rq_retry_total", "", 1.0)
+        .await;
     // The same without it: both run out of time.
     let plain = hedged("").replace(", hedge: true", "");
     rig.apply(&config(&plain, "", &endpoints)).await;
@@ -91,7 +92,7 @@ async fn a_bad_answer_waits_for_a_better_one() {
     let (bad, _) = slow(200, status(503, "bad")).await;
     let (good, _) = slow(500, ok("good")).await;
     let endpoints = [bad.address, good.address];
-    let rig = Rig::start(&config(&hedged(""), "balance: round_robin", &endpoints)).await;
+    let rig = TestProxy::start(&config(&hedged(""), "balance: round_robin", &endpoints)).await;
     let mut client = rig.connect().await;
     // Whichever is asked first.
     for _ in 0..4 {
@@ -104,7 +105,7 @@ async fn a_bad_answer_waits_for_a_better_one() {
     let (bad, _) = slow(200, status(503, "first")).await;
     let (worse, _) = slow(400, status(503, "last")).await;
     let endpoints = [bad.address, worse.address];
-    let rig = Rig::start(&config(&hedged(""), "", &endpoints)).await;
+    let rig = TestProxy::start(&config(&hedged(""), "", &endpoints)).await;
     let response = rig.get("/").await;
     assert_eq!(response.status, 503, "the last one is relayed");
     assert!(!response.text().is_empty());
@@ -115,7 +116,7 @@ async fn only_what_may_be_sent_again_is_sent_twice() {
     let (first, a) = slow(300, ok("late")).await;
     let (second, b) = slow(300, ok("late")).await;
     let endpoints = [first.address, second.address];
-    let mut rig = Rig::start(&config(&hedged(""), "", &endpoints)).await;
+    let mut rig = TestProxy::start(&config(&hedged(""), "", &endpoints)).await;
     let post = "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\nbody";
     let mut client = rig.connect().await;
     // It goes on beyond the time of a try, alone.
@@ -131,19 +132,19 @@ async fn only_what_may_be_sent_again_is_sent_twice() {
     // Nobody waits for an answer whose client is gone.
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     eventually("it arrives", || requests() >= 4).await;
-    let given_up = || a.given_up.load(Ordering::Relaxed) + b.given_up.load(Ordering::Relaxed);
+    let given_up = || a.abandoned.load(Ordering::Relaxed) + b.abandoned.load(Ordering::Relaxed);
     let before = given_up();
     drop(client);
     eventually("both are given up", || given_up() > before).await;
 }
 
 /// Upstreams whose requests are counted together.
-struct Troupe(Vec<(Backend, Arc<Seen>)>);
+struct ScriptedUpstreams(Vec<(Backend, Arc<Stats>)>);
 
-impl Troupe {
+impl ScriptedUpstreams {
     /// So many that answer the first requests after these milliseconds with this status, and those that
     /// follow with 200 at once.
-    async fn playing(count: usize, script: &'static [(u64, u16)]) -> Self {
+    async fn new(count: usize, script: &'static [(u64, u16)]) -> Self {
         let requests = Arc::new(AtomicUsize::new(0));
         let mut all = Vec::new();
         for _ in 0..count {
@@ -153,7 +154,7 @@ impl Troupe {
                 let (milliseconds, code) = script.get(at).copied().unwrap_or((0, 200));
                 (milliseconds, status(code, "said"))
             };
-            all.push(answering(next).await);
+            all.push(responding(next).await);
         }
         Self(all)
     }
@@ -164,7 +165,7 @@ impl Troupe {
 
     /// How many requests each of them got.
     fn requests(&self) -> Vec<usize> {
-        let count = |(_, seen): &(_, Arc<Seen>)| seen.requests.load(Ordering::Relaxed);
+        let count = |(_, seen): &(_, Arc<Stats>)| seen.requests.load(Ordering::Relaxed);
         self.0.iter().map(count).collect()
     }
 }
@@ -175,28 +176,29 @@ async fn a_second_try_that_finds_no_room_leaves_the_first_one_alone() {
     let (second, _) = slow(400, ok("late")).await;
     let endpoints = [first.address, second.address];
     let narrow = "limits: { connections: 1 }\nconnect_timeout: 50ms";
-    let rig = Rig::start(&config(&hedged(""), narrow, &endpoints)).await;
+    let rig = TestProxy::start(&config(&hedged(""), narrow, &endpoints)).await;
     let response = rig.get("/").await;
     assert_eq!((response.status, response.text()), (200, "late"));
-    rig.counts("cluster_upstream_rq_retry_total", "", 1.0).await;
+    rig.wait_for_metric("cluster_upstream_rq_retry_total", "", 1.0)
+        .await;
 }
 
 #[tokio::test]
 async fn who_waits_for_an_answer_before_the_body_is_over_gets_it() {
-    let answer_first = |(request, mut respond): Call, _| async move {
+    let respond_first = |(request, mut respond): Call, _| async move {
         let mut answer = respond.send_response(Response::new(()), false).unwrap();
         let (body, _) = http2::read_all(&mut request.into_body()).await.unwrap();
         answer.send_data(body.into(), true).unwrap();
     };
-    let backend = upstream(server::Builder::new(), answer_first).await;
+    let backend = upstream(server::Builder::new(), respond_first).await;
     let route = hedged(", non_idempotent: true");
-    let rig = Rig::start(&config(&route, "http: h2", &[backend.address])).await;
+    let rig = TestProxy::start(&config(&route, "http: h2", &[backend.address])).await;
     let client = http2::Client::connect(rig.address("edge")).await;
-    let (response, mut sending) = client.begin(ask("POST", "/"), false).await;
+    let (response, mut sending) = client.start(ask("POST", "/"), false).await;
     sending
         .send_data(Bytes::from_static(b"one, "), false)
         .unwrap();
-    let response = timeout(PATIENCE, response).await.expect("a head in time");
+    let response = timeout(TIMEOUT, response).await.expect("a head in time");
     sending.send_data(Bytes::from_static(b"two"), true).unwrap();
     let (body, _) = http2::read_all(response.unwrap().body_mut()).await.unwrap();
     assert_eq!(body, b"one, two");
@@ -207,22 +209,22 @@ async fn each_try_holds_one_place_in_the_budget() {
     let route = hedged("").replace("times: 1", "times: 2");
     let one = "limits: { retries: 1 }";
     // Both are bad: by then there is room for a third one.
-    let backends = Troupe::playing(2, &[(200, 503), (200, 503)]).await;
-    let rig = Rig::start(&config(&route, one, &backends.addresses())).await;
+    let backends = ScriptedUpstreams::new(2, &[(200, 503), (200, 503)]).await;
+    let rig = TestProxy::start(&config(&route, one, &backends.addresses())).await;
     assert_eq!(rig.get("/").await.status, 200);
     assert_eq!(backends.requests().iter().sum::<usize>(), 3);
     // The slow one is a retry itself, and goes on: there is no room for another one beside it.
-    let backends = Troupe::playing(2, &[(0, 503), (300, 200)]).await;
-    let rig = Rig::start(&config(&route, one, &backends.addresses())).await;
+    let backends = ScriptedUpstreams::new(2, &[(0, 503), (300, 200)]).await;
+    let rig = TestProxy::start(&config(&route, one, &backends.addresses())).await;
     assert_eq!(rig.get("/").await.status, 200);
     assert_eq!(backends.requests().iter().sum::<usize>(), 2);
 }
 
 #[tokio::test]
 async fn a_slow_request_counts_once_against_its_endpoint() {
-    let backends = Troupe::playing(2, &[(200, 503); 6]).await;
+    let backends = ScriptedUpstreams::new(2, &[(200, 503); 6]).await;
     let outlier = "outlier: { consecutive_5xx: 3 }";
-    let rig = Rig::start(&config(&hedged(""), outlier, &backends.addresses())).await;
+    let rig = TestProxy::start(&config(&hedged(""), outlier, &backends.addresses())).await;
     for _ in 0..2 {
         assert_eq!(rig.get("/").await.status, 503);
     }
@@ -235,9 +237,9 @@ async fn a_slow_request_counts_once_against_its_endpoint() {
 async fn no_try_goes_where_another_one_failed() {
     // Its client leads all tries of a request to the same endpoint, but for those to avoid.
     let route = hedged("").replace("times: 1", "times: 3");
-    let backends = Troupe::playing(4, &[(0, 503), (300, 503), (300, 503)]).await;
+    let backends = ScriptedUpstreams::new(4, &[(0, 503), (300, 503), (300, 503)]).await;
     let hashing = "balance: ip_hash";
-    let rig = Rig::start(&config(&route, hashing, &backends.addresses())).await;
+    let rig = TestProxy::start(&config(&route, hashing, &backends.addresses())).await;
     assert_eq!(rig.get("/").await.status, 200);
     assert_eq!(backends.requests(), [1; 4]);
 }
@@ -245,8 +247,8 @@ async fn no_try_goes_where_another_one_failed() {
 #[tokio::test]
 async fn a_second_try_that_fails_makes_room_for_a_third() {
     let route = hedged("").replace("times: 1", "times: 2") + "\n    timeout: 1h";
-    let backends = Troupe::playing(3, &[(3_600_000, 200), (0, 503)]).await;
-    let rig = Rig::start(&config(&route, "", &backends.addresses())).await;
+    let backends = ScriptedUpstreams::new(3, &[(3_600_000, 200), (0, 503)]).await;
+    let rig = TestProxy::start(&config(&route, "", &backends.addresses())).await;
     assert_eq!(rig.get("/").await.status, 200);
     assert_eq!(backends.requests(), [1; 3]);
 }
@@ -254,18 +256,18 @@ async fn a_second_try_that_fails_makes_room_for_a_third() {
 #[tokio::test]
 async fn a_second_try_that_is_left_alone_and_slow_gets_another_beside_it() {
     let route = hedged("").replace("times: 1", "times: 2") + "\n    timeout: 1h";
-    let backends = Troupe::playing(3, &[(150, 503), (3_600_000, 200)]).await;
-    let rig = Rig::start(&config(&route, "", &backends.addresses())).await;
+    let backends = ScriptedUpstreams::new(3, &[(150, 503), (3_600_000, 200)]).await;
+    let rig = TestProxy::start(&config(&route, "", &backends.addresses())).await;
     assert_eq!(rig.get("/").await.status, 200);
     assert_eq!(backends.requests(), [1; 3]);
 }
 
 #[tokio::test]
 async fn the_wait_at_a_limit_of_connections_counts_against_no_endpoint() {
-    let backends = Troupe::playing(2, &[(3_600_000, 200)]).await;
+    let backends = ScriptedUpstreams::new(2, &[(3_600_000, 200)]).await;
     let narrow = "limits: { connections: 1 }\nconnect_timeout: 1h\noutlier: { consecutive_5xx: 1 }";
     let route = hedged("") + "\n    timeout: 1h";
-    let mut rig = Rig::start(&config("timeout: 1h", narrow, &backends.addresses())).await;
+    let mut rig = TestProxy::start(&config("timeout: 1h", narrow, &backends.addresses())).await;
     let mut holder = rig.connect().await;
     holder.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     eventually("it arrives", || backends.requests().contains(&1)).await;
@@ -273,7 +275,8 @@ async fn the_wait_at_a_limit_of_connections_counts_against_no_endpoint() {
         .await;
     let mut client = rig.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-    rig.counts("cluster_upstream_rq_retry_total", "", 1.0).await;
+    rig.wait_for_metric("cluster_upstream_rq_retry_total", "", 1.0)
+        .await;
     drop(holder);
     assert_eq!(client.response().await.status, 200);
     assert_eq!(
@@ -285,29 +288,29 @@ async fn the_wait_at_a_limit_of_connections_counts_against_no_endpoint() {
 
 #[tokio::test]
 async fn the_next_try_beside_a_slow_one_waits_as_long_as_the_last_answer_asks() {
-    let asked = Arc::new(AtomicUsize::new(0));
+    let received = Arc::new(AtomicUsize::new(0));
     let mut backends = Vec::new();
     for _ in 0..3 {
-        let asked = asked.clone();
+        let asked = received.clone();
         let busy = b"HTTP/1.1 503 Busy\r\nretry-after: 600\r\ncontent-length: 0\r\n\r\n";
         let next = move || match asked.fetch_add(1, Ordering::Relaxed) {
             0 => (500, ok("late")),
             _ => (0, busy.to_vec()),
         };
-        backends.push(answering(next).await.0);
+        backends.push(responding(next).await.0);
     }
     let endpoints: Vec<_> = backends.iter().map(|backend| backend.address).collect();
     let route = hedged(", retry_after: 10m").replace("times: 1", "times: 2") + "\n    timeout: 1h";
-    let rig = Rig::start(&config(&route, "", &endpoints)).await;
+    let rig = TestProxy::start(&config(&route, "", &endpoints)).await;
     assert_eq!(rig.get("/").await.text(), "late");
-    assert_eq!(asked.load(Ordering::Relaxed), 2);
+    assert_eq!(received.load(Ordering::Relaxed), 2);
 }
 
 #[tokio::test]
 async fn beside_a_slow_one_the_only_other_endpoint_is_asked_again() {
     let route = hedged("").replace("times: 1", "times: 2") + "\n    timeout: 1h";
-    let backends = Troupe::playing(2, &[(3_600_000, 200), (0, 503)]).await;
-    let rig = Rig::start(&config(&route, "", &backends.addresses())).await;
+    let backends = ScriptedUpstreams::new(2, &[(3_600_000, 200), (0, 503)]).await;
+    let rig = TestProxy::start(&config(&route, "", &backends.addresses())).await;
     assert_eq!(rig.get("/").await.status, 200);
     let mut requests = backends.requests();
     requests.sort_unstable();
@@ -326,7 +329,7 @@ async fn a_second_try_that_is_lost_on_an_idle_connection_goes_again() {
     .await;
     let route = hedged("") + "\n    timeout: 1h";
     let endpoints = [first.address, second.address];
-    let rig = Rig::start(&config(&route, "balance: round_robin", &endpoints)).await;
+    let rig = TestProxy::start(&config(&route, "balance: round_robin", &endpoints)).await;
     // One worker has them all. Some go to the slow one first, and find an idle connection to the other.
     let mut client = rig.connect().await;
     for _ in 0..4 {

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::harness::{Backend, PATIENCE};
+use crate::harness::{Backend, TIMEOUT};
 
 /// A client's connection.
 pub(crate) struct Client {
@@ -21,14 +21,14 @@ pub(crate) struct Client {
 
 /// A response as the client saw it.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct FullResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Vec<u8>,
     pub(crate) trailers: Option<HeaderMap>,
 }
 
-impl Answer {
+impl FullResponse {
     pub(crate) fn text(&self) -> &str {
         std::str::from_utf8(&self.body).unwrap()
     }
@@ -66,19 +66,20 @@ impl Client {
     }
 
     /// Begins a request; `whole`: it has no body.
-    pub(crate) async fn begin(
+    pub(crate) async fn start(
         &self,
         request: http::request::Builder,
-        whole: bool,
+        end_stream: bool,
     ) -> (ResponseFuture, SendStream<Bytes>) {
         let mut send = self.send.clone().ready().await.unwrap();
-        send.send_request(request.body(()).unwrap(), whole).unwrap()
+        send.send_request(request.body(()).unwrap(), end_stream)
+            .unwrap()
     }
 
     /// The answer to a request without a body.
-    pub(crate) async fn get(&self, path: &str) -> Answer {
-        let (response, _) = self.begin(ask("GET", path), true).await;
-        answer(response).await.unwrap()
+    pub(crate) async fn get(&self, path: &str) -> FullResponse {
+        let (response, _) = self.start(ask("GET", path), true).await;
+        read_response(response).await.unwrap()
     }
 
     /// The answer to a request with this body, and perhaps trailers.
@@ -87,17 +88,17 @@ impl Client {
         request: http::request::Builder,
         body: &[u8],
         trailers: Option<HeaderMap>,
-    ) -> Result<Answer, h2::Error> {
-        let (response, stream) = self.begin(request, false).await;
+    ) -> Result<FullResponse, h2::Error> {
+        let (response, stream) = self.start(request, false).await;
         let sending = send_all(stream, Bytes::copy_from_slice(body), trailers);
-        let (answer, ()) = tokio::join!(answer(response), sending);
+        let (answer, ()) = tokio::join!(read_response(response), sending);
         answer
     }
 
     /// How the connection ended.
     pub(crate) async fn end(self) -> Result<(), h2::Error> {
         drop(self.send);
-        let end = timeout(PATIENCE, self.connection).await;
+        let end = timeout(TIMEOUT, self.connection).await;
         end.expect("an end in time").unwrap()
     }
 }
@@ -110,9 +111,9 @@ pub(crate) async fn send_all(
 ) {
     while !body.is_empty() {
         stream.reserve_capacity(body.len());
-        let room = std::future::poll_fn(|cx| stream.poll_capacity(cx)).await;
-        let Some(Ok(room)) = room else { return };
-        let piece = body.split_to(room.min(body.len()));
+        let capacity = std::future::poll_fn(|cx| stream.poll_capacity(cx)).await;
+        let Some(Ok(capacity)) = capacity else { return };
+        let piece = body.split_to(capacity.min(body.len()));
         if stream.send_data(piece, false).is_err() {
             return;
         }
@@ -137,18 +138,18 @@ pub(crate) async fn read_all(
 }
 
 /// The whole of a response.
-pub(crate) async fn answer(response: ResponseFuture) -> Result<Answer, h2::Error> {
+pub(crate) async fn read_response(response: ResponseFuture) -> Result<FullResponse, h2::Error> {
     let whole = async {
         let (parts, mut stream) = response.await?.into_parts();
         let (body, trailers) = read_all(&mut stream).await?;
-        Ok(Answer {
+        Ok(FullResponse {
             status: parts.status,
             headers: parts.headers,
             body,
             trailers,
         })
     };
-    timeout(PATIENCE, whole).await.expect("an answer in time")
+    timeout(TIMEOUT, whole).await.expect("an answer in time")
 }
 
 /// A request on its way, and where its answer goes.
@@ -188,7 +189,7 @@ pub(crate) async fn echo((request, mut respond): Call, _: usize) {
 }
 
 /// Answers with this text.
-pub(crate) fn say(mut respond: h2::server::SendResponse<Bytes>, text: impl Into<Bytes>) {
+pub(crate) fn send_text(mut respond: h2::server::SendResponse<Bytes>, text: impl Into<Bytes>) {
     if let Ok(mut stream) = respond.send_response(Response::new(()), false) {
         let _ = stream.send_data(text.into(), true);
     }
@@ -359,7 +360,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Raw<S> {
     /// The next frame that is not about settings and windows; `None` at the end.
     pub(crate) async fn next(&mut self) -> Option<Frame> {
         loop {
-            let frame = timeout(PATIENCE, self.read()).await;
+            let frame = timeout(TIMEOUT, self.read()).await;
             let frame = frame.expect("a frame in time")?;
             if !matches!(frame.kind, SETTINGS | WINDOW_UPDATE) {
                 return Some(frame);

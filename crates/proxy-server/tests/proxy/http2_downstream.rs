@@ -11,8 +11,8 @@ use h2::Reason;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Semaphore;
 
-use crate::harness::{Backend, Rig, config, eventually, ok, read_head, read_request, status};
-use crate::http2::{Answer, Client, Raw, answer, ask, fields, send_all};
+use crate::harness::{Backend, TestProxy, config, eventually, ok, read_head, read_request, status};
+use crate::http2::{Client, FullResponse, Raw, ask, fields, read_response, send_all};
 
 /// More than all windows and buffers on the way hold.
 const LARGE: usize = 3 * 1024 * 1024;
@@ -21,9 +21,9 @@ fn pattern(len: usize) -> Vec<u8> {
     (0..len).map(|at| (at % 251) as u8).collect()
 }
 
-async fn rig(backend: &Backend) -> Rig {
+async fn start_proxy(backend: &Backend) -> TestProxy {
     let config = config("", "", &[backend.address]);
-    Rig::start(&format!(
+    TestProxy::start(&format!(
         "{config}---\nkind: Defaults\nname: default\naccess_log: json\n"
     ))
     .await
@@ -32,16 +32,16 @@ async fn rig(backend: &Backend) -> Rig {
 #[tokio::test]
 async fn streams_share_a_connection_and_are_logged_as_http2() {
     let backend = Backend::http(|seen| ok(seen.head.split(' ').nth(1).unwrap())).await;
-    let rig = rig(&backend).await;
+    let rig = start_proxy(&backend).await;
     let client = Client::connect(rig.address("edge")).await;
     let mut responses = Vec::new();
     for n in 0..50 {
         let request = ask("GET", &format!("/{n}?q")).header("cookie", "a=1");
         let request = request.header("cookie", "b=2").header("te", "trailers");
-        responses.push(client.begin(request, true).await.0);
+        responses.push(client.start(request, true).await.0);
     }
     for (n, response) in responses.into_iter().enumerate() {
-        let answer = answer(response).await.unwrap();
+        let answer = read_response(response).await.unwrap();
         assert_eq!(
             (answer.status.as_u16(), answer.text()),
             (200, &*format!("/{n}?q"))
@@ -60,24 +60,26 @@ async fn streams_share_a_connection_and_are_logged_as_http2() {
     eventually("50 lines", || rig.log.lines().len() == 50).await;
     assert_eq!(rig.log.lines()[0]["protocol"], "HTTP/2");
     assert_eq!(rig.log.lines()[0]["host"], "a");
-    rig.counts("http_downstream_cx_total", "", 1.0).await;
-    rig.counts("http_downstream_rq_active", "", 0.0).await;
+    rig.wait_for_metric("http_downstream_cx_total", "", 1.0)
+        .await;
+    rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+        .await;
 }
 
 /// Sends back what it gets, at once and in whole, with the request's trailers.
 async fn echo() -> Backend {
     Backend::http(|seen| {
-        let mut answer = ok("");
-        answer.truncate(0);
-        answer.extend(
+        let mut response = ok("");
+        response.truncate(0);
+        response.extend(
             format!(
                 "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n",
                 seen.body.len()
             )
             .bytes(),
         );
-        answer.extend(&seen.body);
-        answer
+        response.extend(&seen.body);
+        response
     })
     .await
 }
@@ -85,7 +87,7 @@ async fn echo() -> Backend {
 #[tokio::test]
 async fn bodies_of_all_sizes_come_through_both_ways() {
     let backend = echo().await;
-    let rig = rig(&backend).await;
+    let rig = start_proxy(&backend).await;
     let client = Client::connect(rig.address("edge")).await;
     for size in [0, 1, 16_384, 65_536, LARGE] {
         let body = pattern(size);
@@ -94,8 +96,8 @@ async fn bodies_of_all_sizes_come_through_both_ways() {
             if sized {
                 request = request.header("content-length", size);
             }
-            let answer = client.post(request, &body, None).await.unwrap();
-            assert!(answer.body == body, "{size} {sized}");
+            let response = client.post(request, &body, None).await.unwrap();
+            assert!(response.body == body, "{size} {sized}");
         }
     }
     let seen = backend.seen();
@@ -116,57 +118,66 @@ async fn trailers_come_through_both_ways() {
             }
         };
         let sum = trailers.rsplit(": ").next().unwrap();
-        let answer = format!(
+        let response = format!(
             "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n\
              2\r\nhi\r\n0\r\nx-back: {sum}\r\nhost: evil\r\n\r\n"
         );
-        stream.write_all(answer.as_bytes()).await.unwrap();
+        stream.write_all(response.as_bytes()).await.unwrap();
     })
     .await;
-    let rig = rig(&backend).await;
+    let rig = start_proxy(&backend).await;
     let client = Client::connect(rig.address("edge")).await;
     let trailers = Some(fields(&[("x-sum", "7")]));
-    let answer = client.post(ask("POST", "/"), b"abc", trailers).await;
-    let answer = answer.unwrap();
-    assert_eq!(answer.text(), "hi");
-    assert_eq!(answer.trailers, Some(fields(&[("x-back", "7")])));
+    let response = client.post(ask("POST", "/"), b"abc", trailers).await;
+    let response = response.unwrap();
+    assert_eq!(response.text(), "hi");
+    assert_eq!(response.trailers, Some(fields(&[("x-back", "7")])));
 }
 
 #[tokio::test]
 async fn what_skein_answers_itself_says_why() {
-    let backend = Backend::saying("x").await;
+    let backend = Backend::with_body("x").await;
     let yaml = config("", "", &[backend.address]).replace("\"*\"", "shop.example");
-    let rig = Rig::start(&yaml).await;
+    let rig = TestProxy::start(&yaml).await;
     let client = Client::connect(rig.address("edge")).await;
-    let says = |answer: &Answer, status: u16, details: &str| {
-        assert_eq!(answer.status.as_u16(), status);
-        let told = answer.header("proxy-status");
-        assert!(told.contains(&format!("details=\"{details}\"")), "{told}");
-        assert_eq!(answer.text(), format!("{details}\n"));
-        assert!(!answer.header("x-request-id").is_empty());
-        assert_eq!(answer.header("connection"), "");
+    let assert_local_reply = |response: &FullResponse, status: u16, details: &str| {
+        assert_eq!(response.status.as_u16(), status);
+        let proxy_status = response.header("proxy-status");
+        assert!(
+            proxy_status.contains(&format!("details=\"{details}\"")),
+            "{proxy_status}"
+        );
+        assert_eq!(response.text(), format!("{details}\n"));
+        assert!(!response.header("x-request-id").is_empty());
+        assert_eq!(response.header("connection"), "");
     };
-    says(&client.get("/").await, 404, "no route matches");
-    says(&client.get("/%00").await, 400, "the path is malformed");
+    assert_local_reply(&client.get("/").await, 404, "no route matches");
+    assert_local_reply(&client.get("/%00").await, 400, "the path is malformed");
     let request = ask("GET", "/").header("host", "b");
-    let refused = answer(client.begin(request, true).await.0).await.unwrap();
-    says(&refused, 400, "the host header differs from :authority");
+    let refused = read_response(client.start(request, true).await.0)
+        .await
+        .unwrap();
+    assert_local_reply(&refused, 400, "the host header differs from :authority");
     let request = ask("GET", "/").header("a", "v".repeat(61 * 1024));
-    let refused = answer(client.begin(request, true).await.0).await.unwrap();
-    says(
+    let refused = read_response(client.start(request, true).await.0)
+        .await
+        .unwrap();
+    assert_local_reply(
         &refused,
         431,
         "the header section is too large (see max_head_size; at most 100 fields)",
     );
     let mut connect = ask("CONNECT", "/");
     connect = connect.uri("shop.example:80");
-    let refused = answer(client.begin(connect, false).await.0).await.unwrap();
-    says(&refused, 405, "CONNECT is not served (see upgrades)");
-    let head = answer(client.begin(ask("HEAD", "/"), true).await.0)
+    let refused = read_response(client.start(connect, false).await.0)
+        .await
+        .unwrap();
+    assert_local_reply(&refused, 405, "CONNECT is not served (see upgrades)");
+    let head = read_response(client.start(ask("HEAD", "/"), true).await.0)
         .await
         .unwrap();
     assert_eq!((head.status.as_u16(), head.text()), (404, ""));
-    rig.counts("http_downstream_rq_refused_total", "", 4.0)
+    rig.wait_for_metric("http_downstream_rq_refused_total", "", 4.0)
         .await;
 }
 
@@ -178,27 +189,27 @@ async fn interim_answers_come_before_the_final_one() {
         bytes
     })
     .await;
-    let rig = rig(&backend).await;
+    let rig = start_proxy(&backend).await;
     let client = Client::connect(rig.address("edge")).await;
-    let (mut response, _) = client.begin(ask("GET", "/"), true).await;
+    let (mut response, _) = client.start(ask("GET", "/"), true).await;
     let interim = poll_fn(|cx| response.poll_informational(cx)).await;
     let interim = interim.unwrap().unwrap();
     assert_eq!(interim.status().as_u16(), 103);
     assert_eq!(interim.headers(), &fields(&[("link", "</a>")]));
-    assert_eq!(answer(response).await.unwrap().text(), "x");
+    assert_eq!(read_response(response).await.unwrap().text(), "x");
 }
 
 #[tokio::test]
 async fn an_upload_that_waits_is_told_to_go_on() {
     let backend = echo().await;
-    let rig = rig(&backend).await;
+    let rig = start_proxy(&backend).await;
     let client = Client::connect(rig.address("edge")).await;
     let request = ask("POST", "/").header("expect", "100-continue");
-    let (mut response, stream) = client.begin(request, false).await;
+    let (mut response, stream) = client.start(request, false).await;
     let interim = poll_fn(|cx| response.poll_informational(cx)).await;
     assert_eq!(interim.unwrap().unwrap().status().as_u16(), 100);
     send_all(stream, Bytes::from_static(b"now"), None).await;
-    assert_eq!(answer(response).await.unwrap().text(), "now");
+    assert_eq!(read_response(response).await.unwrap().text(), "now");
 }
 
 #[tokio::test]
@@ -210,34 +221,34 @@ async fn an_early_answer_ends_the_upload_without_a_fault() {
         let _ = tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut rest).await;
     })
     .await;
-    let rig = rig(&backend).await;
+    let rig = start_proxy(&backend).await;
     let client = Client::connect(rig.address("edge")).await;
-    let (response, mut stream) = client.begin(ask("POST", "/"), false).await;
+    let (response, mut stream) = client.start(ask("POST", "/"), false).await;
     stream
         .send_data(Bytes::from_static(b"begun"), false)
         .unwrap();
-    let early = answer(response).await.unwrap();
+    let early = read_response(response).await.unwrap();
     assert_eq!((early.status.as_u16(), early.text()), (413, "no"));
     let reset = poll_fn(|cx| stream.poll_reset(cx)).await.unwrap();
     assert_eq!(reset, Reason::NO_ERROR);
     // The connection goes on.
-    let (response, _) = client.begin(ask("POST", "/"), true).await;
-    assert_eq!(answer(response).await.unwrap().status.as_u16(), 413);
+    let (response, _) = client.start(ask("POST", "/"), true).await;
+    assert_eq!(read_response(response).await.unwrap().status.as_u16(), 413);
 }
 
 #[tokio::test]
 async fn a_client_that_resets_ends_the_upstreams_request() {
     // Before the answer, and in its midst.
     let ended = Arc::new(Semaphore::new(0));
-    let told = ended.clone();
+    let notify = ended.clone();
     let backend = Backend::raw(move |mut stream, _| {
-        let told = told.clone();
+        let told = notify.clone();
         async move {
             let mut buffer = Vec::new();
             let head = read_head(&mut stream, &mut buffer).await.unwrap();
             if head.starts_with("GET /midst") {
-                let begun = b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf";
-                stream.write_all(begun).await.unwrap();
+                let started = b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf";
+                stream.write_all(started).await.unwrap();
             }
             if tokio::io::AsyncReadExt::read_buf(&mut stream, &mut buffer)
                 .await
@@ -249,24 +260,26 @@ async fn a_client_that_resets_ends_the_upstreams_request() {
         }
     })
     .await;
-    let rig = rig(&backend).await;
+    let rig = start_proxy(&backend).await;
     let client = Client::connect(rig.address("edge")).await;
-    let (response, mut stream) = client.begin(ask("GET", "/before"), true).await;
-    rig.counts("cluster_upstream_rq_total", "", 1.0).await;
+    let (response, mut stream) = client.start(ask("GET", "/before"), true).await;
+    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+        .await;
     stream.send_reset(Reason::CANCEL);
-    assert!(answer(response).await.is_err());
+    assert!(read_response(response).await.is_err());
     ended.acquire().await.unwrap().forget();
 
-    let (response, mut stream) = client.begin(ask("GET", "/midst"), true).await;
-    let mut begun = response.await.unwrap().into_body();
-    assert_eq!(begun.data().await.unwrap().unwrap(), "half");
+    let (response, mut stream) = client.start(ask("GET", "/midst"), true).await;
+    let mut started = response.await.unwrap().into_body();
+    assert_eq!(started.data().await.unwrap().unwrap(), "half");
     stream.send_reset(Reason::CANCEL);
     ended.acquire().await.unwrap().forget();
     eventually("two lines", || rig.log.lines().len() == 2).await;
     for line in rig.log.lines() {
         assert_eq!(line["flags"], "DR", "{line}");
     }
-    rig.counts("http_downstream_rq_active", "", 0.0).await;
+    rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+        .await;
 }
 
 #[tokio::test]
@@ -275,18 +288,18 @@ async fn an_upstream_that_breaks_off_costs_one_stream() {
         let mut buffer = Vec::new();
         while let Some(seen) = read_request(&mut stream, &mut buffer, 0).await {
             if seen.head.starts_with("GET /cut") {
-                let begun = b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf";
-                stream.write_all(begun).await.unwrap();
+                let started = b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf";
+                stream.write_all(started).await.unwrap();
                 return;
             }
             stream.write_all(&ok("whole")).await.unwrap();
         }
     })
     .await;
-    let rig = rig(&backend).await;
+    let rig = start_proxy(&backend).await;
     let client = Client::connect(rig.address("edge")).await;
-    let (response, _) = client.begin(ask("GET", "/cut"), true).await;
-    let cut = answer(response).await.unwrap_err();
+    let (response, _) = client.start(ask("GET", "/cut"), true).await;
+    let cut = read_response(response).await.unwrap_err();
     assert_eq!(cut.reason(), Some(Reason::INTERNAL_ERROR));
     assert_eq!(client.get("/").await.text(), "whole");
 }
@@ -302,14 +315,14 @@ async fn a_client_that_does_not_read_one_stream_gets_the_others() {
         ok(&"x".repeat(size))
     })
     .await;
-    let rig = rig(&backend).await;
+    let rig = start_proxy(&backend).await;
     let client = Client::connect(rig.address("edge")).await;
-    let (response, _) = client.begin(ask("GET", "/large"), true).await;
+    let (response, _) = client.start(ask("GET", "/large"), true).await;
     let stuck = response.await.unwrap().into_body();
     // Its window is 64 KiB, and nobody takes from it; only the connection's window is made larger.
     for _ in 0..20 {
-        let (response, _) = client.begin(ask("HEAD", "/"), true).await;
-        assert_eq!(answer(response).await.unwrap().status.as_u16(), 200);
+        let (response, _) = client.start(ask("HEAD", "/"), true).await;
+        assert_eq!(read_response(response).await.unwrap().status.as_u16(), 200);
     }
     drop(stuck);
     assert_eq!(client.get("/").await.text(), "xxxxx");
@@ -328,10 +341,11 @@ async fn a_drain_lets_streams_end_and_takes_no_new_ones() {
         }
     })
     .await;
-    let mut rig = rig(&backend).await;
+    let mut rig = start_proxy(&backend).await;
     let mut client = Client::connect(rig.address("edge")).await;
-    let (response, _) = client.begin(ask("GET", "/"), true).await;
-    rig.counts("cluster_upstream_rq_total", "", 1.0).await;
+    let (response, _) = client.start(ask("GET", "/"), true).await;
+    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+        .await;
     rig.apply("kind: Defaults\nname: default\n").await;
     // GOAWAY arrives, and with it the end of new streams.
     eventually("no new streams", || {
@@ -347,37 +361,41 @@ async fn a_drain_lets_streams_end_and_takes_no_new_ones() {
     })
     .await;
     open.add_permits(8);
-    assert_eq!(answer(response).await.unwrap().text(), "late");
+    assert_eq!(read_response(response).await.unwrap().text(), "late");
     client.end().await.unwrap();
 }
 
 #[tokio::test]
 async fn the_newest_config_decides_for_each_stream() {
-    let (old, new) = (Backend::saying("old").await, Backend::saying("new").await);
-    let mut rig = rig(&old).await;
+    let (old, new) = (
+        Backend::with_body("old").await,
+        Backend::with_body("new").await,
+    );
+    let mut rig = start_proxy(&old).await;
     let client = Client::connect(rig.address("edge")).await;
     assert_eq!(client.get("/").await.text(), "old");
     rig.apply(&config("", "", &[new.address])).await;
     assert_eq!(client.get("/").await.text(), "new");
-    rig.counts("http_downstream_cx_total", "", 1.0).await;
+    rig.wait_for_metric("http_downstream_cx_total", "", 1.0)
+        .await;
 }
 
 #[tokio::test]
 async fn a_connection_is_not_idle_while_all_is_answered_at_once() {
     let yaml = "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\nhead_timeout: 2s\nidle_timeout: 2s\n---\n\
                 kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes:\n- respond: { status: 200, body: own }\n";
-    let rig = Rig::start(yaml).await;
+    let rig = TestProxy::start(yaml).await;
     let client = Client::connect(rig.address("edge")).await;
-    let began = Instant::now();
-    while began.elapsed() < Duration::from_secs(3) {
+    let started = Instant::now();
+    while started.elapsed() < Duration::from_secs(3) {
         assert_eq!(client.get("/").await.text(), "own");
     }
 }
 
 #[tokio::test]
 async fn the_preface_is_known_in_pieces_too() {
-    let backend = Backend::saying("x").await;
-    let rig = rig(&backend).await;
+    let backend = Backend::with_body("x").await;
+    let rig = start_proxy(&backend).await;
     let mut stream = tokio::net::TcpStream::connect(rig.address("edge"))
         .await
         .unwrap();
@@ -397,13 +415,14 @@ async fn the_preface_is_known_in_pieces_too() {
 }
 
 /// A request of each version is begun, `ready` is awaited, and its client leaves.
-async fn leave(rig: &Rig, what: &str, ready: impl AsyncFn(&Rig)) {
+async fn disconnect_and_check_log(rig: &TestProxy, what: &str, ready: impl AsyncFn(&TestProxy)) {
     let client = Client::connect(rig.address("edge")).await;
-    let (_response, mut stream) = client.begin(ask("GET", "/"), true).await;
+    let (_response, mut stream) = client.start(ask("GET", "/"), true).await;
     ready(rig).await;
     stream.send_reset(Reason::CANCEL);
     eventually(what, || rig.log.lines().len() == 1).await;
-    rig.counts("http_downstream_rq_active", "", 0.0).await;
+    rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+        .await;
     let mut old = rig.connect().await;
     old.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     ready(rig).await;
@@ -428,10 +447,10 @@ async fn a_client_that_leaves_before_its_request_is_sent_is_noticed_at_once() {
     // While it waits for the next try.
     let retry = "retry: { when: [5xx], times: 1, retry_after: 60s }\n    timeout: 0s";
     let yaml = config(retry, "", &[backend.address]);
-    let rig = Rig::start(&format!("{yaml}{defaults}")).await;
-    leave(&rig, "pauses", async |rig| {
+    let rig = TestProxy::start(&format!("{yaml}{defaults}")).await;
+    disconnect_and_check_log(&rig, "pauses", async |rig| {
         let paused = rig.log.lines().len() + 1;
-        rig.counts("cluster_upstream_rq_retry_total", "", paused as f64)
+        rig.wait_for_metric("cluster_upstream_rq_retry_total", "", paused as f64)
             .await;
     })
     .await;
@@ -444,10 +463,10 @@ async fn a_client_that_leaves_before_its_request_is_sent_is_noticed_at_once() {
     for http in ["", "http: h2\n"] {
         let cluster = format!("{http}tls: {{ sni: a }}\nconnect_timeout: 60s");
         let yaml = config("timeout: 0s", &cluster, &[stuck.address]);
-        let rig = Rig::start(&format!("{yaml}{defaults}")).await;
-        leave(&rig, "connects", async |rig| {
-            let begun = rig.log.lines().len() + 1;
-            rig.counts("cluster_upstream_cx_total", "", begun as f64)
+        let rig = TestProxy::start(&format!("{yaml}{defaults}")).await;
+        disconnect_and_check_log(&rig, "connects", async |rig| {
+            let started = rig.log.lines().len() + 1;
+            rig.wait_for_metric("cluster_upstream_cx_total", "", started as f64)
                 .await;
         })
         .await;

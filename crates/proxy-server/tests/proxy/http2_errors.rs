@@ -3,18 +3,18 @@
 
 use h2::{Reason, server};
 
-use crate::harness::{Backend, Rig, config, eventually};
+use crate::harness::{Backend, TestProxy, config, eventually};
 use crate::http2::{
     ACK, CONTINUATION, Client, DATA, END_HEADERS, END_STREAM, Frame, GET, GOAWAY, HEADERS, PING,
-    RST_STREAM, Raw, SETTINGS, WINDOW_UPDATE, answer, ask, block, block_frames, packed, read_all,
-    say, upstream,
+    RST_STREAM, Raw, SETTINGS, WINDOW_UPDATE, ask, block, block_frames, packed, read_all,
+    read_response, send_text, upstream,
 };
 
 const PRIORITY: u8 = 2;
 const PUSH_PROMISE: u8 = 5;
 const PADDED: u8 = 8;
 const WITH_PRIORITY: u8 = 0x20;
-const WHOLE: u8 = END_STREAM | END_HEADERS;
+const COMPLETE: u8 = END_STREAM | END_HEADERS;
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Frame {
     Frame::new(kind, flags, stream, payload)
@@ -26,113 +26,114 @@ fn setting(id: u8, value: u32) -> Frame {
 }
 
 /// A request whose head goes on with these bytes.
-fn behind(bytes: &[u8]) -> Frame {
-    frame(HEADERS, WHOLE, 1, &[&block(&GET), bytes].concat())
+fn get_followed_by(bytes: &[u8]) -> Frame {
+    frame(HEADERS, COMPLETE, 1, &[&block(&GET), bytes].concat())
 }
 
 /// A request that goes on after its head.
-fn begun() -> Frame {
+fn open_post() -> Frame {
     let mut fields = GET.to_vec();
     fields[0].1 = "POST";
     frame(HEADERS, END_HEADERS, 1, &block(&fields))
 }
 
-async fn rig() -> (Rig, Backend) {
-    let backend = Backend::saying("x").await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+async fn start_proxy() -> (TestProxy, Backend) {
+    let backend = Backend::with_body("x").await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     (rig, backend)
 }
 
 /// An error of the connection, by its section of RFC 9113: what the client is told, and what it did.
 type Case = (&'static str, Reason, Vec<Frame>);
 
-fn one(name: &'static str, why: Reason, frame: Frame) -> Case {
+fn case(name: &'static str, why: Reason, frame: Frame) -> Case {
     (name, why, vec![frame])
 }
 
-fn of_field_blocks() -> Vec<Case> {
+fn field_block_errors() -> Vec<Case> {
     let why = Reason::PROTOCOL_ERROR;
-    let padding = behind(&[0, 1, b'a', 0x82, 0xff, 0xff]);
+    let padding = get_followed_by(&[0, 1, b'a', 0x82, 0xff, 0xff]);
     vec![
-        one("4.3 no such field", why, behind(&[0xff, 0x20])),
-        one("4.3 field 0", why, behind(&[0x80])),
-        one("4.3 breaks off", why, behind(&[0, 5, b'a'])),
-        one("4.3 bad padding", why, padding),
-        one("4.3 late table size", why, behind(&[0x20])),
+        case("4.3 no such field", why, get_followed_by(&[0xff, 0x20])),
+        case("4.3 field 0", why, get_followed_by(&[0x80])),
+        case("4.3 breaks off", why, get_followed_by(&[0, 5, b'a'])),
+        case("4.3 bad padding", why, padding),
+        case("4.3 late table size", why, get_followed_by(&[0x20])),
     ]
 }
 
-fn of_sizes() -> Vec<Case> {
+fn frame_size_errors() -> Vec<Case> {
     let why = Reason::PROTOCOL_ERROR;
     let too_large = frame(DATA, 0, 1, &[0; 16_385]);
-    let priority = frame(HEADERS, WHOLE | WITH_PRIORITY, 1, &[0; 3]);
-    let padded = vec![begun(), frame(DATA, PADDED, 1, &[])];
+    let priority = frame(HEADERS, COMPLETE | WITH_PRIORITY, 1, &[0; 3]);
+    let padded = vec![open_post(), frame(DATA, PADDED, 1, &[])];
     vec![
-        one("4.2 too large", Reason::FRAME_SIZE_ERROR, too_large),
+        case("4.2 too large", Reason::FRAME_SIZE_ERROR, too_large),
         ("6.1 no length of padding", why, padded),
-        one("6.2 half a priority", why, priority),
-        one("6.3", why, frame(PRIORITY, 0, 1, &[0; 4])),
-        one("6.4", why, frame(RST_STREAM, 0, 1, &[0; 3])),
-        one("6.5", why, frame(SETTINGS, 0, 0, &[0; 5])),
-        one("6.5 more than ACK", why, frame(SETTINGS, ACK, 0, &[0; 6])),
-        one("6.7", why, frame(PING, 0, 0, &[0; 7])),
-        one("6.8", why, frame(GOAWAY, 0, 0, &[0; 7])),
-        one("6.9", why, frame(WINDOW_UPDATE, 0, 0, &[0; 3])),
+        case("6.2 half a priority", why, priority),
+        case("6.3", why, frame(PRIORITY, 0, 1, &[0; 4])),
+        case("6.4", why, frame(RST_STREAM, 0, 1, &[0; 3])),
+        case("6.5", why, frame(SETTINGS, 0, 0, &[0; 5])),
+        case("6.5 more than ACK", why, frame(SETTINGS, ACK, 0, &[0; 6])),
+        case("6.7", why, frame(PING, 0, 0, &[0; 7])),
+        case("6.8", why, frame(GOAWAY, 0, 0, &[0; 7])),
+        case("6.9", why, frame(WINDOW_UPDATE, 0, 0, &[0; 3])),
     ]
 }
 
-fn of_windows() -> Vec<Case> {
+fn flow_control_errors() -> Vec<Case> {
     let why = Reason::FLOW_CONTROL_ERROR;
     let more = frame(WINDOW_UPDATE, 0, 0, &[0x7f, 0xff, 0xff, 0xff]);
     vec![
-        one("6.5.2 initial", Reason::PROTOCOL_ERROR, setting(4, 1 << 31)),
-        one("6.9.1 overflow", why, more),
+        case("6.5.2 initial", Reason::PROTOCOL_ERROR, setting(4, 1 << 31)),
+        case("6.9.1 overflow", why, more),
     ]
 }
 
-fn of_the_protocol() -> Vec<Case> {
+fn protocol_errors() -> Vec<Case> {
     let why = Reason::PROTOCOL_ERROR;
     let get = block(&GET);
-    let padded = vec![begun(), frame(DATA, PADDED, 1, &[9, 0])];
-    let behind_the_end = |kind, payload: &[u8]| vec![behind(&[]), frame(kind, WHOLE, 1, payload)];
+    let padded = vec![open_post(), frame(DATA, PADDED, 1, &[9, 0])];
+    let after_end_stream =
+        |kind, payload: &[u8]| vec![get_followed_by(&[]), frame(kind, COMPLETE, 1, payload)];
     let between = vec![
         frame(HEADERS, END_STREAM, 1, &get),
         frame(PING, 0, 0, &[0; 8]),
     ];
     vec![
-        one("5.1 DATA of none", why, frame(DATA, 0, 1, b"x")),
-        ("5.1 DATA behind the end", why, behind_the_end(DATA, b"x")),
+        case("5.1 DATA of none", why, frame(DATA, 0, 1, b"x")),
+        ("5.1 DATA behind the end", why, after_end_stream(DATA, b"x")),
         (
             "5.1 HEADERS behind the end",
             why,
-            behind_the_end(HEADERS, &[]),
+            after_end_stream(HEADERS, &[]),
         ),
-        one("5.1.1 even stream", why, frame(HEADERS, WHOLE, 2, &get)),
-        one("6.1 stream 0", why, frame(DATA, 0, 0, b"x")),
+        case("5.1.1 even stream", why, frame(HEADERS, COMPLETE, 2, &get)),
+        case("6.1 stream 0", why, frame(DATA, 0, 0, b"x")),
         ("6.1 padding above length", why, padded),
-        one("6.2 stream 0", why, frame(HEADERS, WHOLE, 0, &get)),
+        case("6.2 stream 0", why, frame(HEADERS, COMPLETE, 0, &get)),
         ("6.2 another frame within a head", why, between),
-        one("6.3 stream 0", why, frame(PRIORITY, 0, 0, &[0; 5])),
-        one("6.4 of none", why, frame(RST_STREAM, 0, 1, &[0; 4])),
-        one("6.5 of a stream", why, frame(SETTINGS, 0, 1, &[])),
-        one("6.5.2 push", why, setting(2, 2)),
-        one("6.5.2 frame size", why, setting(5, 1)),
-        one("6.6", why, frame(PUSH_PROMISE, END_HEADERS, 1, &[0; 8])),
-        one("6.7 of a stream", why, frame(PING, 0, 1, &[0; 8])),
-        one("6.8 of a stream", why, frame(GOAWAY, 0, 1, &[0; 8])),
-        one("6.9 nothing", why, frame(WINDOW_UPDATE, 0, 0, &[0; 4])),
-        one("6.10", why, frame(CONTINUATION, END_HEADERS, 1, &[])),
+        case("6.3 stream 0", why, frame(PRIORITY, 0, 0, &[0; 5])),
+        case("6.4 of none", why, frame(RST_STREAM, 0, 1, &[0; 4])),
+        case("6.5 of a stream", why, frame(SETTINGS, 0, 1, &[])),
+        case("6.5.2 push", why, setting(2, 2)),
+        case("6.5.2 frame size", why, setting(5, 1)),
+        case("6.6", why, frame(PUSH_PROMISE, END_HEADERS, 1, &[0; 8])),
+        case("6.7 of a stream", why, frame(PING, 0, 1, &[0; 8])),
+        case("6.8 of a stream", why, frame(GOAWAY, 0, 1, &[0; 8])),
+        case("6.9 nothing", why, frame(WINDOW_UPDATE, 0, 0, &[0; 4])),
+        case("6.10", why, frame(CONTINUATION, END_HEADERS, 1, &[])),
     ]
 }
 
 #[tokio::test]
 async fn an_error_of_the_connection_ends_it_with_its_code() {
-    let (rig, _backend) = rig().await;
+    let (rig, _backend) = start_proxy().await;
     let cases = [
-        of_field_blocks(),
-        of_sizes(),
-        of_windows(),
-        of_the_protocol(),
+        field_block_errors(),
+        frame_size_errors(),
+        flow_control_errors(),
+        protocol_errors(),
     ]
     .concat();
     for (name, why, frames) in &cases {
@@ -142,14 +143,14 @@ async fn an_error_of_the_connection_ends_it_with_its_code() {
         assert_eq!(goaway.code(), *why, "{name}");
     }
     let count = f64::from(u32::try_from(cases.len()).unwrap());
-    rig.counts("http_downstream_rq_refused_total", "http2", count)
+    rig.wait_for_metric("http_downstream_rq_refused_total", "http2", count)
         .await;
 }
 
 #[tokio::test]
 async fn an_error_of_a_stream_ends_it_alone_with_its_code() {
-    let (rig, _backend) = rig().await;
-    let trailers = |fields| frame(HEADERS, WHOLE, 1, &block(fields));
+    let (rig, _backend) = start_proxy().await;
+    let trailers = |fields| frame(HEADERS, COMPLETE, 1, &block(fields));
     let one_field = |size| block_frames(1, END_STREAM, &block(&[("a", &"x".repeat(size))]));
     let cases = [
         ("8.2.1 a quote in a name", vec![trailers(&[("a\"", "b")])]),
@@ -159,14 +160,14 @@ async fn an_error_of_a_stream_ends_it_alone_with_its_code() {
         ),
         (
             "10.5.1 too many fields",
-            vec![frame(HEADERS, WHOLE, 1, &packed(50))],
+            vec![frame(HEADERS, COMPLETE, 1, &packed(50))],
         ),
         ("10.5.1 a field above our limit", one_field(70_000)),
         ("10.5.1 a field that the decoder drops", one_field(200_000)),
     ];
     for (name, frames) in cases {
         let mut raw = Raw::connect(rig.address("edge")).await;
-        raw.send(&[begun()]).await;
+        raw.send(&[open_post()]).await;
         raw.send(&frames).await;
         let reset = raw.until(RST_STREAM).await.expect(name);
         assert_eq!((reset.stream, reset.code()), (1, Reason::PROTOCOL_ERROR));
@@ -179,13 +180,13 @@ async fn an_error_of_a_stream_ends_it_alone_with_its_code() {
 async fn a_pseudo_field_in_trailers_is_never_forwarded() {
     let backend = upstream(server::Builder::new(), |(request, respond), _| async move {
         let (_, trailers) = read_all(&mut request.into_body()).await.unwrap();
-        say(respond, format!("{trailers:?}"));
+        send_text(respond, format!("{trailers:?}"));
     })
     .await;
-    let rig = Rig::start(&config("", "http: h2", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     let trailers = block(&[(":path", "/evil"), ("a", "b")]);
-    raw.send(&[begun(), frame(HEADERS, WHOLE, 1, &trailers)])
+    raw.send(&[open_post(), frame(HEADERS, COMPLETE, 1, &trailers)])
         .await;
     let seen = raw.until(DATA).await.unwrap().payload;
     assert_eq!(String::from_utf8(seen).unwrap(), r#"Some({"a": "b"})"#);
@@ -195,7 +196,7 @@ async fn a_pseudo_field_in_trailers_is_never_forwarded() {
 /// field.
 #[tokio::test]
 async fn a_forbidden_field_in_a_split_head_is_never_forwarded() {
-    let (rig, backend) = rig().await;
+    let (rig, backend) = start_proxy().await;
     let forbidden = [
         ("transfer-encoding", "evil"),
         ("upgrade", "evil"),
@@ -224,12 +225,12 @@ async fn a_forbidden_field_in_a_split_head_is_never_forwarded() {
 
 #[tokio::test]
 async fn a_quote_in_a_request_field_name_is_refused() {
-    let (rig, backend) = rig().await;
+    let (rig, backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
-    raw.send(&[behind(&block(&[("a\"", "b")]))]).await;
+    raw.send(&[get_followed_by(&block(&[("a\"", "b")]))]).await;
     let reply = raw.until(DATA).await.unwrap();
     assert_eq!(reply.payload, b"a field name contains a quote\n");
-    rig.counts("http_downstream_rq_refused_total", "malformed_head", 1.0)
+    rig.wait_for_metric("http_downstream_rq_refused_total", "malformed_head", 1.0)
         .await;
     assert!(backend.seen().is_empty());
 }
@@ -255,7 +256,7 @@ async fn what_an_upstream_says_behind_the_end_of_an_answer_does_not_cut_it() {
         }
     })
     .await;
-    let rig = Rig::start(&config("", "http: h2", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
     let client = Client::connect(rig.address("edge")).await;
     for _ in 0..20 {
         assert_eq!(client.get("/").await.body, body);
@@ -264,7 +265,7 @@ async fn what_an_upstream_says_behind_the_end_of_an_answer_does_not_cut_it() {
 
 #[tokio::test]
 async fn a_target_of_any_length_is_refused_and_counted() {
-    let (rig, backend) = rig().await;
+    let (rig, backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     // From 64 KiB on `h2` cannot represent the target, and later not even keep it.
     let cases = [
@@ -279,7 +280,7 @@ async fn a_target_of_any_length_is_refused_and_counted() {
         raw.send(&block_frames(stream, END_STREAM, &block(&fields)))
             .await;
         assert_eq!(raw.until(reaction).await.expect(reason).stream, stream);
-        rig.counts("http_downstream_rq_refused_total", reason, 1.0)
+        rig.wait_for_metric("http_downstream_rq_refused_total", reason, 1.0)
             .await;
     }
     assert_eq!(rig.metric("http_downstream_rq_refused_total", ""), 3.0);
@@ -301,18 +302,18 @@ async fn silent() -> Backend {
 async fn an_error_behind_a_body_that_nobody_has_read_is_logged_as_the_clients() {
     let backend = silent().await;
     let cluster = "http: h2\nconnect_timeout: 1m";
-    let rig = Rig::start(&(config("", cluster, &[backend.address]) + LOGGED)).await;
+    let rig = TestProxy::start(&(config("", cluster, &[backend.address]) + LOGGED)).await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     // One request is tried there until it says how many it takes; the other one waits with its body.
-    raw.send(&[frame(HEADERS, WHOLE, 1, &block(&GET))]).await;
+    raw.send(&[frame(HEADERS, COMPLETE, 1, &block(&GET))]).await;
     raw.send(&[Frame {
         stream: 3,
-        ..begun()
+        ..open_post()
     }])
     .await;
-    rig.counts("cluster_upstream_rq_pending_active", "", 1.0)
+    rig.wait_for_metric("cluster_upstream_rq_pending_active", "", 1.0)
         .await;
-    let trailers = frame(HEADERS, WHOLE, 3, &block(&[("connection", "close")]));
+    let trailers = frame(HEADERS, COMPLETE, 3, &block(&[("connection", "close")]));
     raw.send(&[frame(DATA, 0, 3, b"x"), trailers]).await;
     raw.until(RST_STREAM).await.expect("a farewell");
     eventually("the log", || rig.log.lines().len() == 1).await;
@@ -323,23 +324,25 @@ async fn an_error_behind_a_body_that_nobody_has_read_is_logged_as_the_clients() 
 #[tokio::test]
 async fn requests_that_end_with_an_error_of_the_client_are_logged_as_that() {
     let backend = silent().await;
-    let rig = Rig::start(&(config("", "", &[backend.address]) + LOGGED)).await;
-    let whole = || frame(HEADERS, WHOLE, 1, &block(&GET));
-    let of_connection = || (frame(PING, 0, 0, &[0; 7]), GOAWAY);
+    let rig = TestProxy::start(&(config("", "", &[backend.address]) + LOGGED)).await;
+    let whole = || frame(HEADERS, COMPLETE, 1, &block(&GET));
+    let connection_error = || (frame(PING, 0, 0, &[0; 7]), GOAWAY);
     let overflow = frame(WINDOW_UPDATE, 0, 1, &[0x7f, 0xff, 0xff, 0xff]);
-    let of_stream = (overflow, RST_STREAM);
+    let stream_error = (overflow, RST_STREAM);
     let cases = [
-        (whole(), of_connection()),
-        (begun(), of_connection()),
-        (whole(), of_stream),
+        (whole(), connection_error()),
+        (open_post(), connection_error()),
+        (whole(), stream_error),
     ];
-    for (request, (fault, farewell)) in cases {
+    for (request, (bad_frame, expected_kind)) in cases {
         let mut raw = Raw::connect(rig.address("edge")).await;
         raw.send(&[request]).await;
-        rig.counts("http_downstream_rq_active", "", 1.0).await;
-        raw.send(&[fault]).await;
-        raw.until(farewell).await.expect("a farewell");
-        rig.counts("http_downstream_rq_active", "", 0.0).await;
+        rig.wait_for_metric("http_downstream_rq_active", "", 1.0)
+            .await;
+        raw.send(&[bad_frame]).await;
+        raw.until(expected_kind).await.expect("a farewell");
+        rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+            .await;
     }
     eventually("the log", || rig.log.lines().len() == 3).await;
     for line in rig.log.lines() {
@@ -353,10 +356,10 @@ async fn requests_that_end_with_an_error_of_the_client_are_logged_as_that() {
 /// As RFC 7540, 5.3.1 has it.
 #[tokio::test]
 async fn a_stream_that_depends_on_itself_is_reset() {
-    let (rig, _backend) = rig().await;
+    let (rig, _backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     let head = [&[0, 0, 0, 1, 0][..], &block(&GET)].concat();
-    raw.send(&[frame(HEADERS, WHOLE | WITH_PRIORITY, 1, &head)])
+    raw.send(&[frame(HEADERS, COMPLETE | WITH_PRIORITY, 1, &head)])
         .await;
     let reset = raw.until(RST_STREAM).await.expect("a reset");
     assert_eq!((reset.stream, reset.code()), (1, Reason::PROTOCOL_ERROR));
@@ -365,7 +368,7 @@ async fn a_stream_that_depends_on_itself_is_reset() {
 }
 
 /// A proxy whose upstream responds with these blocks around one byte of data.
-async fn responding(head: Vec<u8>, trailers: Vec<u8>, cluster: &str) -> (Rig, Backend) {
+async fn responding(head: Vec<u8>, trailers: Vec<u8>, cluster: &str) -> (TestProxy, Backend) {
     let backend = Backend::raw(move |stream, _| {
         let head = [block(&[(":status", "200")]), head.clone()].concat();
         let trailers = trailers.clone();
@@ -380,7 +383,7 @@ async fn responding(head: Vec<u8>, trailers: Vec<u8>, cluster: &str) -> (Rig, Ba
     })
     .await;
     let cluster = format!("http: h2\n{cluster}");
-    let rig = Rig::start(&config("", &cluster, &[backend.address])).await;
+    let rig = TestProxy::start(&config("", &cluster, &[backend.address])).await;
     (rig, backend)
 }
 
@@ -397,9 +400,9 @@ async fn a_response_with_bad_trailers_breaks_off() {
     for (number, trailers) in cases.into_iter().enumerate() {
         let (rig, _backend) = responding(Vec::new(), trailers, "").await;
         let client = Client::connect(rig.address("edge")).await;
-        let (response, _) = client.begin(ask("GET", "/"), true).await;
+        let (response, _) = client.start(ask("GET", "/"), true).await;
         // It is a 502 if the stream was reset before the head was taken.
-        let result = answer(response).await;
+        let result = read_response(response).await;
         assert!(!result.is_ok_and(|it| it.status != 502), "{number}");
     }
 }
@@ -431,16 +434,16 @@ async fn values_of_an_answer_are_passed_on_without_spaces_at_their_ends() {
             let trailers = block(&[("grpc-status", "5"), ("grpc-message", "no row for: ")]);
             raw.send(&[
                 frame(HEADERS, END_HEADERS, request.stream, &head),
-                frame(HEADERS, WHOLE, request.stream, &trailers),
+                frame(HEADERS, COMPLETE, request.stream, &trailers),
             ])
             .await;
         }
     })
     .await;
-    let rig = Rig::start(&config("", "http: h2", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
     let client = Client::connect(rig.address("edge")).await;
-    let (response, _) = client.begin(ask("GET", "/"), true).await;
-    let answer = answer(response).await.unwrap();
+    let (response, _) = client.start(ask("GET", "/"), true).await;
+    let answer = read_response(response).await.unwrap();
     assert_eq!(
         (answer.status, &answer.headers["a"]),
         (200.try_into().unwrap(), &"b".parse().unwrap())
@@ -450,11 +453,11 @@ async fn values_of_an_answer_are_passed_on_without_spaces_at_their_ends() {
 
 #[tokio::test]
 async fn more_fields_than_are_kept_are_refused_with_a_reason() {
-    let (rig, _backend) = rig().await;
+    let (rig, _backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
-    raw.send(&[behind(&packed(50))]).await;
+    raw.send(&[get_followed_by(&packed(50))]).await;
     raw.until(HEADERS).await.expect("an answer");
-    rig.counts("http_downstream_rq_refused_total", "head_too_large", 1.0)
+    rig.wait_for_metric("http_downstream_rq_refused_total", "head_too_large", 1.0)
         .await;
     raw.get(3, &GET).await;
     assert_eq!(raw.until(HEADERS).await.expect("another").stream, 3);

@@ -3,26 +3,26 @@
 use h2::Reason;
 use tokio::io::AsyncWriteExt as _;
 
-use crate::harness::{Backend, Rig, config};
+use crate::harness::{Backend, TestProxy, config};
 use crate::http2::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, Frame, GET, GOAWAY, HEADERS, PING,
     RST_STREAM, Raw, SETTINGS, WINDOW_UPDATE, block, cancel, packed,
 };
 
-async fn rig() -> (Rig, Backend) {
-    let backend = Backend::saying("x").await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+async fn start_proxy() -> (TestProxy, Backend) {
+    let backend = Backend::with_body("x").await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     (rig, backend)
 }
 
 /// An upstream that never answers, so that streams stay open.
-async fn silent() -> (Rig, Backend) {
+async fn silent() -> (TestProxy, Backend) {
     let backend = Backend::raw(|stream, _| async move {
         let _open = stream;
         std::future::pending::<()>().await;
     })
     .await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     (rig, backend)
 }
 
@@ -30,31 +30,31 @@ fn get(stream: u32) -> Frame {
     Frame::new(HEADERS, END_STREAM | END_HEADERS, stream, &block(&GET))
 }
 
-async fn goes_away(raw: &mut Raw, why: Reason) {
+async fn expect_goaway(raw: &mut Raw, why: Reason) {
     let goaway = raw.until(GOAWAY).await.expect("a word of farewell");
     assert_eq!(goaway.code(), why);
     while raw.next().await.is_some() {}
 }
 
-async fn serves(rig: &Rig) {
+async fn assert_serves(rig: &TestProxy) {
     assert_eq!(rig.get("/").await.text(), "x");
 }
 
 #[tokio::test]
 async fn streams_that_are_reset_at_once_end_the_connection() {
-    let (rig, _backend) = rig().await;
+    let (rig, _backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     let pairs = (0..20_000).flat_map(|n| [get(2 * n + 1), cancel(2 * n + 1)]);
     raw.send(&pairs.collect::<Vec<_>>()).await;
-    goes_away(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
+    expect_goaway(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
     // Only a request whose reset came with the next read got that far.
     assert!(rig.metric("cluster_upstream_rq_total", "") < 100.0);
-    serves(&rig).await;
+    assert_serves(&rig).await;
 }
 
 #[tokio::test]
 async fn all_streams_may_be_cancelled_before_they_are_accepted() {
-    let (rig, _backend) = rig().await;
+    let (rig, _backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     for round in 0..5 {
         let streams = (0..100).map(|n| 200 * round + 2 * n + 1);
@@ -68,7 +68,7 @@ async fn all_streams_may_be_cancelled_before_they_are_accepted() {
 
 /// Opens 50 streams at a time and then sends `end` for each, until the connection ends; how many
 /// streams that took, and the code of its GOAWAY.
-async fn end_streams(rig: &Rig, end: fn(u32) -> Frame) -> (u32, Reason) {
+async fn end_streams(rig: &TestProxy, end: fn(u32) -> Frame) -> (u32, Reason) {
     let mut raw = Raw::connect(rig.address("edge")).await;
     let ping = Frame::new(PING, 0, 0, &[7; 8]);
     for opened in (0..20_000).step_by(50) {
@@ -90,13 +90,13 @@ async fn end_streams(rig: &Rig, end: fn(u32) -> Frame) -> (u32, Reason) {
 }
 
 /// A proxy whose HTTP/2 upstream never responds.
-async fn waiting() -> (Rig, Backend) {
+async fn waiting() -> (TestProxy, Backend) {
     let backend = Backend::raw(|stream, _| async move {
         let mut raw = Raw::accept(stream).await;
         while raw.read().await.is_some() {}
     })
     .await;
-    let rig = Rig::start(&config("", "http: h2", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
     (rig, backend)
 }
 
@@ -106,7 +106,8 @@ async fn streams_that_are_reset_soon_end_the_connection_in_the_end() {
     let (streams, why) = end_streams(&rig, cancel).await;
     assert_eq!(why, Reason::ENHANCE_YOUR_CALM);
     assert!(streams > 1000, "{streams}");
-    rig.counts("http_downstream_cx_active", "", 0.0).await;
+    rig.wait_for_metric("http_downstream_cx_active", "", 0.0)
+        .await;
 }
 
 /// "MadeYouReset": it is the proxy that resets each stream, for a fault that the client makes on purpose.
@@ -116,7 +117,8 @@ async fn streams_that_are_to_be_reset_end_the_connection_in_the_end() {
     let overflow = |stream| Frame::new(WINDOW_UPDATE, 0, stream, &(u32::MAX >> 1).to_be_bytes());
     let (_, why) = end_streams(&rig, overflow).await;
     assert_eq!(why, Reason::ENHANCE_YOUR_CALM);
-    rig.counts("http_downstream_rq_active", "", 0.0).await;
+    rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+        .await;
 }
 
 fn malformed(stream: u32) -> Frame {
@@ -126,7 +128,7 @@ fn malformed(stream: u32) -> Frame {
 /// A proxy in front may forward malformed requests now and then, for days on one connection.
 #[tokio::test]
 async fn many_stream_errors_end_the_connection_gracefully() {
-    let (rig, _backend) = rig().await;
+    let (rig, _backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     let mut fields = GET.to_vec();
     fields[0].1 = "POST";
@@ -141,13 +143,13 @@ async fn many_stream_errors_end_the_connection_gracefully() {
 
 #[tokio::test]
 async fn a_flood_of_stream_errors_ends_the_connection() {
-    let (rig, _backend) = rig().await;
+    let (rig, _backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     let errors: Vec<_> = (0..6000).map(|n| malformed(2 * n + 1)).collect();
     raw.send(&errors).await;
-    rig.counts("http_downstream_rq_refused_total", "http2", 1.0)
+    rig.wait_for_metric("http_downstream_rq_refused_total", "http2", 1.0)
         .await;
-    serves(&rig).await;
+    assert_serves(&rig).await;
 }
 
 #[tokio::test]
@@ -160,7 +162,7 @@ async fn empty_data_frames_are_limited_by_rate() {
     raw.send(&vec![empty.clone(); 900]).await;
     assert!(raw.round_trip().await);
     raw.send(&vec![empty; 3000]).await;
-    goes_away(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
+    expect_goaway(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
 }
 
 #[tokio::test]
@@ -176,35 +178,36 @@ async fn more_streams_than_allowed_are_refused_one_by_one() {
         (refused.stream, refused.code()),
         (201, Reason::REFUSED_STREAM)
     );
-    rig.counts("http_downstream_rq_active", "", 100.0).await;
+    rig.wait_for_metric("http_downstream_rq_active", "", 100.0)
+        .await;
 }
 
 #[tokio::test]
 async fn a_flood_of_continuations_ends_the_connection() {
-    let (rig, _backend) = rig().await;
+    let (rig, _backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     let mut frames = vec![Frame::new(HEADERS, END_STREAM, 1, &block(&GET))];
     frames.extend((0..2000).map(|_| Frame::new(CONTINUATION, 0, 1, &block(&[("a", "b")]))));
     raw.send(&frames).await;
-    goes_away(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
-    serves(&rig).await;
+    expect_goaway(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
+    assert_serves(&rig).await;
 }
 
 #[tokio::test]
 async fn header_lists_have_a_limit_however_small_they_are_packed() {
-    let (rig, _backend) = rig().await;
+    let (rig, _backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     // 4 MB out of 5 KB.
     let bomb = [block(&GET), packed(1000)].concat();
     raw.send(&[Frame::new(HEADERS, END_STREAM | END_HEADERS, 1, &bomb)])
         .await;
-    goes_away(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
-    serves(&rig).await;
+    expect_goaway(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
+    assert_serves(&rig).await;
 }
 
 #[tokio::test]
 async fn floods_of_pings_and_settings_are_answered_in_turn_and_no_more() {
-    let (rig, _backend) = rig().await;
+    let (rig, _backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     let pings = (0..1000_u64).map(|n| Frame::new(PING, 0, 0, &n.to_be_bytes()));
     raw.send(&pings.collect::<Vec<_>>()).await;
@@ -219,7 +222,7 @@ async fn floods_of_pings_and_settings_are_answered_in_turn_and_no_more() {
 
 #[tokio::test]
 async fn a_client_that_begins_with_another_frame_than_settings_speaks_no_http2() {
-    let (rig, backend) = rig().await;
+    let (rig, backend) = start_proxy().await;
     let mut client = rig.connect().await;
     client.send("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await;
     // The first bytes of an empty DATA.
@@ -230,7 +233,7 @@ async fn a_client_that_begins_with_another_frame_than_settings_speaks_no_http2()
 
 #[tokio::test]
 async fn a_malformed_head_costs_its_stream_only() {
-    let (rig, _backend) = rig().await;
+    let (rig, _backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     let with = |field| GET.into_iter().chain([field]).collect::<Vec<_>>();
     let without = |name| {
@@ -270,19 +273,19 @@ async fn a_malformed_head_costs_its_stream_only() {
     raw.get(stream, &GET).await;
     assert_eq!(raw.until(HEADERS).await.unwrap().stream, stream);
     let count = f64::from(stream / 2);
-    rig.counts("http_downstream_rq_refused_total", "malformed_head", count)
+    rig.wait_for_metric("http_downstream_rq_refused_total", "malformed_head", count)
         .await;
     // What cannot be a name at all costs the connection.
     for name in [":unknown", "Upper"] {
         let mut raw = Raw::connect(rig.address("edge")).await;
         raw.get(1, &with((name, "x"))).await;
-        goes_away(&mut raw, Reason::PROTOCOL_ERROR).await;
+        expect_goaway(&mut raw, Reason::PROTOCOL_ERROR).await;
     }
 }
 
 #[tokio::test]
 async fn a_body_that_is_not_as_long_as_said_is_refused() {
-    let (rig, _backend) = rig().await;
+    let (rig, _backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     let mut fields = GET.to_vec();
     fields[0].1 = "POST";
@@ -300,49 +303,49 @@ async fn a_body_that_is_not_as_long_as_said_is_refused() {
             (stream, Reason::PROTOCOL_ERROR)
         );
     }
-    rig.counts("http_downstream_rq_refused_total", "malformed_body", 2.0)
+    rig.wait_for_metric("http_downstream_rq_refused_total", "malformed_body", 2.0)
         .await;
     assert_eq!(rig.metric("http_downstream_rq_refused_total", ""), 2.0);
 }
 
 #[tokio::test]
 async fn a_connection_without_streams_is_closed_in_time() {
-    let backend = Backend::saying("x").await;
+    let backend = Backend::with_body("x").await;
     let config = config("", "", &[backend.address]);
-    let rig = Rig::start(&format!(
+    let rig = TestProxy::start(&format!(
         "{config}---\nkind: Defaults\nname: default\nidle_timeout: 30ms\nhead_timeout: 40ms\n"
     ))
     .await;
     // One that never asks, and one that has asked.
     let mut raw = Raw::connect(rig.address("edge")).await;
-    goes_away(&mut raw, Reason::NO_ERROR).await;
+    expect_goaway(&mut raw, Reason::NO_ERROR).await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     raw.get(1, &GET).await;
-    goes_away(&mut raw, Reason::NO_ERROR).await;
+    expect_goaway(&mut raw, Reason::NO_ERROR).await;
 }
 
 #[tokio::test]
 async fn a_later_head_that_does_not_arrive_ends_the_connection() {
-    let backend = Backend::saying("x").await;
+    let backend = Backend::with_body("x").await;
     let config = config("", "", &[backend.address]);
-    let rig = Rig::start(&format!(
+    let rig = TestProxy::start(&format!(
         "{config}---\nkind: Defaults\nname: default\nidle_timeout: 1h\nhead_timeout: 1s\n"
     ))
     .await;
     let whole = get(5).bytes();
     let to_be_continued = Frame::new(HEADERS, END_STREAM, 5, &block(&GET)).bytes();
-    let late = [&whole[..whole.len() - 1], &to_be_continued].map(async |begun| {
+    let late = [&whole[..whole.len() - 1], &to_be_continued].map(async |started| {
         let mut raw = Raw::connect(rig.address("edge")).await;
         raw.send(&[get(1)]).await;
         raw.until(DATA).await.unwrap();
-        raw.stream.write_all(begun).await.unwrap();
-        goes_away(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
+        raw.stream.write_all(started).await.unwrap();
+        expect_goaway(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
     });
     // One whose head came in two pieces, before theirs, is not taken for late. The answer tells that the first was read.
     let mut raw = Raw::connect(rig.address("edge")).await;
     let second = get(3).bytes();
-    let (begun, rest) = second.split_at(12);
-    for piece in [&[&get(1).bytes(), begun].concat(), rest] {
+    let (started, rest) = second.split_at(12);
+    for piece in [&[&get(1).bytes(), started].concat(), rest] {
         raw.stream.write_all(piece).await.unwrap();
         raw.until(DATA).await.unwrap();
     }
@@ -350,15 +353,15 @@ async fn a_later_head_that_does_not_arrive_ends_the_connection() {
     tokio::join!(one, other);
     raw.send(&[get(5)]).await;
     assert_eq!(raw.until(HEADERS).await.unwrap().stream, 5);
-    rig.counts("http_downstream_rq_refused_total", "timeout", 2.0)
+    rig.wait_for_metric("http_downstream_rq_refused_total", "timeout", 2.0)
         .await;
 }
 
 #[tokio::test]
 async fn a_stream_that_stands_still_is_ended() {
-    let backend = Backend::saying("x").await;
+    let backend = Backend::with_body("x").await;
     let config = config("", "", &[backend.address]);
-    let rig = Rig::start(&format!(
+    let rig = TestProxy::start(&format!(
         "{config}---\nkind: Defaults\nname: default\nstream_idle_timeout: 30ms\n"
     ))
     .await;
@@ -373,7 +376,7 @@ async fn a_stream_that_stands_still_is_ended() {
     .await;
     let head = raw.until(HEADERS).await.unwrap();
     assert_eq!(head.stream, 1);
-    rig.counts("http_downstream_rq_refused_total", "timeout", 1.0)
+    rig.wait_for_metric("http_downstream_rq_refused_total", "timeout", 1.0)
         .await;
     raw.get(3, &GET).await;
     assert_eq!(raw.until(HEADERS).await.unwrap().stream, 3);

@@ -13,10 +13,10 @@ use http::Response;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Barrier, Semaphore, mpsc};
 
-use crate::harness::{Backend, Rig, config, eventually, held_back};
+use crate::harness::{Backend, TestProxy, config, eventually, wait_for_backpressure};
 use crate::http2::{
-    Call, Client, DATA, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, RST_STREAM, Raw, answer,
-    ask, block, echo, fields, read_all, say, upstream,
+    Call, Client, DATA, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, RST_STREAM, Raw, ask,
+    block, echo, fields, read_all, read_response, send_text, upstream,
 };
 
 /// More than all windows and buffers on the way hold.
@@ -27,28 +27,28 @@ fn pattern(len: usize) -> Vec<u8> {
 }
 
 /// A proxy before this upstream, with more settings of the route and the cluster.
-async fn rig(backend: &Backend, route: &str, cluster: &str) -> Rig {
+async fn start_proxy(backend: &Backend, route: &str, cluster: &str) -> TestProxy {
     let cluster = format!("http: h2\n{cluster}");
     let config = config(route, &cluster, &[backend.address]);
     let defaults = "---\nkind: Defaults\nname: default\naccess_log: json\n";
-    Rig::start(&format!("{config}{defaults}")).await
+    TestProxy::start(&format!("{config}{defaults}")).await
 }
 
 #[tokio::test]
 async fn bodies_of_all_sizes_come_through_from_both_versions() {
     let backend = upstream(server::Builder::new(), echo).await;
-    let rig = rig(&backend, "", "").await;
+    let rig = start_proxy(&backend, "", "").await;
     let client = Client::connect(rig.address("edge")).await;
     let mut old = rig.connect().await;
     for size in [0, 1, 16_384, 65_536, LARGE] {
         let body = pattern(size);
-        let answer = client.post(ask("POST", "/"), &body, None).await.unwrap();
-        assert!(answer.body == body, "{size}");
+        let response = client.post(ask("POST", "/"), &body, None).await.unwrap();
+        assert!(response.body == body, "{size}");
         let text = "y".repeat(size);
         let head = format!("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: {size}\r\n\r\n");
         old.send(&(head + &text)).await;
-        let answer = old.response().await;
-        assert!(answer.body == text.as_bytes(), "{size}");
+        let response = old.response().await;
+        assert!(response.body == text.as_bytes(), "{size}");
         let head = "POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n";
         let chunk = if size > 0 {
             format!("{size:x}\r\n{text}\r\n")
@@ -56,10 +56,11 @@ async fn bodies_of_all_sizes_come_through_from_both_versions() {
             String::new()
         };
         old.send(&format!("{head}{chunk}0\r\n\r\n")).await;
-        let answer = old.response().await;
-        assert!(answer.body == text.as_bytes(), "{size}");
+        let response = old.response().await;
+        assert!(response.body == text.as_bytes(), "{size}");
     }
-    rig.counts("cluster_upstream_rq_active", "", 0.0).await;
+    rig.wait_for_metric("cluster_upstream_rq_active", "", 0.0)
+        .await;
 }
 
 #[tokio::test]
@@ -80,7 +81,7 @@ async fn a_request_is_sent_as_http2_has_it() {
         },
     )
     .await;
-    let rig = rig(&backend, "", "").await;
+    let rig = start_proxy(&backend, "", "").await;
     let mut old = rig.connect().await;
     old.send(
         "GET /p?q HTTP/1.1\r\nhost: shop:8\r\nconnection: x-hop, te\r\nx-hop: 1\r\nte: trailers\r\n\
@@ -116,14 +117,14 @@ async fn a_request_is_sent_as_http2_has_it() {
 #[tokio::test]
 async fn trailers_come_through_both_ways_in_every_pairing() {
     let backend = upstream(server::Builder::new(), echo).await;
-    let rig = rig(&backend, "", "").await;
+    let rig = start_proxy(&backend, "", "").await;
     let client = Client::connect(rig.address("edge")).await;
     let trailers = fields(&[("x-sum", "7")]);
     let with_host = fields(&[("x-sum", "7"), ("host", "evil")]);
-    let answer = client.post(ask("POST", "/"), b"abc", Some(with_host)).await;
-    let answer = answer.unwrap();
-    assert_eq!(answer.text(), "abc");
-    assert_eq!(answer.trailers, Some(trailers));
+    let response = client.post(ask("POST", "/"), b"abc", Some(with_host)).await;
+    let response = response.unwrap();
+    assert_eq!(response.text(), "abc");
+    assert_eq!(response.trailers, Some(trailers));
 
     let mut old = rig.connect().await;
     old.send(
@@ -153,11 +154,11 @@ async fn a_connection_is_shared_up_to_what_both_sides_take() {
             async move {
                 highest.fetch_max(number + 1, Ordering::Relaxed);
                 all.wait().await;
-                say(respond, "x");
+                send_text(respond, "x");
             }
         })
         .await;
-        let rig = rig(&backend, "", "").await;
+        let rig = start_proxy(&backend, "", "").await;
         // All on one connection, so that one worker has them; and the upstream's limit is known
         // before they come.
         let mut first = Client::connect(rig.address("edge")).await;
@@ -165,13 +166,13 @@ async fn a_connection_is_shared_up_to_what_both_sides_take() {
         let mut responses = Vec::new();
         for n in 0..requests {
             let client = if n < 100 { &mut first } else { &mut second };
-            responses.push(client.begin(ask("GET", "/"), true).await.0);
+            responses.push(client.start(ask("GET", "/"), true).await.0);
             if n == 0 {
                 eventually("the first one", || opened.load(Ordering::Relaxed) == 1).await;
             }
         }
         for response in responses {
-            assert_eq!(answer(response).await.unwrap().text(), "x");
+            assert_eq!(read_response(response).await.unwrap().text(), "x");
         }
         // Two workers may have had the two clients.
         let seen = opened.load(Ordering::Relaxed);
@@ -190,7 +191,7 @@ async fn gated(builder: server::Builder, first: usize) -> (Backend, Arc<Semaphor
         let entry = entry.clone();
         async move {
             entry.acquire().await.unwrap().forget();
-            say(respond, "x");
+            send_text(respond, "x");
         }
     });
     (backend.await, gate)
@@ -201,39 +202,42 @@ async fn at_the_limit_of_connections_requests_wait_for_a_stream() {
     let mut builder = server::Builder::new();
     builder.max_concurrent_streams(1);
     let (backend, gate) = gated(builder, 1).await;
-    let rig = rig(&backend, "", "limits: { connections: 1 }").await;
+    let rig = start_proxy(&backend, "", "limits: { connections: 1 }").await;
     let client = Client::connect(rig.address("edge")).await;
     assert_eq!(client.get("/").await.text(), "x");
     let mut responses = Vec::new();
     for _ in 0..5 {
-        responses.push(client.begin(ask("GET", "/"), true).await.0);
+        responses.push(client.start(ask("GET", "/"), true).await.0);
     }
     gate.add_permits(5);
     for response in responses {
-        assert_eq!(answer(response).await.unwrap().text(), "x");
+        assert_eq!(read_response(response).await.unwrap().text(), "x");
     }
-    rig.counts("cluster_upstream_cx_total", "", 1.0).await;
+    rig.wait_for_metric("cluster_upstream_cx_total", "", 1.0)
+        .await;
 }
 
 #[tokio::test]
 async fn requests_have_a_limit_where_connections_carry_many() {
     let (backend, gate) = gated(server::Builder::new(), 0).await;
-    let rig = rig(&backend, "", "limits: { requests: 2 }").await;
+    let rig = start_proxy(&backend, "", "limits: { requests: 2 }").await;
     let client = Client::connect(rig.address("edge")).await;
     let mut responses = Vec::new();
     for _ in 0..2 {
-        responses.push(client.begin(ask("GET", "/"), true).await.0);
+        responses.push(client.start(ask("GET", "/"), true).await.0);
     }
-    rig.counts("cluster_upstream_rq_active", "", 2.0).await;
+    rig.wait_for_metric("cluster_upstream_rq_active", "", 2.0)
+        .await;
     let refused = client.get("/").await;
     assert_eq!(refused.status, 503);
-    rig.counts("http_downstream_rq_flags_total", "\"UO\"", 1.0)
+    rig.wait_for_metric("http_downstream_rq_flags_total", "\"UO\"", 1.0)
         .await;
     gate.add_permits(3);
     for response in responses {
-        assert_eq!(answer(response).await.unwrap().text(), "x");
+        assert_eq!(read_response(response).await.unwrap().text(), "x");
     }
-    rig.counts("cluster_upstream_rq_active", "", 0.0).await;
+    rig.wait_for_metric("cluster_upstream_rq_active", "", 0.0)
+        .await;
     assert_eq!(client.get("/").await.text(), "x");
 }
 
@@ -272,15 +276,15 @@ async fn what_was_surely_not_looked_at_is_sent_again() {
     let goaway = |code| Frame::new(GOAWAY, 0, 0, &[0, 0, 0, 0, 0, 0, 0, code]);
     for first in [reset(7), goaway(0), goaway(11)] {
         let backend = once(vec![first.clone()]).await;
-        let rig = rig(&backend, "", "").await;
+        let rig = start_proxy(&backend, "", "").await;
         let client = Client::connect(rig.address("edge")).await;
-        let answer = client.post(ask("POST", "/"), b"body", None).await.unwrap();
+        let response = client.post(ask("POST", "/"), b"body", None).await.unwrap();
         assert_eq!(
-            (answer.status.as_u16(), answer.text()),
+            (response.status.as_u16(), response.text()),
             (200, "x"),
             "{first:?}"
         );
-        rig.counts("cluster_upstream_rq_retry_success_total", "", 1.0)
+        rig.wait_for_metric("cluster_upstream_rq_retry_success_total", "", 1.0)
             .await;
         // The connection serves on, or another one does.
         assert_eq!(client.get("/").await.text(), "x");
@@ -291,10 +295,10 @@ async fn what_was_surely_not_looked_at_is_sent_again() {
 async fn what_was_perhaps_done_is_sent_again_only_if_it_is_idempotent() {
     for (method, status) in [("GET", 200), ("POST", 502)] {
         let backend = once(vec![reset(2)]).await;
-        let rig = rig(&backend, "", "").await;
+        let rig = start_proxy(&backend, "", "").await;
         let client = Client::connect(rig.address("edge")).await;
-        let (response, _) = client.begin(ask(method, "/"), true).await;
-        let answer = answer(response).await.unwrap();
+        let (response, _) = client.start(ask(method, "/"), true).await;
+        let answer = read_response(response).await.unwrap();
         assert_eq!(answer.status.as_u16(), status, "{method}");
         let flag = if status == 502 { "UR" } else { "-" };
         eventually("a line", || rig.log.lines().len() == 1).await;
@@ -305,10 +309,10 @@ async fn what_was_perhaps_done_is_sent_again_only_if_it_is_idempotent() {
 #[tokio::test]
 async fn a_refusal_without_retries_says_that_nothing_was_done() {
     let backend = once(vec![reset(7)]).await;
-    let rig = rig(&backend, "retry: { times: 0 }", "").await;
-    let answer = rig.get("/").await;
-    assert_eq!(answer.status, 503);
-    assert_eq!(answer.text(), "the upstream refused the request\n");
+    let rig = start_proxy(&backend, "retry: { times: 0 }", "").await;
+    let response = rig.get("/").await;
+    assert_eq!(response.status, 503);
+    assert_eq!(response.text(), "the upstream refused the request\n");
 }
 
 #[tokio::test]
@@ -319,15 +323,15 @@ async fn an_upstream_that_breaks_off_breaks_the_clients_answer_off() {
         reset(2),
     ];
     let backend = once(half.clone()).await;
-    let rig2 = rig(&backend, "", "").await;
+    let rig2 = start_proxy(&backend, "", "").await;
     let client = Client::connect(rig2.address("edge")).await;
-    let (response, _) = client.begin(ask("GET", "/"), true).await;
-    let cut = answer(response).await.unwrap_err();
+    let (response, _) = client.start(ask("GET", "/"), true).await;
+    let cut = read_response(response).await.unwrap_err();
     assert_eq!(cut.reason(), Some(Reason::INTERNAL_ERROR));
     assert_eq!(client.get("/").await.text(), "x");
 
     let backend = once(half).await;
-    let rig1 = rig(&backend, "", "").await;
+    let rig1 = start_proxy(&backend, "", "").await;
     let mut old = rig1.connect().await;
     old.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert!(old.try_response().await.is_none());
@@ -342,25 +346,25 @@ async fn a_body_where_none_can_be_reaches_nobody() {
         Frame::new(DATA, END_STREAM, 1, b"HTTP/1.1 200 OK\r\n\r\n"),
     ];
     let backend = once(evil).await;
-    let rig = rig(&backend, "", "").await;
+    let rig = start_proxy(&backend, "", "").await;
     let mut old = rig.connect().await;
     for (status, body) in [(204, ""), (200, "x")] {
         old.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-        let answer = old.response().await;
-        assert_eq!((answer.status, answer.text()), (status, body));
+        let response = old.response().await;
+        assert_eq!((response.status, response.text()), (status, body));
     }
 }
 
 #[tokio::test]
 async fn an_upstream_of_another_version_is_a_bad_gateway() {
-    let backend = Backend::saying("x").await;
-    let rig = rig(&backend, "retry: { times: 0 }", "").await;
-    let answer = rig.get("/").await;
-    assert_eq!(answer.status, 502);
+    let backend = Backend::with_body("x").await;
+    let rig = start_proxy(&backend, "retry: { times: 0 }", "").await;
+    let response = rig.get("/").await;
+    assert_eq!(response.status, 502);
     assert!(
-        answer.head.contains("http_protocol_error"),
+        response.head.contains("http_protocol_error"),
         "{}",
-        answer.head
+        response.head
     );
 }
 
@@ -380,9 +384,9 @@ async fn a_client_that_leaves_cancels_the_upstreams_stream() {
         },
     )
     .await;
-    let rig = rig(&backend, "", "").await;
+    let rig = start_proxy(&backend, "", "").await;
     let client = Client::connect(rig.address("edge")).await;
-    let (response, mut stream) = client.begin(ask("POST", "/"), false).await;
+    let (response, mut stream) = client.start(ask("POST", "/"), false).await;
     assert_eq!(resets.recv().await, Some(None));
     stream.send_reset(Reason::CANCEL);
     assert_eq!(resets.recv().await, Some(Some(Reason::CANCEL)));
@@ -406,16 +410,16 @@ async fn a_client_that_does_not_read_stops_its_own_stream_only() {
                 let stream = respond.send_response(Response::new(()), false).unwrap();
                 crate::http2::send_all(stream, pattern(LARGE).into(), None).await;
             } else {
-                say(respond, "x");
+                send_text(respond, "x");
             }
         },
     )
     .await;
-    let rig = rig(&backend, "", "").await;
+    let rig = start_proxy(&backend, "", "").await;
     let client = Client::connect(rig.address("edge")).await;
     let mut stuck = Vec::new();
     for _ in 0..3 {
-        let (response, _) = client.begin(ask("GET", "/large"), true).await;
+        let (response, _) = client.start(ask("GET", "/large"), true).await;
         stuck.push(response.await.unwrap().into_body());
     }
     // Those hold the windows of their own connection; another client shares the upstream's.
@@ -439,7 +443,7 @@ async fn short_messages_that_nobody_reads_cost_no_other_stream() {
             let counted = counted.clone();
             async move {
                 if request.uri().path() != "/many" {
-                    return say(respond, "x");
+                    return send_text(respond, "x");
                 }
                 let mut stream = respond.send_response(Response::new(()), false).unwrap();
                 for message in pattern(400_000).chunks(20) {
@@ -456,14 +460,14 @@ async fn short_messages_that_nobody_reads_cost_no_other_stream() {
         },
     )
     .await;
-    let rig = rig(&backend, "", "").await;
+    let rig = start_proxy(&backend, "", "").await;
     let client = Client::connect(rig.address("edge")).await;
     let mut stuck = Vec::new();
     for _ in 0..90 {
-        let (response, _) = client.begin(ask("GET", "/many"), true).await;
+        let (response, _) = client.start(ask("GET", "/many"), true).await;
         stuck.push(response.await.unwrap().into_body());
     }
-    held_back(&sent).await;
+    wait_for_backpressure(&sent).await;
     let other = Client::connect(rig.address("edge")).await;
     for _ in 0..5 {
         assert_eq!(other.get("/").await.text(), "x");
@@ -485,11 +489,11 @@ async fn short_chunks_are_gathered() {
                 let _ = body.flow_control().release_capacity(data.len());
                 frames += usize::from(!data.is_empty());
             }
-            say(respond, format!("{frames} {uri}"));
+            send_text(respond, format!("{frames} {uri}"));
         },
     )
     .await;
-    let rig = rig(&backend, "", "").await;
+    let rig = start_proxy(&backend, "", "").await;
     let mut client = rig.connect().await;
     // A query as many clients write it, and HTTP/2 does not take it.
     let head =
@@ -497,8 +501,8 @@ async fn short_chunks_are_gathered() {
     client
         .send(&format!("{head}{}0\r\n\r\n", "1\r\na\r\n".repeat(2_100)))
         .await;
-    let answer = client.response().await;
-    let (frames, uri) = answer.text().split_once(' ').unwrap();
+    let response = client.response().await;
+    let (frames, uri) = response.text().split_once(' ').unwrap();
     assert!(frames.parse::<u32>().unwrap() <= 10, "{frames}");
     assert_eq!(uri, "http://a/x?f={%22a%22:%22%3Cb%3E%22}");
 }
@@ -518,9 +522,9 @@ async fn messages_go_both_ways_at_the_same_time() {
         },
     )
     .await;
-    let rig = rig(&backend, "", "").await;
+    let rig = start_proxy(&backend, "", "").await;
     let client = Client::connect(rig.address("edge")).await;
-    let (response, mut stream) = client.begin(ask("POST", "/"), false).await;
+    let (response, mut stream) = client.start(ask("POST", "/"), false).await;
     let mut body = response.await.unwrap().into_body();
     for n in 0..5 {
         let message = Bytes::from(format!("message {n}"));
@@ -543,16 +547,16 @@ async fn interim_and_early_answers_come_through() {
             respond.send_informational(hints).unwrap();
             // The body is not read to its end.
             let _unread = request;
-            say(respond, "early");
+            send_text(respond, "early");
         },
     )
     .await;
-    let rig = rig(&backend, "", "").await;
+    let rig = start_proxy(&backend, "", "").await;
     let client = Client::connect(rig.address("edge")).await;
-    let (mut response, mut stream) = client.begin(ask("POST", "/"), false).await;
+    let (mut response, mut stream) = client.start(ask("POST", "/"), false).await;
     let interim = poll_fn(|cx| response.poll_informational(cx)).await;
     assert_eq!(interim.unwrap().unwrap().status().as_u16(), 103);
-    assert_eq!(answer(response).await.unwrap().text(), "early");
+    assert_eq!(read_response(response).await.unwrap().text(), "early");
     let reset = poll_fn(|cx| stream.poll_reset(cx)).await.unwrap();
     assert_eq!(reset, Reason::NO_ERROR);
     let mut old = rig.connect().await;

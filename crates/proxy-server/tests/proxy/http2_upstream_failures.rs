@@ -10,10 +10,10 @@ use socket2::SockRef;
 use tokio::io::AsyncWriteExt as _;
 use tokio::task::JoinSet;
 
-use crate::harness::{Backend, Rig, config, held_back, ok};
+use crate::harness::{Backend, TestProxy, config, ok, wait_for_backpressure};
 use crate::http2::{
     CONTINUATION, Call, Client, DATA, END_HEADERS, END_STREAM, Frame, GET, HEADERS, Raw, SETTINGS,
-    answer, ask, block, packed, say, upstream,
+    ask, block, packed, read_response, send_text, upstream,
 };
 
 /// More than all buffers between two sockets hold.
@@ -42,14 +42,14 @@ async fn flooding(first: Frame, more: Frame) -> (Backend, Arc<AtomicUsize>) {
 }
 
 /// A good upstream beside the other one gets each request in the end.
-async fn serves_beside(flooding: &Backend, route: &str) -> Rig {
+async fn assert_serves_despite(flooding: &Backend, route: &str) -> TestProxy {
     let good = upstream(server::Builder::new(), |(_, respond): Call, _| async move {
-        say(respond, "x")
+        send_text(respond, "x")
     })
     .await;
     let cluster = "http: h2\nbalance: round_robin";
     let endpoints = [flooding.address, good.address];
-    let rig = Rig::start(&config(route, cluster, &endpoints)).await;
+    let rig = TestProxy::start(&config(route, cluster, &endpoints)).await;
     for _ in 0..6 {
         assert_eq!(rig.get("/").await.text(), "x");
     }
@@ -59,19 +59,20 @@ async fn serves_beside(flooding: &Backend, route: &str) -> Rig {
 #[tokio::test]
 async fn a_head_without_an_end_ends_its_connection() {
     let status = [(":status", "200")];
-    let begun = Frame::new(HEADERS, 0, 1, &block(&status));
+    let started = Frame::new(HEADERS, 0, 1, &block(&status));
     let more = Frame::new(CONTINUATION, 0, 1, &block(&[("a", "b")]));
     let bomb = [block(&status), packed(1000)].concat();
     let bomb = Frame::new(HEADERS, END_STREAM | END_HEADERS, 1, &bomb);
-    for first in [begun, bomb] {
+    for first in [started, bomb] {
         let (backend, sent) = flooding(first, more.clone()).await;
-        let rig = Rig::start(&config("", "http: h2", &[backend.address])).await;
+        let rig = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
         let client = Client::connect(rig.address("edge")).await;
         let refused = client.post(ask("POST", "/"), b"", None).await.unwrap();
         assert_eq!(refused.status.as_u16(), 502);
-        rig.counts("cluster_upstream_cx_active", "", 0.0).await;
+        rig.wait_for_metric("cluster_upstream_cx_active", "", 0.0)
+            .await;
         assert!(sent.load(Ordering::Relaxed) < FLOOD_BYTES);
-        serves_beside(&backend, "").await;
+        assert_serves_despite(&backend, "").await;
     }
 }
 
@@ -81,14 +82,14 @@ async fn a_flood_of_settings_is_held_back() {
     let settings = Frame::new(SETTINGS, 0, 0, &[]);
     let (backend, sent) = flooding(settings.clone(), settings).await;
     let retry = "retry: { when: [reset], times: 1, per_try_timeout: 100ms }";
-    let _rig = serves_beside(&backend, retry).await;
-    assert!(held_back(&sent).await < FLOOD_BYTES);
+    let _rig = assert_serves_despite(&backend, retry).await;
+    assert!(wait_for_backpressure(&sent).await < FLOOD_BYTES);
 }
 
 #[tokio::test]
 async fn a_request_that_may_have_had_an_effect_is_sent_once() {
-    let asked = Arc::new(AtomicUsize::new(0));
-    let seen = asked.clone();
+    let received = Arc::new(AtomicUsize::new(0));
+    let seen = received.clone();
     // Each second request is the end of its connection.
     let backend = Backend::raw(move |stream, _| {
         let seen = seen.clone();
@@ -98,23 +99,23 @@ async fn a_request_that_may_have_had_an_effect_is_sent_once() {
                 if seen.fetch_add(1, Ordering::Relaxed) % 2 == 1 {
                     return;
                 }
-                say(respond, "x");
+                send_text(respond, "x");
             }
         }
     })
     .await;
-    let rig = Rig::start(&config("", "http: h2", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
     let client = Client::connect(rig.address("edge")).await;
     let post = async || {
-        let (response, _) = client.begin(ask("POST", "/"), true).await;
-        answer(response).await.unwrap().status.as_u16()
+        let (response, _) = client.start(ask("POST", "/"), true).await;
+        read_response(response).await.unwrap().status.as_u16()
     };
     assert_eq!((post().await, post().await), (200, 502));
-    assert_eq!(asked.load(Ordering::Relaxed), 2);
+    assert_eq!(received.load(Ordering::Relaxed), 2);
     // What does no harm twice goes on: the third one is answered, the fourth on its second try.
     let get = async || client.get("/").await.status.as_u16();
     assert_eq!((get().await, get().await), (200, 200));
-    assert_eq!(asked.load(Ordering::Relaxed), 5);
+    assert_eq!(received.load(Ordering::Relaxed), 5);
 }
 
 #[tokio::test]
@@ -125,21 +126,21 @@ async fn those_who_wait_in_vain_for_a_connection_on_its_way_go_elsewhere() {
     })
     .await;
     let good = upstream(server::Builder::new(), |(_, respond): Call, _| async move {
-        say(respond, "x")
+        send_text(respond, "x")
     })
     .await;
     let cluster = "http: h2\nbalance: round_robin\nconnect_timeout: 300ms";
     let endpoints = [silent.address, good.address];
-    let rig = Rig::start(&config("", cluster, &endpoints)).await;
+    let rig = TestProxy::start(&config("", cluster, &endpoints)).await;
     let client = Client::connect(rig.address("edge")).await;
-    let mut answers = JoinSet::new();
+    let mut responses = JoinSet::new();
     for _ in 0..6 {
-        let (response, _) = client.begin(ask("GET", "/"), true).await;
-        answers.spawn(answer(response));
+        let (response, _) = client.start(ask("GET", "/"), true).await;
+        responses.spawn(read_response(response));
     }
     // One was sent to the silent one, which accepted the connection, and waits for its answer.
     for _ in 0..5 {
-        let answer = answers.join_next().await.unwrap().unwrap().unwrap();
+        let answer = responses.join_next().await.unwrap().unwrap().unwrap();
         assert_eq!((answer.status.as_u16(), answer.text()), (200, "x"));
     }
 }
@@ -154,7 +155,7 @@ async fn frozen() -> Backend {
 }
 
 /// The status of the answer to a PUT with so many bytes.
-async fn put(rig: &Rig, length: usize) -> u16 {
+async fn put(rig: &TestProxy, length: usize) -> u16 {
     let mut client = rig.connect().await;
     let body = "x".repeat(length);
     let head = format!("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: {length}\r\n\r\n");
@@ -171,12 +172,14 @@ async fn time_runs_out_for_a_body_that_the_upstream_does_not_take() {
             workers: 1,
             ..ProxyOptions::default()
         };
-        let rig = Rig::start_with(options, &config(route, "http: h2", &[backend.address])).await;
+        let rig =
+            TestProxy::start_with(options, &config(route, "http: h2", &[backend.address])).await;
         // The first two are more than the window of the connection, which leaves none for the third.
         for length in [most, 10_000, 10] {
             assert_eq!(put(&rig, length).await, 504, "{route}: {length}");
         }
-        rig.counts("cluster_upstream_rq_active", "", 0.0).await;
+        rig.wait_for_metric("cluster_upstream_rq_active", "", 0.0)
+            .await;
     }
 }
 
@@ -186,7 +189,7 @@ async fn the_routes_time_bounds_the_retries_of_a_body_that_is_held_back() {
     closed.initial_window_size(0);
     let backend = upstream(closed, |(request, respond): Call, _| async move {
         if request.method() == "GET" {
-            return say(respond, "");
+            return send_text(respond, "");
         }
         let _open = (request, respond);
         pending::<()>().await;
@@ -197,7 +200,7 @@ async fn the_routes_time_bounds_the_retries_of_a_body_that_is_held_back() {
         ..ProxyOptions::default()
     };
     let route = "timeout: 500ms\n    retry: { when: [reset], times: 5, per_try_timeout: 400ms }";
-    let rig = Rig::start_with(options, &config(route, "http: h2", &[backend.address])).await;
+    let rig = TestProxy::start_with(options, &config(route, "http: h2", &[backend.address])).await;
     // From now on the window is known.
     assert_eq!(rig.get("/").await.status, 200);
     assert_eq!(put(&rig, 10).await, 504);
@@ -213,7 +216,7 @@ async fn interim_answers_without_an_end_are_not_all_kept_for_a_client() {
         [hint.repeat(HINTS).into_bytes(), ok("x")].concat()
     })
     .await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = Raw::connect(rig.address("edge")).await;
     client.get(1, &GET).await;
     let mut heads = 0;

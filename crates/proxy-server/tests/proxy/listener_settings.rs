@@ -7,41 +7,43 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::harness::{Backend, Client, Rig, config, eventually, fresh_address, ok, read_request};
+use crate::harness::{
+    Backend, Client, TestProxy, config, eventually, fresh_address, ok, read_request,
+};
 use crate::http2::{self, Frame, Raw, WINDOW_UPDATE};
 
 /// Long before any default would count.
 const SOON: Duration = Duration::from_secs(5);
 
-fn listening(settings: &str, backend: &Backend) -> String {
+fn listener_config(settings: &str, backend: &Backend) -> String {
     let settings = format!("protocol: http\n{settings}\n");
     config("", "", &[backend.address]).replace("protocol: http\n", &settings)
 }
 
 #[tokio::test]
 async fn a_listener_has_time_limits_of_its_own() {
-    let backend = Backend::saying("ok").await;
-    let rig = Rig::start(&listening(
+    let backend = Backend::with_body("ok").await;
+    let rig = TestProxy::start(&listener_config(
         "idle_timeout: 100ms\nhead_timeout: 100ms",
         &backend,
     ))
     .await;
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut client = rig.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert_eq!(client.response().await.text(), "ok");
-    assert!(client.ends().await, "it was idle");
+    assert!(client.is_closed().await, "it was idle");
     let mut client = rig.connect().await;
     client.send("GET / HT").await;
     assert_eq!(client.response().await.status, 408);
-    assert!(begun.elapsed() < SOON);
+    assert!(started.elapsed() < SOON);
 }
 
 #[tokio::test]
 async fn a_client_of_http2_that_does_not_answer_to_ping_is_let_go() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let keepalive = "connection_keepalive: { interval: 20ms, timeout: 200ms }";
-    let rig = Rig::start(&listening(keepalive, &backend)).await;
+    let rig = TestProxy::start(&listener_config(keepalive, &backend)).await;
     let stream = TcpStream::connect(rig.address("edge")).await.unwrap();
     let (send, mut connection) = h2::client::handshake(stream).await.unwrap();
     let _send: h2::client::SendRequest<Bytes> = send;
@@ -57,14 +59,14 @@ async fn a_client_of_http2_that_does_not_answer_to_ping_is_let_go() {
 /// A PING waits behind a large answer on a slow link, whose client makes room for more of it all the time.
 #[tokio::test]
 async fn a_client_of_http2_that_is_heard_of_stays_though_its_answer_to_ping_is_late() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let keepalive = "connection_keepalive: { interval: 20ms, timeout: 1s }";
-    let rig = Rig::start(&listening(keepalive, &backend)).await;
+    let rig = TestProxy::start(&listener_config(keepalive, &backend)).await;
     let mut client = Raw::connect(rig.address("edge")).await;
-    let room = Frame::new(WINDOW_UPDATE, 0, 0, &1_u32.to_be_bytes());
-    let begun = Instant::now();
-    while begun.elapsed() < Duration::from_millis(1500) {
-        client.send(std::slice::from_ref(&room)).await;
+    let window_update = Frame::new(WINDOW_UPDATE, 0, 0, &1_u32.to_be_bytes());
+    let started = Instant::now();
+    while started.elapsed() < Duration::from_millis(1500) {
+        client.send(std::slice::from_ref(&window_update)).await;
         sleep(Duration::from_millis(20)).await;
     }
     let active = || rig.metric("http_downstream_cx_active", "");
@@ -77,26 +79,26 @@ async fn a_client_of_http2_that_is_heard_of_stays_though_its_answer_to_ping_is_l
 async fn a_request_that_trickles_in_ends_in_time() {
     let backend = Backend::raw(|mut stream, connection| async move {
         let mut buffer = Vec::new();
-        let asked = read_request(&mut stream, &mut buffer, connection).await;
-        if asked.is_some() {
+        let request = read_request(&mut stream, &mut buffer, connection).await;
+        if request.is_some() {
             sleep(Duration::from_millis(400)).await;
             stream.write_all(&ok("ok")).await.unwrap();
         }
     })
     .await;
-    let yaml = listening("request_timeout: 200ms", &backend);
-    let rig = Rig::start(&(yaml + "---\nkind: Defaults\naccess_log: json\n")).await;
+    let yaml = listener_config("request_timeout: 200ms", &backend);
+    let rig = TestProxy::start(&(yaml + "---\nkind: Defaults\naccess_log: json\n")).await;
     // What has arrived is not hurried.
     assert_eq!(rig.get("/").await.text(), "ok");
     let mut client = rig.connect().await;
     client
         .send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1000\r\n\r\n")
         .await;
-    let begun = Instant::now();
+    let started = Instant::now();
     let answered = async {
         let Client { stream, buffer } = &mut client;
         while buffer.is_empty() {
-            assert!(begun.elapsed() < SOON, "it trickles on");
+            assert!(started.elapsed() < SOON, "it trickles on");
             let _ = stream.write_all(b"x").await;
             let _ = timeout(Duration::from_millis(20), stream.read_buf(buffer)).await;
         }
@@ -105,14 +107,14 @@ async fn a_request_that_trickles_in_ends_in_time() {
     assert_eq!(client.response().await.status, 408);
 
     let client = http2::Client::connect(rig.address("edge")).await;
-    let (response, mut stream) = client.begin(http2::ask("POST", "/"), false).await;
+    let (response, mut stream) = client.start(http2::ask("POST", "/"), false).await;
     let trickling = async {
         while stream.send_data("x".into(), false).is_ok() {
             sleep(Duration::from_millis(20)).await;
         }
     };
     tokio::select! {
-        answer = http2::answer(response) => assert_eq!(answer.unwrap().status, 408),
+        answer = http2::read_response(response) => assert_eq!(answer.unwrap().status, 408),
         () = trickling => panic!("it is cut without an answer"),
         () = sleep(SOON) => panic!("it trickles on"),
     }
@@ -131,7 +133,7 @@ async fn nobody_is_blamed_for_an_upstream_that_takes_no_more() {
     })
     .await;
     let times = "request_timeout: 100ms\nstream_idle_timeout: 500ms";
-    let rig = Rig::start(&listening(times, &backend)).await;
+    let rig = TestProxy::start(&listener_config(times, &backend)).await;
     let mut client = rig.connect().await;
     client
         .send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 100000000\r\n\r\n")
@@ -139,22 +141,22 @@ async fn nobody_is_blamed_for_an_upstream_that_takes_no_more() {
     let (mut reader, mut writer) = client.stream.into_split();
     let sending =
         tokio::spawn(async move { while writer.write_all(&[b'x'; 1 << 16]).await.is_ok() {} });
-    let mut answer = [0; 12];
-    reader.read_exact(&mut answer).await.unwrap();
-    assert_eq!(&answer, b"HTTP/1.1 504");
+    let mut response = [0; 12];
+    reader.read_exact(&mut response).await.unwrap();
+    assert_eq!(&response, b"HTTP/1.1 504");
     sending.abort();
 }
 
 #[tokio::test]
 async fn a_listener_trusts_whom_it_says() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let own = "trusted_hops: 1\nescaped_slashes: decode";
     let inner = format!(
         "---\nkind: Listener\nname: inner\nbind: \"{}\"\nprotocol: http\n",
         fresh_address()
     );
     let defaults = "---\nkind: Defaults\naccess_log: json\n";
-    let rig = Rig::start(&(listening(own, &backend) + &inner + defaults)).await;
+    let rig = TestProxy::start(&(listener_config(own, &backend) + &inner + defaults)).await;
     for (listener, status, scheme) in [("edge", 200, "https"), ("inner", 400, "http")] {
         let mut client = Client::connect(rig.address(listener)).await;
         let head = "host: a\r\nx-forwarded-for: 7.7.7.7\r\nx-forwarded-proto: https\r\n";
@@ -181,9 +183,9 @@ async fn a_listener_trusts_whom_it_says() {
 
 #[tokio::test]
 async fn a_head_may_be_as_large_as_the_config_says() {
-    let backend = Backend::saying("ok").await;
-    let yaml = listening("", &backend) + "---\nkind: Defaults\nmax_head_size: 2KiB\n";
-    let rig = Rig::start(&yaml).await;
+    let backend = Backend::with_body("ok").await;
+    let yaml = listener_config("", &backend) + "---\nkind: Defaults\nmax_head_size: 2KiB\n";
+    let rig = TestProxy::start(&yaml).await;
     for (bytes, status) in [(1900, 200), (2100, 431)] {
         let mut client = rig.connect().await;
         let value = "x".repeat(bytes);

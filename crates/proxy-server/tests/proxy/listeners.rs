@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::harness::{
-    Backend, Client, PATIENCE, Rig, config, eventually, fresh_address, ok, read_request,
+    Backend, Client, TIMEOUT, TestProxy, config, eventually, fresh_address, ok, read_request,
 };
 use crate::http2;
 
@@ -34,9 +34,9 @@ fn listeners(listeners: &[(&str, SocketAddr)], backend: SocketAddr, drain: &str)
 
 #[tokio::test]
 async fn changes_of_others_disturb_no_request() {
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let (kept, other) = (fresh_address(), fresh_address());
-    let mut rig = Rig::start(&listeners(&[("kept", kept)], backend.address, "1s")).await;
+    let mut rig = TestProxy::start(&listeners(&[("kept", kept)], backend.address, "1s")).await;
     let stop = Arc::new(AtomicBool::new(false));
     let served = Arc::new(AtomicUsize::new(0));
     let mut clients = JoinSet::new();
@@ -79,9 +79,9 @@ async fn changes_of_others_disturb_no_request() {
 #[tokio::test]
 async fn a_closing_listener_ends_its_connections_in_good_order() {
     let (open, gate) = watch::channel(false);
-    let asked = Arc::<AtomicUsize>::default();
+    let received = Arc::<AtomicUsize>::default();
     let backend = Backend::raw(move |mut stream, _| {
-        let (mut gate, asked) = (gate.clone(), asked.clone());
+        let (mut gate, asked) = (gate.clone(), received.clone());
         async move {
             let mut buffer = Vec::new();
             while read_request(&mut stream, &mut buffer, 0).await.is_some() {
@@ -97,13 +97,13 @@ async fn a_closing_listener_ends_its_connections_in_good_order() {
     })
     .await;
     let gone = fresh_address();
-    let mut rig = Rig::start(&listeners(&[("gone", gone)], backend.address, "5s")).await;
-    let ask = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
+    let mut rig = TestProxy::start(&listeners(&[("gone", gone)], backend.address, "5s")).await;
+    let request = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
     let mut busy = Client::connect(gone).await;
     let mut kept_alive = Client::connect(gone).await;
-    kept_alive.send(ask).await;
+    kept_alive.send(request).await;
     assert!(kept_alive.response().await.header("connection").is_empty());
-    busy.send(ask).await;
+    busy.send(request).await;
     eventually("two requests", || {
         rig.metric("cluster_upstream_rq_total", "") == 2.0
     })
@@ -112,54 +112,54 @@ async fn a_closing_listener_ends_its_connections_in_good_order() {
     rig.apply(&listeners(&[], backend.address, "5s")).await;
     assert!(TcpStream::connect(gone).await.is_err());
     // The one under way is answered, and so is the next one on the connection that was idle.
-    kept_alive.send(ask).await;
+    kept_alive.send(request).await;
     open.send_replace(true);
     for client in [&mut busy, &mut kept_alive] {
         let response = client.response().await;
         assert_eq!((response.status, response.text()), (200, "late"));
         assert_eq!(response.header("connection"), ["close"]);
-        assert!(client.ends().await);
+        assert!(client.is_closed().await);
     }
 }
 
 #[tokio::test]
 async fn idle_connections_of_a_closed_listener_end_while_it_drains() {
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let gone = fresh_address();
-    let mut rig = Rig::start(&listeners(&[("gone", gone)], backend.address, "1h")).await;
+    let mut rig = TestProxy::start(&listeners(&[("gone", gone)], backend.address, "1h")).await;
     let mut idle = Client::connect(gone).await;
     rig.apply(&listeners(&[], backend.address, "1h")).await;
-    assert!(idle.ends().await);
+    assert!(idle.is_closed().await);
 }
 
 #[tokio::test]
 async fn stuck_connections_of_a_closed_listener_end_at_its_deadline() {
     let backend = Backend::raw(|mut stream, _| async move {
         read_request(&mut stream, &mut Vec::new(), 0).await;
-        sleep(PATIENCE * 2).await;
+        sleep(TIMEOUT * 2).await;
     })
     .await;
     let gone = fresh_address();
-    let mut rig = Rig::start(&listeners(&[("gone", gone)], backend.address, "2s")).await;
+    let mut rig = TestProxy::start(&listeners(&[("gone", gone)], backend.address, "2s")).await;
     let mut stuck = Client::connect(gone).await;
     stuck.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     eventually("a request", || {
         rig.metric("cluster_upstream_rq_total", "") == 1.0
     })
     .await;
-    let began = Instant::now();
+    let started = Instant::now();
     rig.apply(&listeners(&[], backend.address, "2s")).await;
     assert_eq!(stuck.response().await.status, 503);
-    assert!(stuck.ends().await);
-    assert!(began.elapsed() >= Duration::from_millis(1900));
+    assert!(stuck.is_closed().await);
+    assert!(started.elapsed() >= Duration::from_millis(1900));
 }
 
 /// Answers none, but begins to where the path is `/begun`.
 pub(crate) async fn endless() -> Backend {
     Backend::raw(|mut stream, connection| async move {
         let mut buffer = Vec::new();
-        let asked = read_request(&mut stream, &mut buffer, connection).await;
-        if asked.is_some_and(|seen| seen.head.starts_with("GET /begun")) {
+        let request = read_request(&mut stream, &mut buffer, connection).await;
+        if request.is_some_and(|seen| seen.head.starts_with("GET /begun")) {
             let head = b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\n";
             stream.write_all(head).await.unwrap();
         }
@@ -174,13 +174,13 @@ async fn requests_that_a_drain_cuts_are_answered_or_logged() {
     let address = fresh_address();
     let yaml =
         |all: &[(&str, SocketAddr)]| listeners(all, backend.address, "100ms\naccess_log: json");
-    let mut rig = Rig::start(&yaml(&[("a", address)])).await;
-    let (mut begun, mut waiting) = (
+    let mut rig = TestProxy::start(&yaml(&[("a", address)])).await;
+    let (mut started, mut waiting) = (
         Client::connect(address).await,
         Client::connect(address).await,
     );
-    begun.send("GET /begun HTTP/1.1\r\nhost: a\r\n\r\n").await;
-    begun.head().await.unwrap();
+    started.send("GET /begun HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    started.head().await.unwrap();
     waiting.send("GET /none HTTP/1.1\r\nhost: a\r\n\r\n").await;
     eventually("both arrive", || {
         rig.metric("cluster_upstream_rq_active", "") == 2.0
@@ -188,7 +188,7 @@ async fn requests_that_a_drain_cuts_are_answered_or_logged() {
     .await;
     rig.apply(&yaml(&[])).await;
     assert_eq!(waiting.response().await.status, 503);
-    assert!(begun.ends().await);
+    assert!(started.is_closed().await);
     eventually("two lines", || rig.log.lines().len() == 2).await;
     for line in rig.log.lines() {
         assert_eq!(line["flags"], "LC", "{line}");
@@ -197,7 +197,7 @@ async fn requests_that_a_drain_cuts_are_answered_or_logged() {
 
 #[tokio::test]
 async fn requests_end_in_time_when_their_cluster_is_gone() {
-    let (backend, other) = (endless().await, Backend::saying("other").await);
+    let (backend, other) = (endless().await, Backend::with_body("other").await);
     let all = "timeout: 0s\n    idle_timeout: 0s";
     let hedged = "retry: { when: [5xx], times: 1, per_try_timeout: 10ms, hedge: true }";
     // No other limit wakes them.
@@ -206,14 +206,14 @@ async fn requests_end_in_time_when_their_cluster_is_gone() {
                     head_timeout: 1m\n";
     let route = format!("{all}\n    match: {{ path: /none }}\n  - to: web\n    {all}");
     let yaml = config(&format!("{hedged}\n    {route}"), slow, &[backend.address]) + defaults;
-    let mut rig = Rig::start(&yaml).await;
+    let mut rig = TestProxy::start(&yaml).await;
     let mut waiting = rig.connect().await;
     waiting.send("GET /none HTTP/1.1\r\nhost: a\r\n\r\n").await;
-    let mut begun = rig.connect().await;
-    begun.send("GET /begun HTTP/1.1\r\nhost: a\r\n\r\n").await;
-    begun.head().await.unwrap();
+    let mut started = rig.connect().await;
+    started.send("GET /begun HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    started.head().await.unwrap();
     let client = http2::Client::connect(rig.address("edge")).await;
-    let (response, _) = client.begin(http2::ask("GET", "/begun"), true).await;
+    let (response, _) = client.start(http2::ask("GET", "/begun"), true).await;
     let mut stream = response.await.unwrap().into_body();
     let elsewhere = config(all, "", &[other.address]).replace("web", "other") + defaults;
     // No route leads there, but it is there: what goes on can go on.
@@ -222,11 +222,11 @@ async fn requests_end_in_time_when_their_cluster_is_gone() {
         backend.address
     );
     rig.apply(&(elsewhere.clone() + &cluster)).await;
-    let ended = timeout(Duration::from_secs(1), begun.ends());
+    let ended = timeout(Duration::from_secs(1), started.is_closed());
     assert!(ended.await.is_err());
     rig.apply(&elsewhere).await;
     assert_eq!(waiting.response().await.status, 503);
-    assert!(begun.ends().await);
+    assert!(started.is_closed().await);
     assert!(http2::read_all(&mut stream).await.is_err());
     eventually("three lines", || rig.log.lines().len() == 3).await;
     for line in rig.log.lines() {
@@ -238,36 +238,36 @@ async fn requests_end_in_time_when_their_cluster_is_gone() {
 
 #[tokio::test]
 async fn draining_the_proxy_ends_everything() {
-    let backend = Backend::saying("hi").await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let backend = Backend::with_body("hi").await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let address = rig.address("edge");
     let mut client = rig.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert_eq!(client.response().await.status, 200);
     // Nothing is under way, so it does not take its hour.
-    let drained = timeout(PATIENCE, rig.proxy.drain(Duration::from_secs(3600)));
+    let drained = timeout(TIMEOUT, rig.server.drain(Duration::from_secs(3600)));
     drained.await.expect("an idle proxy drains at once");
-    assert!(client.ends().await);
+    assert!(client.is_closed().await);
     assert!(TcpStream::connect(address).await.is_err());
 }
 
 #[tokio::test]
 async fn a_taken_address_is_named_and_hinders_no_other() {
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
     let fine = fresh_address();
     let both = listeners(&[("bad", address), ("good", fine)], backend.address, "1s");
-    let mut rig = Rig::start(&listeners(&[], backend.address, "1s")).await;
+    let mut rig = TestProxy::start(&listeners(&[], backend.address, "1s")).await;
     let outcomes = rig.apply(&both).await;
     assert_eq!(outcomes[0].result, Err(BindError::InUse(address)));
     assert_eq!(outcomes[1].result, Ok(fine));
     let text = outcomes[0].result.as_ref().unwrap_err().to_string();
     assert!(text.contains(&address.to_string()) && text.contains("stop the process"));
-    assert_eq!(rig.proxy.listeners(), outcomes);
+    assert_eq!(rig.server.listeners(), outcomes);
 
     // A second proxy cannot share what the first one has, although both would allow it.
-    let mut second = Rig::start(&listeners(&[], backend.address, "1s")).await;
+    let mut second = TestProxy::start(&listeners(&[], backend.address, "1s")).await;
     let outcomes = second
         .apply(&listeners(&[("x", fine)], backend.address, "1s"))
         .await;
@@ -284,11 +284,11 @@ async fn a_taken_address_is_named_and_hinders_no_other() {
 
 #[tokio::test]
 async fn a_listener_that_cannot_move_stays_where_it_is() {
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let old = fresh_address();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let wanted = taken.local_addr().unwrap();
-    let mut rig = Rig::start(&listeners(&[("edge", old)], backend.address, "1s")).await;
+    let mut rig = TestProxy::start(&listeners(&[("edge", old)], backend.address, "1s")).await;
     let outcomes = rig
         .apply(&listeners(&[("edge", wanted)], backend.address, "1s"))
         .await;
@@ -307,13 +307,13 @@ async fn a_listener_that_cannot_move_stays_where_it_is() {
 #[tokio::test]
 async fn a_listener_that_cannot_move_leaves_its_address_to_one_that_wants_it() {
     let (first, second) = (
-        Backend::saying("first").await,
-        Backend::saying("second").await,
+        Backend::with_body("first").await,
+        Backend::with_body("second").await,
     );
     let old = fresh_address();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let wanted = taken.local_addr().unwrap();
-    let mut rig = Rig::start(&listeners(&[("a", old)], first.address, "1s")).await;
+    let mut rig = TestProxy::start(&listeners(&[("a", old)], first.address, "1s")).await;
     let both = listeners(&[("a", wanted), ("b", old)], second.address, "1s");
     let outcomes = rig.apply(&both).await;
     assert_eq!(outcomes[0].result, Err(BindError::InUse(wanted)));
@@ -325,7 +325,7 @@ async fn a_listener_that_cannot_move_leaves_its_address_to_one_that_wants_it() {
 
 #[tokio::test]
 async fn an_address_that_cannot_widen_goes_on() {
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     // Somebody else has the port at another address of this machine.
     let (taken, narrow) = loop {
         let taken = std::net::TcpListener::bind("127.0.0.2:0").unwrap();
@@ -335,7 +335,7 @@ async fn an_address_that_cannot_widen_goes_on() {
         }
     };
     let wide = SocketAddr::from(([0, 0, 0, 0], narrow.port()));
-    let mut rig = Rig::start(&listeners(&[("edge", narrow)], backend.address, "1s")).await;
+    let mut rig = TestProxy::start(&listeners(&[("edge", narrow)], backend.address, "1s")).await;
     let widened = listeners(&[("edge", wide)], backend.address, "1s");
     for _ in 0..2 {
         let outcomes = rig.apply(&widened).await;
@@ -350,13 +350,13 @@ async fn an_address_that_cannot_widen_goes_on() {
 
 #[tokio::test]
 async fn what_was_given_up_in_vain_is_not_given_up_again() {
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let narrow = fresh_address();
     // Another proxy of the same user: that one shares, so only a try can tell.
     let others = SocketAddr::from(([127, 0, 0, 2], narrow.port()));
-    let _other = Rig::start(&listeners(&[("x", others)], backend.address, "1s")).await;
+    let _other = TestProxy::start(&listeners(&[("x", others)], backend.address, "1s")).await;
     let wide = SocketAddr::from(([0, 0, 0, 0], narrow.port()));
-    let mut rig = Rig::start(&listeners(&[("edge", narrow)], backend.address, "1s")).await;
+    let mut rig = TestProxy::start(&listeners(&[("edge", narrow)], backend.address, "1s")).await;
     let widened = listeners(&[("edge", wide)], backend.address, "1s");
     assert_eq!(
         rig.apply(&widened).await[0].result,
@@ -365,22 +365,22 @@ async fn what_was_given_up_in_vain_is_not_given_up_again() {
     let mut client = Client::connect(narrow).await;
     for _ in 0..2 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-        let answer = client.response().await;
-        assert_eq!(answer.status, 200);
-        assert!(answer.header("connection").is_empty(), "it closes");
+        let response = client.response().await;
+        assert_eq!(response.status, 200);
+        assert!(response.header("connection").is_empty(), "it closes");
         rig.apply(&widened).await;
     }
 }
 
 #[tokio::test]
 async fn an_address_can_widen_to_all_interfaces() {
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     // A port that is free on all interfaces.
     let free = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
     let narrow = SocketAddr::from(([127, 0, 0, 1], free.local_addr().unwrap().port()));
     drop(free);
     let wide = SocketAddr::from(([0, 0, 0, 0], narrow.port()));
-    let mut rig = Rig::start(&listeners(&[("edge", narrow)], backend.address, "1s")).await;
+    let mut rig = TestProxy::start(&listeners(&[("edge", narrow)], backend.address, "1s")).await;
     for bind in [wide, narrow, wide] {
         let outcomes = rig
             .apply(&listeners(&[("edge", bind)], backend.address, "1s"))
@@ -394,9 +394,12 @@ async fn an_address_can_widen_to_all_interfaces() {
 
 #[tokio::test]
 async fn an_unhealthy_endpoint_leaves_rotation_and_returns() {
-    let (one, two) = (Backend::saying("one").await, Backend::saying("two").await);
+    let (one, two) = (
+        Backend::with_body("one").await,
+        Backend::with_body("two").await,
+    );
     let probed = "probe: { tcp: true }\npanic_threshold: 0";
-    let rig = Rig::start(&config("", probed, &[one.address, two.address])).await;
+    let rig = TestProxy::start(&config("", probed, &[one.address, two.address])).await;
     let view = |version, health: Health| {
         let endpoints = BTreeMap::from([(one.address, health)]);
         Arc::new(HealthView {
@@ -404,10 +407,11 @@ async fn an_unhealthy_endpoint_leaves_rotation_and_returns() {
             clusters: [("default/web".into(), endpoints)].into(),
         })
     };
-    rig.proxy.set_health(view(1, Health::Unhealthy));
-    rig.counts("cluster_membership_healthy", "", 1.0).await;
+    rig.server.set_health(view(1, Health::Unhealthy));
+    rig.wait_for_metric("cluster_membership_healthy", "", 1.0)
+        .await;
     // Both workers have it with their next turn.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let mut in_a_row = 0;
     while in_a_row < 20 {
         assert!(Instant::now() < deadline, "it never left");
@@ -417,8 +421,8 @@ async fn an_unhealthy_endpoint_leaves_rotation_and_returns() {
             0
         };
     }
-    rig.proxy.set_health(view(2, Health::Healthy));
-    let deadline = Instant::now() + PATIENCE;
+    rig.server.set_health(view(2, Health::Healthy));
+    let deadline = Instant::now() + TIMEOUT;
     while rig.get("/").await.text() != "one" {
         assert!(Instant::now() < deadline, "it never returned");
     }
@@ -426,22 +430,22 @@ async fn an_unhealthy_endpoint_leaves_rotation_and_returns() {
 
 #[tokio::test]
 async fn where_too_few_are_healthy_that_is_told() {
-    let backend = Backend::saying("x").await;
-    let rig = Rig::start(&config("", "probe: { tcp: true }", &[backend.address])).await;
-    assert!(!rig.proxy.panics("default/web", None));
+    let backend = Backend::with_body("x").await;
+    let rig = TestProxy::start(&config("", "probe: { tcp: true }", &[backend.address])).await;
+    assert!(!rig.server.is_in_panic_mode("default/web", None));
     let endpoints = BTreeMap::from([(backend.address, Health::Unhealthy)]);
-    rig.proxy.set_health(Arc::new(HealthView {
+    rig.server.set_health(Arc::new(HealthView {
         version: 1,
         clusters: [("default/web".into(), endpoints)].into(),
     }));
-    eventually("panic", || rig.proxy.panics("default/web", None)).await;
+    eventually("panic", || rig.server.is_in_panic_mode("default/web", None)).await;
     assert_eq!(rig.get("/").await.text(), "x");
 }
 
 #[tokio::test]
 async fn workers_serve_on_when_their_control_is_gone() {
-    let backend = Backend::saying("hi").await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let backend = Backend::with_body("hi").await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let address = rig.address("edge");
     drop(rig);
     for _ in 0..20 {
@@ -455,7 +459,7 @@ async fn workers_serve_on_when_their_control_is_gone() {
 async fn ipv6_on_both_sides() {
     let upstream = TcpListener::bind("[::1]:0").await.unwrap();
     let address = upstream.local_addr().unwrap();
-    let serving = tokio::spawn(async move {
+    let active = tokio::spawn(async move {
         let (mut stream, _) = upstream.accept().await.unwrap();
         let seen = read_request(&mut stream, &mut Vec::new(), 0).await.unwrap();
         stream.write_all(&ok("six")).await.unwrap();
@@ -465,13 +469,13 @@ async fn ipv6_on_both_sides() {
     let edge = free.local_addr().unwrap();
     drop(free);
     let text = config("", "", &[address]).replace("EDGE", &edge.to_string());
-    let rig = Rig::start(&text).await;
+    let rig = TestProxy::start(&text).await;
     let mut client = Client::connect(rig.address("edge")).await;
     client
         .send(&format!("GET / HTTP/1.1\r\nhost: {edge}\r\n\r\n"))
         .await;
     assert_eq!(client.response().await.text(), "six");
-    let seen = serving.await.unwrap();
+    let seen = active.await.unwrap();
     assert_eq!(seen.header("host"), [edge.to_string()]);
     assert_eq!(seen.header("x-forwarded-for"), ["::1"]);
 }
@@ -481,18 +485,21 @@ async fn a_request_goes_on_where_its_listener_comes_back_in_time() {
     let backend = endless().await;
     let (here, there) = (fresh_address(), fresh_address());
     let at = |address, drain| listeners(&[("web", address)], backend.address, drain);
-    let mut rig = Rig::start(&at(here, "2s")).await;
+    let mut rig = TestProxy::start(&at(here, "2s")).await;
     let mut long = Client::connect(here).await;
     long.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-    rig.counts("cluster_upstream_rq_total", "", 1.0).await;
+    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+        .await;
     rig.apply(&at(there, "2s")).await;
     let mut witness = Client::connect(there).await;
     witness.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-    rig.counts("cluster_upstream_rq_total", "", 2.0).await;
+    rig.wait_for_metric("cluster_upstream_rq_total", "", 2.0)
+        .await;
     // The drain there begins later than the one here did, and nothing calls it off.
     rig.apply(&at(here, "2500ms")).await;
     assert_eq!(witness.response().await.status, 503);
-    rig.counts("http_downstream_rq_active", "", 1.0).await;
+    rig.wait_for_metric("http_downstream_rq_active", "", 1.0)
+        .await;
     // It belongs to the listener as any other, and goes with it.
     rig.apply(&at(there, "20ms")).await;
     assert_eq!(long.response().await.status, 503);
@@ -500,16 +507,17 @@ async fn a_request_goes_on_where_its_listener_comes_back_in_time() {
 
 #[tokio::test]
 async fn a_connection_hears_of_a_drain_after_one_that_was_called_off() {
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let (here, there) = (fresh_address(), fresh_address());
     let at = |address| listeners(&[("web", address)], backend.address, "1h\nhead_timeout: 1h");
-    let mut rig = Rig::start(&at(here)).await;
+    let mut rig = TestProxy::start(&at(here)).await;
     let mut silent = Client::connect(here).await;
-    rig.counts("http_downstream_cx_active", "", 1.0).await;
+    rig.wait_for_metric("http_downstream_cx_active", "", 1.0)
+        .await;
     rig.apply(&at(there)).await;
     rig.apply(&at(here)).await;
     // By now the second that a drain gives it has passed, and nothing else would wake it.
     sleep(Duration::from_millis(1300)).await;
     rig.apply(&at(there)).await;
-    assert!(silent.ends().await);
+    assert!(silent.is_closed().await);
 }

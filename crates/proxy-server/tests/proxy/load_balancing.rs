@@ -7,7 +7,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
-use crate::harness::{Backend, Client, PATIENCE, Rig, config, ok};
+use crate::harness::{Backend, Client, TIMEOUT, TestProxy, config, ok};
 
 /// So many connections are made for the same key. The kernel spreads them over both workers: that
 /// one of the workers gets none of 16 happens once in 2^15.
@@ -17,7 +17,7 @@ const CONNECTIONS: usize = 16;
 async fn backends() -> Vec<Backend> {
     let mut backends = Vec::new();
     for name in ["a", "b", "c", "d"] {
-        backends.push(Backend::saying(name).await);
+        backends.push(Backend::with_body(name).await);
     }
     backends
 }
@@ -28,7 +28,7 @@ fn addresses(backends: &[Backend]) -> Vec<SocketAddr> {
 
 /// The text of the upstream that a request with this field, if any, goes to, on a connection of its
 /// own.
-async fn home(rig: &Rig, path: &str, field: &str) -> String {
+async fn served_by(rig: &TestProxy, path: &str, field: &str) -> String {
     let mut client = rig.connect().await;
     let field = if field.is_empty() {
         String::new()
@@ -42,16 +42,12 @@ async fn home(rig: &Rig, path: &str, field: &str) -> String {
 }
 
 /// The only home that all these requests have, on both workers.
-async fn only_home(rig: &Rig, path: &str, field: &str) -> String {
-    let home_of_first = home(rig, path, field).await;
+async fn always_served_by(rig: &TestProxy, path: &str, field: &str) -> String {
+    let first = served_by(rig, path, field).await;
     for _ in 1..CONNECTIONS {
-        assert_eq!(
-            home(rig, path, field).await,
-            home_of_first,
-            "{path} {field}"
-        );
+        assert_eq!(served_by(rig, path, field).await, first, "{path} {field}");
     }
-    home_of_first
+    first
 }
 
 #[tokio::test]
@@ -63,18 +59,21 @@ async fn the_same_header_leads_to_the_same_upstream_on_every_worker_and_node() {
             &format!("balance: {balance}"),
             &addresses(&backends),
         );
-        let (node, other_node) = (Rig::start(&yaml).await, Rig::start(&yaml).await);
-        let mut homes = BTreeSet::new();
+        let (node, other_node) = (TestProxy::start(&yaml).await, TestProxy::start(&yaml).await);
+        let mut upstreams = BTreeSet::new();
         for user in 0..24 {
             let field = format!("x-user: {user}");
-            let home = only_home(&node, "/", &field).await;
-            assert_eq!(self::home(&other_node, "/", &field).await, home);
-            homes.insert(home);
+            let home = always_served_by(&node, "/", &field).await;
+            assert_eq!(self::served_by(&other_node, "/", &field).await, home);
+            upstreams.insert(home);
         }
-        assert!(homes.len() >= 3, "{balance}: users spread: {homes:?}");
+        assert!(
+            upstreams.len() >= 3,
+            "{balance}: users spread: {upstreams:?}"
+        );
         let mut anonymous = BTreeSet::new();
         for _ in 0..64 {
-            anonymous.insert(home(&node, "/", "").await);
+            anonymous.insert(served_by(&node, "/", "").await);
         }
         assert!(anonymous.len() >= 3, "{balance}: {anonymous:?}");
     }
@@ -83,14 +82,14 @@ async fn the_same_header_leads_to_the_same_upstream_on_every_worker_and_node() {
 #[tokio::test]
 async fn a_cookie_that_was_made_leads_back() {
     let backends = backends().await;
-    let rig = Rig::start(&config(
+    let rig = TestProxy::start(&config(
         // That is meant for the cookies of endpoints.
         "hash: [{ cookie: { name: sid, ttl: 1h, path: / } }]\n    headers: { response: { remove: [set-cookie] } }",
         "balance: maglev",
         &addresses(&backends),
     ))
     .await;
-    let mut homes = BTreeSet::new();
+    let mut upstreams = BTreeSet::new();
     for _ in 0..16 {
         let first = rig.get("/").await;
         let [cookie] = *first.header("set-cookie") else {
@@ -100,10 +99,10 @@ async fn a_cookie_that_was_made_leads_back() {
         assert!(pair.starts_with("sid="), "{cookie}");
         assert_eq!(rest, "Max-Age=3600; Path=/; HttpOnly");
         let field = format!("cookie: theme=dark; {pair}");
-        assert_eq!(only_home(&rig, "/", &field).await, first.text());
-        homes.insert(first.text().to_owned());
+        assert_eq!(always_served_by(&rig, "/", &field).await, first.text());
+        upstreams.insert(first.text().to_owned());
     }
-    assert!(homes.len() >= 2, "clients spread: {homes:?}");
+    assert!(upstreams.len() >= 2, "clients spread: {upstreams:?}");
     // Who has one gets none.
     let mut client = rig.connect().await;
     client
@@ -115,7 +114,7 @@ async fn a_cookie_that_was_made_leads_back() {
 #[tokio::test]
 async fn a_query_parameter_counts_unless_a_terminal_header_comes_before() {
     let backends = backends().await;
-    let rig = Rig::start(&config(
+    let rig = TestProxy::start(&config(
         "hash: [{ header: x-user, terminal: true }, { query_parameter: user }]",
         "balance: ring_hash",
         &addresses(&backends),
@@ -124,8 +123,8 @@ async fn a_query_parameter_counts_unless_a_terminal_header_comes_before() {
     let (mut by_query, mut by_header) = (BTreeSet::new(), BTreeSet::new());
     for user in 0..16 {
         let path = format!("/?user={user}");
-        by_query.insert(only_home(&rig, &path, "").await);
-        by_header.insert(home(&rig, &path, "x-user: ann").await);
+        by_query.insert(always_served_by(&rig, &path, "").await);
+        by_header.insert(served_by(&rig, &path, "x-user: ann").await);
     }
     assert!(by_query.len() >= 3, "{by_query:?}");
     assert_eq!(by_header.len(), 1, "{by_header:?}");
@@ -150,8 +149,8 @@ async fn a_client_address_leads_to_the_same_upstream() {
         ("{ source_ip: true }", "maglev"),
     ] {
         let (hash, balance) = (format!("hash: [{hash}]"), format!("balance: {balance}"));
-        let rig = Rig::start(&config(&hash, &balance, &addresses(&backends))).await;
-        let mut homes = BTreeSet::new();
+        let rig = TestProxy::start(&config(&hash, &balance, &addresses(&backends))).await;
+        let mut upstreams = BTreeSet::new();
         for last in 1..17 {
             let mut of_client = BTreeSet::new();
             for user in 0..4 {
@@ -165,9 +164,9 @@ async fn a_client_address_leads_to_the_same_upstream() {
                 of_client.insert(client.response().await.text().to_owned());
             }
             assert_eq!(of_client.len(), 1, "{hash} {of_client:?}");
-            homes.append(&mut of_client);
+            upstreams.append(&mut of_client);
         }
-        assert!(homes.len() >= 3, "{hash} clients spread: {homes:?}");
+        assert!(upstreams.len() >= 3, "{hash} clients spread: {upstreams:?}");
     }
 }
 
@@ -188,32 +187,32 @@ async fn a_tcp_client_leads_to_the_same_upstream() {
         .map(|address| format!("\"{address}\""))
         .collect();
     for balance in ["ip_hash", "ring_hash", "maglev"] {
-        let rig = Rig::start(&format!(
+        let rig = TestProxy::start(&format!(
             "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: tcp\nto: web\n\
              ---\nkind: Cluster\nname: web\nbalance: {balance}\nendpoints: [{}]\n",
             endpoints.join(", ")
         ))
         .await;
-        let mut homes = BTreeSet::new();
+        let mut upstreams = BTreeSet::new();
         for last in 1..17 {
             let mut of_client = BTreeSet::new();
             for _ in 0..4 {
                 let source = format!("127.0.1.{last}");
                 let mut client = connect_from(&source, rig.address("edge")).await;
-                let byte = timeout(PATIENCE, client.stream.read_u8()).await.unwrap();
+                let byte = timeout(TIMEOUT, client.stream.read_u8()).await.unwrap();
                 of_client.insert(byte.unwrap());
             }
             assert_eq!(of_client.len(), 1, "{of_client:?}");
-            homes.append(&mut of_client);
+            upstreams.append(&mut of_client);
         }
-        assert!(homes.len() >= 3, "clients spread: {homes:?}");
+        assert!(upstreams.len() >= 3, "clients spread: {upstreams:?}");
     }
 }
 
 #[tokio::test]
 async fn the_keys_of_an_endpoint_that_is_gone_go_on_elsewhere() {
     let mut backends = backends().await;
-    let rig = Rig::start(&config(
+    let rig = TestProxy::start(&config(
         "hash: [{ header: x-user }]",
         "balance: maglev",
         &addresses(&backends),
@@ -221,14 +220,14 @@ async fn the_keys_of_an_endpoint_that_is_gone_go_on_elsewhere() {
     .await;
     let mut before = Vec::new();
     for user in 0..24 {
-        before.push(home(&rig, "/", &format!("x-user: {user}")).await);
+        before.push(served_by(&rig, "/", &format!("x-user: {user}")).await);
     }
     // Its port is free, and its connections are closed.
     let gone = backends.remove(0);
     drop(gone);
     for (user, before) in before.iter().enumerate() {
         let field = format!("x-user: {user}");
-        let after = only_home(&rig, "/", &field).await;
+        let after = always_served_by(&rig, "/", &field).await;
         assert!(
             after == *before || before == "a",
             "{user}: {before} {after}"
@@ -239,7 +238,7 @@ async fn the_keys_of_an_endpoint_that_is_gone_go_on_elsewhere() {
 
 #[tokio::test]
 async fn peak_ewma_learns_who_answers_late() {
-    let quick = Backend::saying("quick").await;
+    let fast = Backend::with_body("quick").await;
     let late = Backend::raw(|mut stream, connection| async move {
         use tokio::io::AsyncWriteExt as _;
         let mut buffer = Vec::new();
@@ -254,16 +253,16 @@ async fn peak_ewma_learns_who_answers_late() {
         }
     })
     .await;
-    let endpoints = [quick.address, late.address];
-    let rig = Rig::start(&config("", "balance: peak_ewma", &endpoints)).await;
-    let mut lates = 0;
+    let endpoints = [fast.address, late.address];
+    let rig = TestProxy::start(&config("", "balance: peak_ewma", &endpoints)).await;
+    let mut slow_responses = 0;
     for _ in 0..60 {
-        if home(&rig, "/", "").await == "late" {
-            lates += 1;
+        if served_by(&rig, "/", "").await == "late" {
+            slow_responses += 1;
         }
     }
     // Each worker has to learn it once, maybe twice while one request is in flight.
-    assert!(lates <= 6, "{lates}");
+    assert!(slow_responses <= 6, "{slow_responses}");
 }
 
 #[tokio::test]
@@ -271,12 +270,15 @@ async fn it_is_told_how_far_a_new_endpoint_is() {
     let backends = backends().await;
     let at = addresses(&backends[..2]);
     let slow = "slow_start: { window: 1h }";
-    let mut rig = Rig::start(&config("timeout: 0s", slow, &at[..1])).await;
+    let mut rig = TestProxy::start(&config("timeout: 0s", slow, &at[..1])).await;
     // All are new at first; a tenth of its weight is the least that an endpoint gets.
-    assert_eq!(rig.proxy.starting("default/web", at[0]), Some(10));
-    assert_eq!(rig.proxy.starting("default/web", at[1]), None);
+    assert_eq!(
+        rig.server.slow_start_percent("default/web", at[0]),
+        Some(10)
+    );
+    assert_eq!(rig.server.slow_start_percent("default/web", at[1]), None);
     rig.apply(&config("timeout: 0s", "", &at)).await;
-    assert_eq!(rig.proxy.starting("default/web", at[0]), None);
+    assert_eq!(rig.server.slow_start_percent("default/web", at[0]), None);
 }
 
 #[tokio::test]
@@ -285,31 +287,37 @@ async fn a_header_is_hashed_as_the_config_sets_it() {
     let set = "hash: [{ header: x-user }]\n    \
                headers: { request: { set: { x-user: '%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%' } } }";
     let yaml = |route: &str| config(route, "balance: maglev", &addresses(&backends));
-    let mut rig = Rig::start(&yaml("hash: [{ header: x-user }]")).await;
-    let expected = home(&rig, "/", "x-user: 127.0.0.1").await;
-    let behind = home(&rig, "/", "x-user: 192.0.2.1").await;
+    let mut rig = TestProxy::start(&yaml("hash: [{ header: x-user }]")).await;
+    let expected = served_by(&rig, "/", "x-user: 127.0.0.1").await;
+    let behind = served_by(&rig, "/", "x-user: 192.0.2.1").await;
     rig.apply(&yaml(set)).await;
     for user in 0..16 {
-        assert_eq!(home(&rig, "/", &format!("x-user: {user}")).await, expected);
+        assert_eq!(
+            served_by(&rig, "/", &format!("x-user: {user}")).await,
+            expected
+        );
     }
     rig.apply(&yaml("hash: [{ header: x-forwarded-for }]"))
         .await;
-    assert_eq!(only_home(&rig, "/", "").await, expected);
+    assert_eq!(always_served_by(&rig, "/", "").await, expected);
     let field = "x-forwarded-for: 192.0.2.1";
-    assert_eq!(only_home(&rig, "/", field).await, behind);
+    assert_eq!(always_served_by(&rig, "/", field).await, behind);
     let nothing = set.replace("DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT", "REQ(x-absent)");
     rig.apply(&yaml(
         &nothing.replace("x-user }]", "x-user }, { source_ip: true }]"),
     ))
     .await;
-    let by_address = home(&rig, "/", "").await;
+    let by_address = served_by(&rig, "/", "").await;
     for user in 0..16 {
         assert_eq!(
-            home(&rig, "/", &format!("x-user: {user}")).await,
+            served_by(&rig, "/", &format!("x-user: {user}")).await,
             by_address
         );
     }
     let removed = "hash: [{ header: x-user }]\n    headers: { request: { remove: [x-user] } }";
     rig.apply(&yaml(removed)).await;
-    assert_eq!(only_home(&rig, "/", "x-user: 192.0.2.1").await, behind);
+    assert_eq!(
+        always_served_by(&rig, "/", "x-user: 192.0.2.1").await,
+        behind
+    );
 }

@@ -8,7 +8,7 @@ use proxy_config::compiled::CompiledConfig;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 
-use crate::harness::{Backend, Client, Rig, compiled, config, ok, read_head};
+use crate::harness::{Backend, Client, TestProxy, compiled, config, ok, read_head};
 use crate::http2;
 
 /// An upstream that sends a head and one event at once, and the rest when `done` is set. It never
@@ -42,23 +42,24 @@ async fn the_default_timeout_limits_only_the_wait_for_the_response_head() {
     let (finish, done) = watch::channel(false);
     let backend = events(done).await;
     let explicit = "routes:\n  - { match: { path: /explicit }, to: web, timeout: 15s }\n";
-    let rig =
-        Rig::start(&config("", "http: h2", &[backend.address]).replace("routes:\n", explicit))
-            .await;
+    let rig = TestProxy::start(
+        &config("", "http: h2", &[backend.address]).replace("routes:\n", explicit),
+    )
+    .await;
     let client = http2::Client::connect(rig.address("edge")).await;
     let call = |path| {
         let request = http2::ask("POST", path).header("content-type", "application/grpc");
         request.header("grpc-timeout", "1H")
     };
-    let mut begun = Vec::new();
+    let mut started = Vec::new();
     for request in [
         http2::ask("GET", "/"),
         call("/"),
         http2::ask("GET", "/explicit"),
     ] {
-        begun.push(
+        started.push(
             client
-                .begin(request, true)
+                .start(request, true)
                 .await
                 .0
                 .await
@@ -66,17 +67,17 @@ async fn the_default_timeout_limits_only_the_wait_for_the_response_head() {
                 .into_body(),
         );
     }
-    let silent = client.begin(http2::ask("GET", "/silent"), true).await.0;
-    let silent_call = client.begin(call("/silent"), true).await.0;
+    let silent = client.start(http2::ask("GET", "/silent"), true).await.0;
+    let silent_call = client.start(call("/silent"), true).await.0;
     let late = async { (silent.await.unwrap(), silent_call.await.unwrap()) };
     let (silent, silent_call) = tokio::time::timeout(Duration::from_secs(60), late)
         .await
         .unwrap();
     assert_eq!(silent.status(), 504);
     assert_eq!(silent_call.headers()["grpc-status"], "4");
-    assert!(http2::read_all(&mut begun.pop().unwrap()).await.is_err());
+    assert!(http2::read_all(&mut started.pop().unwrap()).await.is_err());
     finish.send(true).unwrap();
-    for mut stream in begun {
+    for mut stream in started {
         assert_eq!(http2::read_all(&mut stream).await.unwrap().0, b"first last");
     }
 }
@@ -98,7 +99,7 @@ async fn websockets() -> Backend {
     .await
 }
 
-async fn upgrade(rig: &Rig) -> (u16, Client) {
+async fn upgrade(rig: &TestProxy) -> (u16, Client) {
     let mut client = rig.connect().await;
     let request = "GET / HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
     client.send(request).await;
@@ -109,7 +110,7 @@ async fn upgrade(rig: &Rig) -> (u16, Client) {
 async fn tunnels_have_a_limit_of_their_own() {
     let backend = websockets().await;
     let limits = "limits: { connections: 1, requests: 1, tunnels: 3 }";
-    let rig = Rig::start(&config("upgrades: [websocket]", limits, &[backend.address])).await;
+    let rig = TestProxy::start(&config("upgrades: [websocket]", limits, &[backend.address])).await;
     let tunnels = [
         upgrade(&rig).await,
         upgrade(&rig).await,
@@ -119,7 +120,8 @@ async fn tunnels_have_a_limit_of_their_own() {
     assert_eq!(upgrade(&rig).await.0, 503);
     assert_eq!(rig.get("/").await.text(), "hi");
     drop(tunnels);
-    rig.counts("http_downstream_rq_active", "", 0.0).await;
+    rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+        .await;
     assert_eq!(upgrade(&rig).await.0, 101);
 }
 
@@ -136,7 +138,7 @@ async fn tunnels_count_only_against_limits_that_are_set() {
         counts(compiled(&yaml("limits: { requests: 5 }"))),
         [false, true]
     );
-    let rig = Rig::start(&yaml("limits: { connections: 1, pending: 0 }")).await;
+    let rig = TestProxy::start(&yaml("limits: { connections: 1, pending: 0 }")).await;
     let tunnel = upgrade(&rig).await;
     assert_eq!((tunnel.0, rig.get("/").await.status), (101, 503));
 }

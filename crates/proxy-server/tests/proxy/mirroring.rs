@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::harness::{Backend, Rig, eventually, ok, read_request};
+use crate::harness::{Backend, TestProxy, eventually, ok, read_request};
 use crate::http2;
 
 /// A listener whose one route goes to the first of these, with copies to the second.
@@ -20,16 +20,19 @@ fn config(route: &str, cluster: &str, web: &Backend, copies: &Backend) -> String
     )
 }
 
-async fn seen(backend: &Backend, count: usize) {
+async fn wait_for_requests(backend: &Backend, count: usize) {
     eventually("the copies", || backend.seen().len() == count).await;
 }
 
 #[tokio::test]
 async fn a_copy_is_as_the_request_but_for_its_host() {
-    let (web, copies) = (Backend::saying("ok").await, Backend::saying("no").await);
+    let (web, copies) = (
+        Backend::with_body("ok").await,
+        Backend::with_body("no").await,
+    );
     let route = "mirror: [{ to: copies }]\n  rewrite: { path_prefix: /in }\n  \
                  headers: { request: { set: { x-a: '%UPSTREAM_CLUSTER%' } } }";
-    let rig = Rig::start(&config(route, "", &web, &copies)).await;
+    let rig = TestProxy::start(&config(route, "", &web, &copies)).await;
     let mut client = rig.connect().await;
     client
         .send("GET /a?b HTTP/1.1\r\nhost: Shop.test:81\r\nx-request-id: me\r\n\r\n")
@@ -42,13 +45,13 @@ async fn a_copy_is_as_the_request_but_for_its_host() {
         )
         .await;
     assert_eq!(client.response().await.text(), "ok");
-    seen(&copies, 2).await;
+    wait_for_requests(&copies, 2).await;
     // There is no name that something could be put behind.
     client
         .send("GET / HTTP/1.1\r\nhost: [::1]:81\r\n\r\n")
         .await;
     assert_eq!(client.response().await.text(), "ok");
-    seen(&copies, 3).await;
+    wait_for_requests(&copies, 3).await;
     assert_eq!(copies.seen()[2].header("host"), ["[::1]:81"]);
     let copied = copies.seen();
     assert!(
@@ -67,16 +70,17 @@ async fn a_copy_is_as_the_request_but_for_its_host() {
     assert_eq!(copied[1].body, b"abcde");
     // Its connection is used again, so its answer was read to the end.
     assert_eq!((copied[0].connection, copied[1].connection), (0, 0));
-    rig.counts("cluster_upstream_rq_mirror_total", "copies", 3.0)
+    rig.wait_for_metric("cluster_upstream_rq_mirror_total", "copies", 3.0)
         .await;
-    rig.counts("http_downstream_rq_total", "edge", 3.0).await;
+    rig.wait_for_metric("http_downstream_rq_total", "edge", 3.0)
+        .await;
     eventually("the log", || rig.log.lines().len() == 3).await;
     assert!(rig.log.lines().iter().all(|line| line["cluster"] == "web"));
 }
 
 #[tokio::test]
 async fn a_copy_never_slows_or_fails_the_request() {
-    let web = Backend::saying("ok").await;
+    let web = Backend::with_body("ok").await;
     // The first copy gets no answer, as long as the test wants.
     let (open, heard) = (
         Arc::new(AtomicBool::new(true)),
@@ -95,7 +99,7 @@ async fn a_copy_never_slows_or_fails_the_request() {
     .await;
     let route = "mirror: [{ to: copies, keep_host: true }]\n  timeout: 0s";
     let limits = "limits: { connections: 1, pending: 0 }";
-    let rig = Rig::start(&config(route, limits, &web, &copies)).await;
+    let rig = TestProxy::start(&config(route, limits, &web, &copies)).await;
     let mut client = rig.connect().await;
     for _ in 0..2 {
         client.send("GET / HTTP/1.1\r\nhost: h\r\n\r\n").await;
@@ -103,35 +107,35 @@ async fn a_copy_never_slows_or_fails_the_request() {
     }
     eventually("the copy", || heard.load(Ordering::Relaxed)).await;
     // The second one met the cluster's limit.
-    rig.counts("cluster_upstream_rq_pending_overflow_total", "copies", 1.0)
+    rig.wait_for_metric("cluster_upstream_rq_pending_overflow_total", "copies", 1.0)
         .await;
     open.store(false, Ordering::Relaxed);
 }
 
 #[tokio::test]
 async fn copies_that_get_no_answer_do_not_pile_up() {
-    let web = Backend::saying("ok").await;
+    let web = Backend::with_body("ok").await;
     let copies = Backend::raw(|stream, _| async move {
         let _open = stream;
         std::future::pending::<()>().await;
     })
     .await;
     let route = "mirror: [{ to: copies }]\n  timeout: 0s";
-    let rig = Rig::start(&config(route, "", &web, &copies)).await;
+    let rig = TestProxy::start(&config(route, "", &web, &copies)).await;
     let mut client = rig.connect().await;
     for _ in 0..130 {
         client.send("GET / HTTP/1.1\r\nhost: h\r\n\r\n").await;
         assert_eq!(client.response().await.text(), "ok");
     }
-    rig.counts("cluster_upstream_rq_mirror_total", "copies", 128.0)
+    rig.wait_for_metric("cluster_upstream_rq_mirror_total", "copies", 128.0)
         .await;
-    rig.counts("cluster_upstream_rq_mirror_overflow_total", "copies", 2.0)
+    rig.wait_for_metric("cluster_upstream_rq_mirror_overflow_total", "copies", 2.0)
         .await;
 }
 
 #[tokio::test]
 async fn a_copy_with_a_body_does_not_wait_for_the_answer() {
-    let copies = Backend::saying("no").await;
+    let copies = Backend::with_body("no").await;
     // The answer waits for the copy.
     let (told, heard) = tokio::sync::watch::channel(false);
     let web = Backend::raw(move |mut stream, connection| {
@@ -143,24 +147,27 @@ async fn a_copy_with_a_body_does_not_wait_for_the_answer() {
         }
     })
     .await;
-    let rig = Rig::start(&config("mirror: [{ to: copies }]", "", &web, &copies)).await;
+    let rig = TestProxy::start(&config("mirror: [{ to: copies }]", "", &web, &copies)).await;
     let mut client = rig.connect().await;
     client
         .send("POST / HTTP/1.1\r\nhost: h\r\ncontent-length: 3\r\n\r\nabc")
         .await;
-    seen(&copies, 1).await;
+    wait_for_requests(&copies, 1).await;
     assert_eq!(copies.seen()[0].body, b"abc");
     told.send_replace(true);
     assert_eq!(client.response().await.text(), "late");
-    rig.counts("cluster_upstream_rq_mirror_total", "copies", 1.0)
+    rig.wait_for_metric("cluster_upstream_rq_mirror_total", "copies", 1.0)
         .await;
 }
 
 #[tokio::test]
 async fn a_share_of_the_requests_is_copied() {
-    let (web, copies) = (Backend::saying("ok").await, Backend::saying("no").await);
+    let (web, copies) = (
+        Backend::with_body("ok").await,
+        Backend::with_body("no").await,
+    );
     let half = "mirror: [{ to: copies, percent: 50 }]";
-    let rig = Rig::start(&config(half, "", &web, &copies)).await;
+    let rig = TestProxy::start(&config(half, "", &web, &copies)).await;
     let mut client = rig.connect().await;
     for _ in 0..400 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
@@ -176,10 +183,10 @@ async fn a_share_of_the_requests_is_copied() {
 async fn what_is_too_large_is_not_copied_and_a_share_of_nothing_is_nothing() {
     let (web, copies) = (
         Backend::http(|_| ok("ok")).await,
-        Backend::saying("no").await,
+        Backend::with_body("no").await,
     );
     let route = "mirror: [{ to: copies }]";
-    let mut rig = Rig::start(&config(route, "", &web, &copies)).await;
+    let mut rig = TestProxy::start(&config(route, "", &web, &copies)).await;
     let mut client = rig.connect().await;
     let body = "a".repeat(64 * 1024 + 1);
     let request = format!(
@@ -188,50 +195,51 @@ async fn what_is_too_large_is_not_copied_and_a_share_of_nothing_is_nothing() {
     );
     client.send(&request).await;
     assert_eq!(client.response().await.text(), "ok");
-    rig.counts("cluster_upstream_rq_mirror_overflow_total", "copies", 1.0)
+    rig.wait_for_metric("cluster_upstream_rq_mirror_overflow_total", "copies", 1.0)
         .await;
     let none = route.replace("copies", "copies, percent: 0");
     rig.apply(&config(&none, "", &web, &copies)).await;
     assert_eq!(rig.get("/").await.text(), "ok");
     rig.apply(&config(route, "", &web, &copies)).await;
     assert_eq!(rig.get("/last").await.text(), "ok");
-    seen(&copies, 1).await;
+    wait_for_requests(&copies, 1).await;
     assert!(copies.seen()[0].head.starts_with("GET /last "));
-    rig.counts("cluster_upstream_rq_mirror_total", "copies", 1.0)
+    rig.wait_for_metric("cluster_upstream_rq_mirror_total", "copies", 1.0)
         .await;
 }
 
 #[tokio::test]
 async fn requests_of_http2_are_copied_to_both_versions() {
-    let web = Backend::saying("ok").await;
+    let web = Backend::with_body("ok").await;
     let (told, mut heard) = tokio::sync::mpsc::channel(4);
     let new = http2::upstream(h2::server::Builder::new(), move |(request, respond), _| {
         let told = told.clone();
         async move {
             let (parts, mut body) = request.into_parts();
             let (body, trailers) = http2::read_all(&mut body).await.unwrap();
-            http2::say(respond, "no");
+            http2::send_text(respond, "no");
             told.send((parts, body, trailers)).await.unwrap();
         }
     })
     .await;
-    let old = Backend::saying("no").await;
+    let old = Backend::with_body("no").await;
     let trailers = http2::fields(&[("x-sum", "7")]);
     for (copies, cluster) in [(&new, "http: h2"), (&old, "")] {
-        let rig = Rig::start(&config("mirror: [{ to: copies }]", cluster, &web, copies)).await;
+        let rig =
+            TestProxy::start(&config("mirror: [{ to: copies }]", cluster, &web, copies)).await;
         let client = http2::Client::connect(rig.address("edge")).await;
         let request = http2::ask("POST", "/p?q");
-        let answer = client.post(request, b"abc", Some(trailers.clone())).await;
-        assert_eq!(answer.unwrap().text(), "ok");
-        rig.counts("cluster_upstream_rq_mirror_total", "copies", 1.0)
+        let response = client.post(request, b"abc", Some(trailers.clone())).await;
+        assert_eq!(response.unwrap().text(), "ok");
+        rig.wait_for_metric("cluster_upstream_rq_mirror_total", "copies", 1.0)
             .await;
-        rig.counts("cluster_upstream_rq_active", "copies", 0.0)
+        rig.wait_for_metric("cluster_upstream_rq_active", "copies", 0.0)
             .await;
     }
     let (parts, body, sent) = heard.recv().await.unwrap();
     assert_eq!(parts.uri, "http://a-shadow/p?q");
     assert_eq!((body, sent), (b"abc".to_vec(), Some(trailers)));
-    seen(&old, 1).await;
+    wait_for_requests(&old, 1).await;
     assert_eq!(old.seen()[0].body, b"abc");
     assert_eq!(old.seen()[0].header("host"), ["a-shadow"]);
 }

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use proxy_server::ProxyOptions;
 use tokio::io::AsyncWriteExt;
 
-use crate::harness::{Backend, Client, Response, Rig, config, eventually, ok, read_head};
+use crate::harness::{Backend, Client, Response, TestProxy, config, eventually, ok, read_head};
 use crate::http2;
 use crate::pki::Authority;
 
@@ -31,12 +31,12 @@ async fn server() -> Backend {
 }
 
 /// One worker, so that all clients meet in one pool.
-async fn start(yaml: &str) -> Rig {
+async fn start(yaml: &str) -> TestProxy {
     let options = ProxyOptions {
         workers: 1,
         ..ProxyOptions::default()
     };
-    Rig::start_with(options, yaml).await
+    TestProxy::start_with(options, yaml).await
 }
 
 async fn get(client: &mut Client, path: &str, headers: &str) -> Response {
@@ -56,12 +56,15 @@ async fn an_authenticated_connection_serves_only_its_client_and_closes_with_it()
         assert_eq!(get(&mut alice, "/", credentials).await.text(), "alice");
         assert_eq!(rig.get("/").await.text(), "anonymous");
         // An idle client connection is parked, and keeps its session through that.
-        rig.counts("http_downstream_cx_resting", "", 1.0).await;
+        rig.wait_for_metric("http_downstream_cx_resting", "", 1.0)
+            .await;
         assert_eq!(get(&mut alice, "/", "").await.text(), "alice");
         assert_eq!(rig.get("/").await.text(), "anonymous");
-        rig.counts("cluster_upstream_cx_active", "", 2.0).await;
+        rig.wait_for_metric("cluster_upstream_cx_active", "", 2.0)
+            .await;
         drop(alice);
-        rig.counts("cluster_upstream_cx_active", "", 1.0).await;
+        rig.wait_for_metric("cluster_upstream_cx_active", "", 1.0)
+            .await;
         assert_eq!(rig.get("/").await.text(), "anonymous");
     }
 }
@@ -134,8 +137,12 @@ async fn retried_and_mirrored_credentials_leave_no_shared_connection_behind() {
 
 async fn sign_in(client: &http2::Client) -> String {
     let request = http2::ask("GET", "/").header("authorization", "Negotiate YII=");
-    let (response, _) = client.begin(request, true).await;
-    http2::answer(response).await.unwrap().text().to_owned()
+    let (response, _) = client.start(request, true).await;
+    http2::read_response(response)
+        .await
+        .unwrap()
+        .text()
+        .to_owned()
 }
 
 #[tokio::test]
@@ -153,7 +160,7 @@ async fn an_http2_client_keeps_its_connection_too() {
 #[tokio::test]
 async fn an_http2_upstream_connection_is_private_too() {
     let names_connection = |(_, respond): http2::Call, number: usize| async move {
-        http2::say(respond, number.to_string())
+        http2::send_text(respond, number.to_string())
     };
     let server = http2::upstream(h2::server::Builder::new(), names_connection).await;
     let rig = start(&config("", "http: h2", &[server.address])).await;
@@ -163,13 +170,15 @@ async fn an_http2_upstream_connection_is_private_too() {
     assert_eq!(rig.get("/").await.text(), "0");
     assert_eq!(get(&mut alice, "/", "").await.text(), "1");
     drop(alice);
-    rig.counts("cluster_upstream_cx_active", "", 1.0).await;
+    rig.wait_for_metric("cluster_upstream_cx_active", "", 1.0)
+        .await;
 }
 
 #[tokio::test]
 async fn an_auto_cluster_authenticates_over_http1_although_its_endpoint_offers_http2() {
     let ca = Authority::new();
-    let acceptor = ca.server_of(&ca.issue("upstream", &["api.example"]), &["h2", "http/1.1"]);
+    let acceptor =
+        ca.server_with_alpn(&ca.issue("upstream", &["api.example"]), &["h2", "http/1.1"]);
     let server = Backend::raw(move |stream, number| {
         let accept = acceptor.accept(stream);
         async move {
@@ -177,7 +186,7 @@ async fn an_auto_cluster_authenticates_over_http1_although_its_endpoint_offers_h
             if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
                 let mut connection = h2::server::handshake(stream).await.unwrap();
                 while let Some(Ok((_, respond))) = connection.accept().await {
-                    http2::say(respond, format!("h2 {number}"));
+                    http2::send_text(respond, format!("h2 {number}"));
                 }
                 return;
             }

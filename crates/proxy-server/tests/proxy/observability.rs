@@ -1,6 +1,6 @@
 //! What operators are told of metrics and of the access log is what there is.
 
-use crate::harness::{Backend, Rig, config, eventually, fresh_address};
+use crate::harness::{Backend, TestProxy, config, eventually, fresh_address};
 
 const PAGE: &str = include_str!("../../../../docs/observability.md");
 
@@ -11,17 +11,19 @@ async fn the_page_has_every_metric() {
         "---\nkind: Listener\nname: names\nbind: '{}'\nprotocol: udp\nto: web\n",
         fresh_address()
     );
-    let backend = Backend::saying("hi").await;
-    let rig = Rig::start(&(config("", "outlier: {}", &[backend.address]) + &udp)).await;
+    let backend = Backend::with_body("hi").await;
+    let rig = TestProxy::start(&(config("", "outlier: {}", &[backend.address]) + &udp)).await;
     rig.get("/").await;
     let metrics = rig.metrics();
-    let told = |start| metrics.lines().filter_map(move |it| it.strip_prefix(start));
-    let rows = told("# HELP ").zip(told("# TYPE ")).map(|(help, kind)| {
-        let (name, help) = help.split_once(' ').unwrap();
-        let (_, kind) = kind.split_once(' ').unwrap();
-        let total = if kind == "counter" { "_total" } else { "" };
-        format!("| `{name}{total}` | {kind} | {help} |\n")
-    });
+    let lines_starting = |start| metrics.lines().filter_map(move |it| it.strip_prefix(start));
+    let rows = lines_starting("# HELP ")
+        .zip(lines_starting("# TYPE "))
+        .map(|(help, kind)| {
+            let (name, help) = help.split_once(' ').unwrap();
+            let (_, kind) = kind.split_once(' ').unwrap();
+            let total = if kind == "counter" { "_total" } else { "" };
+            format!("| `{name}{total}` | {kind} | {help} |\n")
+        });
     let table: String = rows.collect();
     let whole = format!("|---|---|---|\n{table}\n");
     assert!(PAGE.contains(&whole), "the table is to be:\n{table}");
@@ -30,7 +32,7 @@ async fn the_page_has_every_metric() {
 #[tokio::test]
 async fn the_page_has_every_field_of_a_request_s_line() {
     let yaml = config("", "", &[fresh_address()]) + "---\nkind: Defaults\naccess_log: json\n";
-    let rig = Rig::start(&yaml).await;
+    let rig = TestProxy::start(&yaml).await;
     rig.get("/").await;
     eventually("a line", || rig.log.lines().len() == 1).await;
     for field in rig.log.lines()[0].as_object().unwrap().keys() {

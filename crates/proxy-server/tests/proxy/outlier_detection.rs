@@ -11,8 +11,8 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::harness::{
-    Backend, Gone, PATIENCE, Rig, config, eventually, fresh_address, ok, read_head, read_request,
-    status,
+    Backend, Blackhole, TIMEOUT, TestProxy, config, eventually, fresh_address, ok, read_head,
+    read_request, status,
 };
 use crate::http2::{self, Call};
 
@@ -34,8 +34,8 @@ fn yaml(outlier: &str, endpoints: &[std::net::SocketAddr]) -> String {
 }
 
 /// Sends requests until the metric has this value.
-async fn ask_until(rig: &Rig, name: &str, labels: &str, value: f64) {
-    let deadline = Instant::now() + PATIENCE;
+async fn request_until(rig: &TestProxy, name: &str, labels: &str, value: f64) {
+    let deadline = Instant::now() + TIMEOUT;
     while rig.metric(name, labels) != value {
         assert!(Instant::now() < deadline, "never: {name} {labels} {value}");
         rig.get("/").await;
@@ -46,17 +46,17 @@ async fn ask_until(rig: &Rig, name: &str, labels: &str, value: f64) {
 async fn failures_in_a_row_count_over_all_workers_and_a_success_ends_the_row() {
     // Four bad, one good, five bad: on connections of their own, so by both workers.
     let backend = scripted(|n| if n == 4 { 200 } else { 500 }).await;
-    let rig = Rig::start(&yaml("", &[backend.address])).await;
+    let rig = TestProxy::start(&yaml("", &[backend.address])).await;
     for _ in 0..10 {
         assert_ne!(rig.get("/").await.status, 503, "it is in place");
     }
-    rig.counts(ACTIVE, "", 1.0).await;
-    rig.counts(ENFORCED, "consecutive_5xx", 1.0).await;
-    let (why, left) = rig.proxy.ejection("default/web", backend.address).unwrap();
+    rig.wait_for_metric(ACTIVE, "", 1.0).await;
+    rig.wait_for_metric(ENFORCED, "consecutive_5xx", 1.0).await;
+    let (why, left) = rig.server.ejection("default/web", backend.address).unwrap();
     assert_eq!(why, "consecutive_5xx");
     assert!(left <= Duration::from_secs(30), "{left:?}");
     // Nobody is left, which the workers know with their next turn.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while rig.get("/").await.status != 503 {
         assert!(Instant::now() < deadline, "it never left");
     }
@@ -66,42 +66,42 @@ async fn failures_in_a_row_count_over_all_workers_and_a_success_ends_the_row() {
 async fn who_is_ejected_gets_nothing_until_its_time_is_over() {
     let bad = Arc::new(AtomicBool::new(true));
     let is_bad = bad.clone();
-    let sick = Backend::http(move |_| match is_bad.load(Ordering::Relaxed) {
+    let failing = Backend::http(move |_| match is_bad.load(Ordering::Relaxed) {
         true => status(502, "sick"),
         false => ok("sick"),
     })
     .await;
-    let well = Backend::saying("well").await;
-    let endpoints = [sick.address, well.address];
+    let healthy = Backend::with_body("well").await;
+    let endpoints = [failing.address, healthy.address];
     let outlier = "consecutive_5xx: 0, consecutive_gateway_failure: 2";
-    let mut rig = Rig::start(&yaml(outlier, &endpoints)).await;
-    ask_until(&rig, ENFORCED, "consecutive_gateway_failure", 1.0).await;
-    let deadline = Instant::now() + PATIENCE;
+    let mut rig = TestProxy::start(&yaml(outlier, &endpoints)).await;
+    request_until(&rig, ENFORCED, "consecutive_gateway_failure", 1.0).await;
+    let deadline = Instant::now() + TIMEOUT;
     let mut in_a_row = 0;
     while in_a_row < 20 {
         assert!(Instant::now() < deadline, "it never left");
-        let is_well = rig.get("/").await.text() == "well";
-        in_a_row = if is_well { in_a_row + 1 } else { 0 };
+        let is_healthy = rig.get("/").await.text() == "well";
+        in_a_row = if is_healthy { in_a_row + 1 } else { 0 };
     }
     // Without the block, nobody is ejected any more.
     rig.apply(&config("", "balance: round_robin", &endpoints))
         .await;
     bad.store(false, Ordering::Relaxed);
-    let before = sick.seen().len();
+    let before = failing.seen().len();
     for _ in 0..8 {
         rig.get("/").await;
     }
-    assert!(sick.seen().len() > before);
-    assert_eq!(rig.proxy.ejection("default/web", sick.address), None);
+    assert!(failing.seen().len() > before);
+    assert_eq!(rig.server.ejection("default/web", failing.address), None);
 
     // With a short time, it returns by itself.
     bad.store(true, Ordering::Relaxed);
     let short = format!("{outlier}, interval: 10ms, base_ejection_time: 20ms");
     rig.apply(&yaml(&short, &endpoints)).await;
-    ask_until(&rig, ENFORCED, "consecutive_gateway_failure", 1.0).await;
+    request_until(&rig, ENFORCED, "consecutive_gateway_failure", 1.0).await;
     bad.store(false, Ordering::Relaxed);
-    rig.counts(ACTIVE, "", 0.0).await;
-    let deadline = Instant::now() + PATIENCE;
+    rig.wait_for_metric(ACTIVE, "", 0.0).await;
+    let deadline = Instant::now() + TIMEOUT;
     while rig.get("/").await.text() != "sick" {
         assert!(Instant::now() < deadline, "it never returned");
     }
@@ -110,9 +110,9 @@ async fn who_is_ejected_gets_nothing_until_its_time_is_over() {
 #[tokio::test]
 async fn one_may_be_ejected_and_the_next_is_counted_as_too_many() {
     let (one, two) = (scripted(|_| 500).await, scripted(|_| 500).await);
-    let rig = Rig::start(&yaml("consecutive_5xx: 1", &[one.address, two.address])).await;
-    ask_until(&rig, ENFORCED, "", 1.0).await;
-    let deadline = Instant::now() + PATIENCE;
+    let rig = TestProxy::start(&yaml("consecutive_5xx: 1", &[one.address, two.address])).await;
+    request_until(&rig, ENFORCED, "", 1.0).await;
+    let deadline = Instant::now() + TIMEOUT;
     while rig.metric(OVERFLOW, "") < 1.0 {
         assert!(Instant::now() < deadline, "the other one is never too many");
         rig.get("/").await;
@@ -127,18 +127,18 @@ async fn one_may_be_ejected_and_the_next_is_counted_as_too_many() {
 async fn local_failures_are_told_apart_if_wanted() {
     // Nobody listens there.
     let dead = fresh_address();
-    let rig = Rig::start(&yaml("", &[dead])).await;
+    let rig = TestProxy::start(&yaml("", &[dead])).await;
     for _ in 0..5 {
         rig.get("/").await;
     }
-    rig.counts(ENFORCED, "consecutive_5xx", 1.0).await;
+    rig.wait_for_metric(ENFORCED, "consecutive_5xx", 1.0).await;
 
     let split = "split_external_local_origin_errors: true, consecutive_local_origin_failure: 3";
-    let rig = Rig::start(&yaml(split, &[dead])).await;
+    let rig = TestProxy::start(&yaml(split, &[dead])).await;
     for _ in 0..3 {
         rig.get("/").await;
     }
-    rig.counts(ENFORCED, "consecutive_local_origin_failure", 1.0)
+    rig.wait_for_metric(ENFORCED, "consecutive_local_origin_failure", 1.0)
         .await;
     assert_eq!(rig.metric(ENFORCED, "consecutive_5xx"), 0.0);
 }
@@ -153,11 +153,11 @@ async fn who_breaks_connections_or_fails_too_often_is_ejected() {
             "consecutive_gateway_failure",
         ),
     ] {
-        let rig = Rig::start(&yaml(outlier, &[broken.address])).await;
+        let rig = TestProxy::start(&yaml(outlier, &[broken.address])).await;
         for _ in 0..3 {
             rig.get("/").await;
         }
-        rig.counts(ENFORCED, kind, 1.0).await;
+        rig.wait_for_metric(ENFORCED, kind, 1.0).await;
     }
 
     // Two of three are bad, never three in a row.
@@ -165,17 +165,17 @@ async fn who_breaks_connections_or_fails_too_often_is_ejected() {
     let outlier = "consecutive_5xx: 3, failure_percentage_threshold: 50, \
                    failure_percentage_minimum_hosts: 1, failure_percentage_request_volume: 3, \
                    interval: 20ms";
-    let rig = Rig::start(&yaml(outlier, &[often.address])).await;
-    ask_until(&rig, ENFORCED, "failure_percentage", 1.0).await;
+    let rig = TestProxy::start(&yaml(outlier, &[often.address])).await;
+    request_until(&rig, ENFORCED, "failure_percentage", 1.0).await;
     assert_eq!(rig.metric(ENFORCED, "consecutive_5xx"), 0.0);
 }
 
 /// Else anybody could have sound endpoints ejected.
 #[tokio::test]
 async fn who_is_slow_or_impatient_harms_no_endpoint() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let cluster = "outlier: { consecutive_5xx: 1 }";
-    let rig = Rig::start(&config(
+    let rig = TestProxy::start(&config(
         "max_stream_duration: 30ms",
         cluster,
         &[backend.address],
@@ -198,7 +198,7 @@ async fn who_is_slow_or_impatient_harms_no_endpoint() {
     let cluster = format!("http: h2\n{cluster}");
     // With the first one the route decides how long is too long.
     for (route, ejected) in [("timeout: 20ms", 1.0), ("timeout: 1h", 0.0)] {
-        let rig = Rig::start(&config(route, &cluster, &[silent.address])).await;
+        let rig = TestProxy::start(&config(route, &cluster, &[silent.address])).await;
         let client = http2::Client::connect(rig.address("edge")).await;
         let call = async || {
             let call = http2::ask("POST", "/a.B/C")
@@ -210,7 +210,8 @@ async fn who_is_slow_or_impatient_harms_no_endpoint() {
         for _ in 0..10 {
             call().await;
         }
-        rig.counts(ENFORCED, "consecutive_5xx", ejected).await;
+        rig.wait_for_metric(ENFORCED, "consecutive_5xx", ejected)
+            .await;
     }
 }
 
@@ -222,40 +223,41 @@ async fn who_ends_a_body_just_before_the_time_is_over_harms_no_endpoint() {
     })
     .await;
     let cluster = "http: h2\npanic_threshold: 0\noutlier: { consecutive_5xx: 1 }";
-    let dawdle = async |route: &str, header: (&str, &str)| {
-        let rig = Rig::start(&config(route, cluster, &[silent.address])).await;
+    let upload_slowly = async |route: &str, header: (&str, &str)| {
+        let rig = TestProxy::start(&config(route, cluster, &[silent.address])).await;
         let client = http2::Client::connect(rig.address("edge")).await;
         let call = http2::ask("POST", "/a.B/C").header("content-type", "application/grpc");
-        let (answer, mut body) = client.begin(call.header(header.0, header.1), false).await;
-        rig.counts("cluster_upstream_rq_total", "", 1.0).await;
+        let (response, mut body) = client.start(call.header(header.0, header.1), false).await;
+        rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+            .await;
         sleep(Duration::from_millis(1_200)).await;
         // On a machine that holds this test up, the time is over already.
         let _ = body.send_data(Bytes::new(), true);
-        http2::answer(answer).await.unwrap();
+        http2::read_response(response).await.unwrap();
         // It is judged before the client is told, and a judgement is carried out soon after.
         sleep(Duration::from_millis(100)).await;
         assert_eq!(rig.metric(ENFORCED, ""), 0.0, "{route}");
     };
     tokio::join!(
-        dawdle("timeout: 1h", ("grpc-timeout", "1500m")),
-        dawdle("max_stream_duration: 1500ms", ("te", "trailers")),
+        upload_slowly("timeout: 1h", ("grpc-timeout", "1500m")),
+        upload_slowly("max_stream_duration: 1500ms", ("te", "trailers")),
     );
 }
 
 #[tokio::test]
 async fn an_endpoint_that_is_gone_is_blamed_though_the_route_ends_before_the_connect_timeout() {
-    let gone = Gone::new().await;
+    let gone = Blackhole::new().await;
     let cluster = "connect_timeout: 1h\noutlier: { consecutive_5xx: 1 }";
     for request in ["GET", "POST"].map(|method| {
         let length = usize::from(method == "POST");
         format!("{method} / HTTP/1.1\r\nhost: a\r\ncontent-length: {length}\r\n\r\n")
     }) {
-        let rig = Rig::start(&config("timeout: 1s", cluster, &[gone.address])).await;
+        let rig = TestProxy::start(&config("timeout: 1s", cluster, &[gone.address])).await;
         let mut client = rig.connect().await;
         client.send(&request).await;
         assert_eq!(client.response().await.status, 504);
-        rig.counts(ENFORCED, "", 1.0).await;
-        rig.counts("cluster_upstream_rq_timeout_total", "", 1.0)
+        rig.wait_for_metric(ENFORCED, "", 1.0).await;
+        rig.wait_for_metric("cluster_upstream_rq_timeout_total", "", 1.0)
             .await;
     }
 }
@@ -267,7 +269,7 @@ async fn an_endpoint_is_not_blamed_for_the_time_that_another_one_took() {
         drop(stream);
     })
     .await;
-    let gone = Gone::new().await;
+    let gone = Blackhole::new().await;
     let route = "timeout: 1s\n    retry: { when: [5xx], times: 1, per_try_timeout: 800ms }";
     let standby = format!("{{ address: '{}', priority: 1 }}", gone.address);
     let yaml = config(
@@ -275,9 +277,9 @@ async fn an_endpoint_is_not_blamed_for_the_time_that_another_one_took() {
         "outlier: { consecutive_5xx: 1, max_ejection_percent: 100 }",
         &[silent.address, gone.address],
     );
-    let rig = Rig::start(&yaml.replace(&format!("\"{}\"", gone.address), &standby)).await;
+    let rig = TestProxy::start(&yaml.replace(&format!("\"{}\"", gone.address), &standby)).await;
     assert_eq!(rig.get("/").await.status, 504);
-    let is_ejected = |address| rig.proxy.ejection("default/web", address).is_some();
+    let is_ejected = |address| rig.server.ejection("default/web", address).is_some();
     eventually("the one that took it is ejected", || {
         is_ejected(silent.address)
     })
@@ -288,7 +290,7 @@ async fn an_endpoint_is_not_blamed_for_the_time_that_another_one_took() {
 }
 
 /// Sends half of a request, and waits for what comes of it.
-async fn withhold(rig: &Rig) -> u16 {
+async fn withhold(rig: &TestProxy) -> u16 {
     let mut client = rig.connect().await;
     client
         .send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 10\r\n\r\nabc")
@@ -308,7 +310,7 @@ async fn who_withholds_a_body_harms_no_endpoint() {
         }
     })
     .await;
-    let rig = Rig::start(&yaml("consecutive_5xx: 1", &[impatient.address])).await;
+    let rig = TestProxy::start(&yaml("consecutive_5xx: 1", &[impatient.address])).await;
     let (one, two, three) = tokio::join!(withhold(&rig), withhold(&rig), withhold(&rig));
     assert_eq!([one, two, three], [502; 3]);
     for _ in 0..4 {
@@ -321,8 +323,8 @@ async fn who_withholds_a_body_harms_no_endpoint() {
         read_head(&mut stream, &mut Vec::new()).await;
     })
     .await;
-    let rig = Rig::start(&yaml("consecutive_5xx: 3", &[broken.address])).await;
-    let deadline = Instant::now() + PATIENCE;
+    let rig = TestProxy::start(&yaml("consecutive_5xx: 3", &[broken.address])).await;
+    let deadline = Instant::now() + TIMEOUT;
     while rig.metric(ENFORCED, "") < 1.0 {
         assert!(Instant::now() < deadline, "it is never ejected");
         withhold(&rig).await;
@@ -334,29 +336,29 @@ async fn who_fails_calls_of_grpc_is_ejected_though_http_says_200() {
     let failing = http2::upstream(
         server::Builder::new(),
         |(_, mut respond): Call, _| async move {
-            let mut answer = http::Response::new(());
-            *answer.headers_mut() =
+            let mut response = http::Response::new(());
+            *response.headers_mut() =
                 http2::fields(&[("content-type", "application/grpc"), ("grpc-status", "14")]);
-            let _ = respond.send_response(answer, true);
+            let _ = respond.send_response(response, true);
         },
     )
     .await;
     let outlier = "consecutive_5xx: 0, consecutive_gateway_failure: 3";
     let yaml = format!("{}\nhttp: h2\n", yaml(outlier, &[failing.address]));
-    let rig = Rig::start(&yaml).await;
+    let rig = TestProxy::start(&yaml).await;
     let client = http2::Client::connect(rig.address("edge")).await;
     for _ in 0..3 {
         let call = http2::ask("POST", "/a.B/C").header("content-type", "application/grpc");
         client.post(call, b"", None).await.unwrap();
     }
-    rig.counts(ENFORCED, "consecutive_gateway_failure", 1.0)
+    rig.wait_for_metric(ENFORCED, "consecutive_gateway_failure", 1.0)
         .await;
 }
 
 #[tokio::test]
 async fn a_tcp_endpoint_that_refuses_is_ejected() {
     let dead = fresh_address();
-    let rig = Rig::start(&format!(
+    let rig = TestProxy::start(&format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: tcp\nto: web\n\
          ---\nkind: Cluster\nname: web\nendpoints: [\"{dead}\"]\noutlier: {{}}\n"
     ))
@@ -364,11 +366,11 @@ async fn a_tcp_endpoint_that_refuses_is_ejected() {
     for _ in 0..5 {
         // It is reset, perhaps before the client knows that it was made.
         if let Ok(mut stream) = TcpStream::connect(rig.address("edge")).await {
-            let read = timeout(PATIENCE, stream.read(&mut [0])).await;
+            let read = timeout(TIMEOUT, stream.read(&mut [0])).await;
             assert!(matches!(read.expect("an end in time"), Ok(0) | Err(_)));
         }
     }
-    rig.counts(ENFORCED, "consecutive_5xx", 1.0).await;
+    rig.wait_for_metric(ENFORCED, "consecutive_5xx", 1.0).await;
 }
 
 #[tokio::test]
@@ -377,33 +379,33 @@ async fn upstreams_of_http2_are_judged_by_their_answers_and_resets() {
         respond.send_reset(h2::Reason::INTERNAL_ERROR);
     };
     let failing = |(_request, mut respond): Call, _| async move {
-        let mut answer = http::Response::new(());
-        *answer.status_mut() = http::StatusCode::SERVICE_UNAVAILABLE;
-        let _ = respond.send_response(answer, true);
+        let mut response = http::Response::new(());
+        *response.status_mut() = http::StatusCode::SERVICE_UNAVAILABLE;
+        let _ = respond.send_response(response, true);
     };
     let builder = server::Builder::new;
     for sick in [
         http2::upstream(builder(), refusing).await,
         http2::upstream(builder(), failing).await,
     ] {
-        let well = http2::upstream(builder(), |(_request, respond): Call, _| async move {
-            http2::say(respond, "well");
+        let healthy = http2::upstream(builder(), |(_request, respond): Call, _| async move {
+            http2::send_text(respond, "well");
         })
         .await;
-        let endpoints = [sick.address, well.address];
+        let endpoints = [sick.address, healthy.address];
         let outlier = "consecutive_5xx: 3, max_ejection_percent: 50";
         let yaml = format!("{}\nhttp: h2\n", yaml(outlier, &endpoints));
-        let rig = Rig::start(&yaml).await;
-        ask_until(&rig, ACTIVE, "", 1.0).await;
-        rig.counts(ENFORCED, "consecutive_5xx", 1.0).await;
-        assert!(rig.proxy.ejection("default/web", sick.address).is_some());
+        let rig = TestProxy::start(&yaml).await;
+        request_until(&rig, ACTIVE, "", 1.0).await;
+        rig.wait_for_metric(ENFORCED, "consecutive_5xx", 1.0).await;
+        assert!(rig.server.ejection("default/web", sick.address).is_some());
         // Both workers know with their next turn.
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut in_a_row = 0;
         while in_a_row < 10 {
             assert!(Instant::now() < deadline, "it never left");
-            let is_well = rig.get("/").await.status == 200;
-            in_a_row = if is_well { in_a_row + 1 } else { 0 };
+            let is_healthy = rig.get("/").await.status == 200;
+            in_a_row = if is_healthy { in_a_row + 1 } else { 0 };
         }
     }
 }

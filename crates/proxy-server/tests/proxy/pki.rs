@@ -20,7 +20,7 @@ use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::harness::{Client, PATIENCE};
+use crate::harness::{Client, TIMEOUT};
 
 /// A client's end of TLS.
 pub(crate) type Tls = TlsStream<TcpStream>;
@@ -28,7 +28,7 @@ pub(crate) type Tls = TlsStream<TcpStream>;
 /// A CA, and a folder for what it issues.
 pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 /// A certificate and its key, in files.
@@ -45,17 +45,17 @@ impl Authority {
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         parameters.distinguished_name.push(DnType::CommonName, "ca");
         let key = KeyPair::generate().unwrap();
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let certificate = parameters.self_signed(&key).unwrap();
-        std::fs::write(folder.path().join("ca.pem"), certificate.pem()).unwrap();
+        std::fs::write(directory.path().join("ca.pem"), certificate.pem()).unwrap();
         Self {
             issuer: Issuer::new(parameters, key),
-            folder,
+            directory,
         }
     }
 
     pub(crate) fn path(&self) -> &Path {
-        self.folder.path()
+        self.directory.path()
     }
 
     /// The file with its certificate.
@@ -115,24 +115,27 @@ impl Authority {
 
     /// A client that trusts it, and shows `own`.
     pub(crate) fn client(&self, own: Option<&Pair>) -> ClientConfig {
-        self.client_of(own, &[&TLS13, &TLS12], aws_lc_rs::default_provider())
+        self.client_config(own, &[&TLS13, &TLS12], aws_lc_rs::default_provider())
     }
 
     /// One that speaks TLS 1.2 only.
-    pub(crate) fn old_client(&self) -> ClientConfig {
-        self.client_of(None, &[&TLS12], aws_lc_rs::default_provider())
+    pub(crate) fn tls12_client(&self) -> ClientConfig {
+        self.client_config(None, &[&TLS12], aws_lc_rs::default_provider())
     }
 
     /// One that agrees on keys in this way only.
-    pub(crate) fn client_agreeing_by(&self, group: &'static dyn SupportedKxGroup) -> ClientConfig {
+    pub(crate) fn client_with_key_exchange(
+        &self,
+        group: &'static dyn SupportedKxGroup,
+    ) -> ClientConfig {
         let provider = CryptoProvider {
             kx_groups: vec![group],
             ..aws_lc_rs::default_provider()
         };
-        self.client_of(None, &[&TLS13], provider)
+        self.client_config(None, &[&TLS13], provider)
     }
 
-    fn client_of(
+    fn client_config(
         &self,
         own: Option<&Pair>,
         versions: &[&'static SupportedProtocolVersion],
@@ -152,14 +155,14 @@ impl Authority {
     }
 
     /// A server that shows `own` and speaks these protocols.
-    pub(crate) fn server_of(&self, own: &Pair, alpn: &[&str]) -> TlsAcceptor {
+    pub(crate) fn server_with_alpn(&self, own: &Pair, alpn: &[&str]) -> TlsAcceptor {
         let mut config = ServerConfig::clone(self.server(own, false).config());
         config.alpn_protocols = alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
         Arc::new(config).into()
     }
 
     /// A server that speaks TLS 1.2 only.
-    pub(crate) fn old_server(&self, own: &Pair) -> TlsAcceptor {
+    pub(crate) fn tls12_server(&self, own: &Pair) -> TlsAcceptor {
         let builder = ServerConfig::builder_with_protocol_versions(&[&TLS12]);
         let (chain, key) = own.read();
         let config = builder.with_no_client_auth().with_single_cert(chain, key);
@@ -167,9 +170,9 @@ impl Authority {
     }
 
     /// A server that shows `own`, and asks for certificates of this CA if `asks`.
-    pub(crate) fn server(&self, own: &Pair, asks: bool) -> TlsAcceptor {
+    pub(crate) fn server(&self, own: &Pair, requires_client_certificate: bool) -> TlsAcceptor {
         let builder = ServerConfig::builder();
-        let builder = if asks {
+        let builder = if requires_client_certificate {
             let verifier = WebPkiClientVerifier::builder(self.roots().into()).build();
             builder.with_client_cert_verifier(verifier.unwrap())
         } else {
@@ -207,7 +210,7 @@ pub(crate) async fn try_connect(
     let stream = TcpStream::connect(address).await?;
     let name = ServerName::try_from(name.to_owned()).unwrap();
     let connect = TlsConnector::from(config.into()).connect(name, stream);
-    timeout(PATIENCE, connect)
+    timeout(TIMEOUT, connect)
         .await
         .expect("a handshake in time")
 }
@@ -222,7 +225,7 @@ pub(crate) async fn connect(
 }
 
 /// The certificate that was shown.
-pub(crate) fn shown(client: &Client<Tls>) -> CertificateDer<'static> {
+pub(crate) fn presented_certificate(client: &Client<Tls>) -> CertificateDer<'static> {
     let (_, session) = client.stream.get_ref();
     session.peer_certificates().unwrap()[0].clone()
 }

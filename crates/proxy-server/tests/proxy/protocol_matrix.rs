@@ -2,20 +2,20 @@
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::harness::{Backend, Client, Rig, config, ok};
+use crate::harness::{Backend, Client, TestProxy, config, ok};
 use crate::http2;
 use crate::pki::{Authority, try_connect};
 
 /// An upstream that sends back what it gets, and its cluster's settings.
 async fn upstreams(ca: &Authority) -> [(Backend, String); 4] {
     let own = ca.issue("upstream", &["api.example"]);
-    let echoes = |seen: &crate::harness::Seen| ok(std::str::from_utf8(&seen.body).unwrap());
-    let old = ca.server_of(&own, &["http/1.1"]);
+    let echoes = |seen: &crate::harness::SeenRequest| ok(std::str::from_utf8(&seen.body).unwrap());
+    let old = ca.server_with_alpn(&own, &["http/1.1"]);
     let open = move |stream| {
         let accept = old.accept(stream);
         async move { accept.await.ok() }
     };
-    let new = ca.server_of(&own, &["h2"]);
+    let new = ca.server_with_alpn(&own, &["h2"]);
     let over_tls = Backend::raw(move |stream, number| {
         let accept = new.accept(stream);
         async move {
@@ -41,7 +41,7 @@ async fn upstreams(ca: &Authority) -> [(Backend, String); 4] {
     ]
 }
 
-async fn asks_by_http1(stream: impl AsyncRead + AsyncWrite + Unpin) -> String {
+async fn post_over_http1(stream: impl AsyncRead + AsyncWrite + Unpin) -> String {
     let mut client = Client::on(stream);
     client
         .send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\nbody")
@@ -49,10 +49,10 @@ async fn asks_by_http1(stream: impl AsyncRead + AsyncWrite + Unpin) -> String {
     client.response().await.text().to_owned()
 }
 
-async fn asks_by_http2(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> String {
+async fn post_over_http2(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> String {
     let client = http2::Client::on(stream).await;
-    let answer = client.post(http2::ask("POST", "/"), b"body", None).await;
-    answer.unwrap().text().to_owned()
+    let response = client.post(http2::ask("POST", "/"), b"body", None).await;
+    response.unwrap().text().to_owned()
 }
 
 #[tokio::test]
@@ -65,7 +65,7 @@ async fn every_client_reaches_every_upstream_by_one_listener() {
     );
     for (upstream, cluster) in upstreams(&ca).await {
         let config = config("", &cluster, &[upstream.address]);
-        let rig = Rig::start(&config.replace("protocol: http", &optional)).await;
+        let rig = TestProxy::start(&config.replace("protocol: http", &optional)).await;
         let edge = rig.address("edge");
         let plain = || async { tokio::net::TcpStream::connect(edge).await.unwrap() };
         let secure = |alpn: &'static [u8]| {
@@ -73,12 +73,12 @@ async fn every_client_reaches_every_upstream_by_one_listener() {
             config.alpn_protocols = vec![alpn.to_vec()];
             async move { try_connect(config, edge, "a.example").await.unwrap() }
         };
-        let answers = [
-            asks_by_http1(plain().await).await,
-            asks_by_http1(secure(b"http/1.1").await).await,
-            asks_by_http2(plain().await).await,
-            asks_by_http2(secure(b"h2").await).await,
+        let responses = [
+            post_over_http1(plain().await).await,
+            post_over_http1(secure(b"http/1.1").await).await,
+            post_over_http2(plain().await).await,
+            post_over_http2(secure(b"h2").await).await,
         ];
-        assert_eq!(answers, ["body"; 4], "{cluster}");
+        assert_eq!(responses, ["body"; 4], "{cluster}");
     }
 }

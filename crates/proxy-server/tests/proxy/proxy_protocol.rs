@@ -5,7 +5,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use crate::harness::{Backend, Client, Rig, config};
+use crate::harness::{Backend, Client, TestProxy, config};
 use crate::pki::Authority;
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
@@ -19,8 +19,8 @@ fn listener(mode: &str, backend: &Backend) -> String {
 
 #[tokio::test]
 async fn the_header_tells_who_the_client_is() {
-    let backend = Backend::saying("hi").await;
-    let mut rig = Rig::start(&listener("required", &backend)).await;
+    let backend = Backend::with_body("hi").await;
+    let mut rig = TestProxy::start(&listener("required", &backend)).await;
     let mut v2 = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c".to_vec();
     v2.extend([192, 0, 2, 9, 192, 0, 2, 8, 0x12, 0x67, 0, 80]);
     let unknown = b"PROXY UNKNOWN\r\n";
@@ -43,9 +43,9 @@ async fn the_header_tells_who_the_client_is() {
     for bytes in [GET, "PROXY TCP4 192.0.2.7", "PROXY TCP4 a b c d\r\n"] {
         let mut connection = rig.connect().await;
         connection.send(bytes).await;
-        assert!(connection.ends().await, "{bytes:?}");
+        assert!(connection.is_closed().await, "{bytes:?}");
     }
-    rig.counts("listener_proxy_protocol_refused_total", "", 3.0)
+    rig.wait_for_metric("listener_proxy_protocol_refused_total", "", 3.0)
         .await;
     rig.apply(&listener("optional", &backend)).await;
     for (bytes, client) in [
@@ -64,9 +64,9 @@ async fn the_header_tells_who_the_client_is() {
 async fn tls_begins_behind_the_header() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let tls = format!("required\ntls: {{ certificates: [{}] }}", own.yaml());
-    let rig = Rig::start(&listener(&tls, &backend)).await;
+    let rig = TestProxy::start(&listener(&tls, &backend)).await;
     let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
     stream.write_all(V1.as_bytes()).await.unwrap();
     let connector = TlsConnector::from(std::sync::Arc::new(ca.client(None)));
@@ -79,18 +79,18 @@ async fn tls_begins_behind_the_header() {
 
 #[tokio::test]
 async fn only_trusted_sources_speak_for_others() {
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let from = |mode: &str, sources: &str| {
         let mode = format!("{{ mode: {mode}, trusted_sources: [{sources}] }}");
         listener(&mode, &backend)
     };
-    let mut rig = Rig::start(&from("required", "192.0.2.0/24, \"::/0\"")).await;
+    let mut rig = TestProxy::start(&from("required", "192.0.2.0/24, \"::/0\"")).await;
     for bytes in [GET.to_owned(), format!("{V1}{GET}")] {
         let mut client = rig.connect().await;
         let _ = client.stream.write_all(bytes.as_bytes()).await;
-        assert!(client.ends().await, "{bytes:?}");
+        assert!(client.is_closed().await, "{bytes:?}");
     }
-    rig.counts("listener_proxy_protocol_refused_total", "", 2.0)
+    rig.wait_for_metric("listener_proxy_protocol_refused_total", "", 2.0)
         .await;
     // Where it may be left out, others come for themselves, and what looks like a header is none.
     rig.apply(&from("optional", "192.0.2.0/24")).await;
@@ -114,9 +114,9 @@ async fn only_trusted_sources_speak_for_others() {
 
 #[tokio::test]
 async fn version_2_may_name_any_family_and_fill_its_length() {
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let config = listener("required", &backend).replace("50ms", "10s");
-    let rig = Rig::start(&config).await;
+    let rig = TestProxy::start(&config).await;
     for (family, length, client) in [
         (0x11, 5_012, "192.0.2.9"),
         (0x11, u16::MAX, "192.0.2.9"),

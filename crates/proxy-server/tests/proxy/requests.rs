@@ -2,13 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::harness::{Backend, Client, Rig, config, eventually, ok};
+use crate::harness::{Backend, Client, TestProxy, config, eventually, ok};
 use crate::http2;
 
 #[tokio::test]
 async fn hosts_and_paths_lead_to_their_clusters() {
-    let (api, web) = (Backend::saying("api").await, Backend::saying("web").await);
-    let rig = Rig::start(&format!(
+    let (api, web) = (
+        Backend::with_body("api").await,
+        Backend::with_body("web").await,
+    );
+    let rig = TestProxy::start(&format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n\
          ---\nkind: VirtualHost\nname: shop\ndomains: [shop.example, \"*.shop.example\"]\nroutes:\n\
          - match: {{ path_prefix: /api, methods: [GET] }}\n  to: api\n\
@@ -54,8 +57,11 @@ async fn hosts_and_paths_lead_to_their_clusters() {
 
 #[tokio::test]
 async fn traffic_is_split_by_weight() {
-    let (old, new) = (Backend::saying("old").await, Backend::saying("new").await);
-    let rig = Rig::start(&format!(
+    let (old, new) = (
+        Backend::with_body("old").await,
+        Backend::with_body("new").await,
+    );
+    let rig = TestProxy::start(&format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n\
          ---\nkind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes:\n\
          - to: {{ old: 75, new: 25 }}\n\
@@ -76,8 +82,8 @@ async fn traffic_is_split_by_weight() {
 
 #[tokio::test]
 async fn connections_to_an_upstream_are_used_again() {
-    let backend = Backend::saying("hi").await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let backend = Backend::with_body("hi").await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
     for _ in 0..20 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
@@ -88,17 +94,20 @@ async fn connections_to_an_upstream_are_used_again() {
     }
     let seen = backend.seen();
     assert!(seen.iter().all(|request| request.connection == 0));
-    rig.counts("cluster_upstream_cx_total", "", 1.0).await;
-    rig.counts("cluster_upstream_rq_total", "", 20.0).await;
-    rig.counts("http_downstream_rq_total", "edge", 20.0).await;
-    rig.counts("http_downstream_rq_xx_total", "class=\"2\"", 20.0)
+    rig.wait_for_metric("cluster_upstream_cx_total", "", 1.0)
+        .await;
+    rig.wait_for_metric("cluster_upstream_rq_total", "", 20.0)
+        .await;
+    rig.wait_for_metric("http_downstream_rq_total", "edge", 20.0)
+        .await;
+    rig.wait_for_metric("http_downstream_rq_xx_total", "class=\"2\"", 20.0)
         .await;
 }
 
 #[tokio::test]
 async fn pipelined_requests_are_answered_in_order() {
     let backend = Backend::http(|seen| ok(seen.head.split(' ').nth(1).unwrap())).await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
     client
         .send(
@@ -123,7 +132,7 @@ async fn the_upstream_learns_who_asks_and_hop_by_hop_fields_stay() {
             .to_vec()
     })
     .await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
     client
         .send(
@@ -136,7 +145,7 @@ async fn the_upstream_learns_who_asks_and_hop_by_hop_fields_stay() {
     assert_eq!(response.header("x-outer"), ["2"]);
     assert_eq!(response.header("connection"), ["close"]);
     assert!(response.header("x-inner").is_empty() && response.header("keep-alive").is_empty());
-    assert!(client.ends().await);
+    assert!(client.is_closed().await);
     let seen = &backend.seen()[0];
     assert_eq!(seen.header("x-public"), ["2"]);
     assert_eq!(seen.header("x-forwarded-for"), ["127.0.0.1"]);
@@ -157,7 +166,7 @@ async fn old_clients_get_bodies_that_they_understand() {
         }
     })
     .await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
     client
         .send("GET / HTTP/1.0\r\nhost: a\r\nconnection: keep-alive\r\n\r\n")
@@ -180,8 +189,8 @@ async fn old_clients_get_bodies_that_they_understand() {
 
 #[tokio::test]
 async fn a_probe_that_names_no_host_asks_the_address_that_it_calls() {
-    let backend = Backend::saying("hi").await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let backend = Backend::with_body("hi").await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
     client.send("OPTIONS / HTTP/1.0\r\n\r\n").await;
     assert_eq!(client.response().await.status, 200);
@@ -197,7 +206,7 @@ async fn responses_without_a_body_end_where_they_should() {
         format!("HTTP/1.1 {code} X\r\ncontent-length: 5\r\n\r\n").into_bytes()
     })
     .await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
     for (method, code, length) in [
         ("HEAD", "200", &["5"][..]),
@@ -226,7 +235,7 @@ async fn a_client_that_waits_is_told_to_go_on_and_hints_pass() {
         bytes
     })
     .await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
     client
         .send("PUT / HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\ncontent-length: 4\r\n\r\n")
@@ -240,10 +249,10 @@ async fn a_client_that_waits_is_told_to_go_on_and_hints_pass() {
 
 #[tokio::test]
 async fn requests_are_logged_as_json() {
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let yaml = config("", "", &[backend.address])
         + "---\nkind: Defaults\nname: default\naccess_log: json\ntrusted_hops: 1\n";
-    let rig = Rig::start(&yaml).await;
+    let rig = TestProxy::start(&yaml).await;
     let mut client = rig.connect().await;
     client
         .send(
@@ -283,22 +292,25 @@ async fn requests_are_logged_as_json() {
 
 #[tokio::test]
 async fn config_changes_reach_live_connections() {
-    let (one, two) = (Backend::saying("one").await, Backend::saying("two").await);
-    let mut rig = Rig::start(&config("", "", &[one.address])).await;
+    let (one, two) = (
+        Backend::with_body("one").await,
+        Backend::with_body("two").await,
+    );
+    let mut rig = TestProxy::start(&config("", "", &[one.address])).await;
     let mut client = Client::connect(rig.address("edge")).await;
-    let ask = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
-    client.send(ask).await;
+    let request = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
+    client.send(request).await;
     assert_eq!(client.response().await.text(), "one");
     rig.apply(&config("", "", &[two.address])).await;
-    client.send(ask).await;
+    client.send(request).await;
     assert_eq!(client.response().await.text(), "two");
 }
 
 #[tokio::test]
 async fn an_answer_of_our_own_leaves_the_connection_usable() {
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let yaml = config("", "", &[backend.address]).replace("\"*\"", "a");
-    let rig = Rig::start(&yaml).await;
+    let rig = TestProxy::start(&yaml).await;
     let mut client = rig.connect().await;
     client
         .send("POST / HTTP/1.1\r\nhost: b\r\ncontent-length: 3\r\n\r\nabc")
@@ -311,10 +323,10 @@ async fn an_answer_of_our_own_leaves_the_connection_usable() {
 #[tokio::test]
 async fn a_second_value_of_a_header_is_seen_by_routes() {
     let (users, admins) = (
-        Backend::saying("user").await,
-        Backend::saying("admin").await,
+        Backend::with_body("user").await,
+        Backend::with_body("admin").await,
     );
-    let rig = Rig::start(&format!(
+    let rig = TestProxy::start(&format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n\
          ---\nkind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes:\n\
          \x20 - {{ match: {{ headers: [{{ name: x-role, exact: user }}] }}, to: users }}\n\
@@ -345,7 +357,7 @@ async fn the_bytes_that_are_logged_as_sent_are_those_of_the_body() {
     let others =
         "match: { path: /far }\n  - { match: { path: /own }, respond: { status: 200, body: ok } }";
     let yaml = config(others, "", &[backend.address]) + "---\nkind: Defaults\naccess_log: json\n";
-    let rig = Rig::start(&yaml).await;
+    let rig = TestProxy::start(&yaml).await;
     let other = http2::Client::connect(rig.address("edge")).await;
     let mut lengths = BTreeMap::new();
     for path in ["/far", "/own", "/none"] {
@@ -367,7 +379,7 @@ async fn an_upstream_that_is_silent_for_the_idle_timeout_is_flagged_so() {
     })
     .await;
     let yaml = config("idle_timeout: 50ms", "", &[backend.address]);
-    let rig = Rig::start(&(yaml + "---\nkind: Defaults\naccess_log: json\n")).await;
+    let rig = TestProxy::start(&(yaml + "---\nkind: Defaults\naccess_log: json\n")).await;
     assert_eq!(rig.get("/").await.status, 504);
     eventually("a line", || rig.log.lines().len() == 1).await;
     assert_eq!(rig.log.lines()[0]["flags"], "SI");

@@ -12,7 +12,8 @@ use tokio::sync::{Barrier, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::harness::{
-    Backend, Gone, PATIENCE, Rig, config, eventually, fresh_address, ok, read_request, status,
+    Backend, Blackhole, TIMEOUT, TestProxy, config, eventually, fresh_address, ok, read_request,
+    status,
 };
 use crate::http2;
 use crate::pki::Authority;
@@ -37,9 +38,9 @@ async fn closing() -> (Backend, Arc<AtomicUsize>) {
 
 #[tokio::test]
 async fn a_dead_upstream_costs_no_request() {
-    let alive = Backend::saying("alive").await;
+    let alive = Backend::with_body("alive").await;
     let dead = fresh_address();
-    let rig = Rig::start(&config("", "balance: round_robin", &[dead, alive.address])).await;
+    let rig = TestProxy::start(&config("", "balance: round_robin", &[dead, alive.address])).await;
     let mut client = rig.connect().await;
     for method in ["GET", "POST"] {
         for _ in 0..10 {
@@ -68,7 +69,7 @@ async fn an_endpoint_that_refuses_is_not_preferred_for_being_idle() {
     .await;
     // Retries that would not do for half of the requests.
     let cluster = "limits: { retries: 1, retry_budget: 1 }";
-    let rig = Rig::start(&config("", cluster, &[fresh_address(), alive.address])).await;
+    let rig = TestProxy::start(&config("", cluster, &[fresh_address(), alive.address])).await;
     // Both workers know it then.
     while rig.metric("cluster_upstream_cx_connect_fail_total", "") < 2.0 {
         rig.get("/").await;
@@ -77,24 +78,24 @@ async fn an_endpoint_that_refuses_is_not_preferred_for_being_idle() {
     for _ in 0..20 {
         clients.push(rig.connect().await);
     }
-    let asking = clients.into_iter().map(async |mut client| {
+    let requests = clients.into_iter().map(async |mut client| {
         for _ in 0..5 {
             client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
             assert_eq!(client.response().await.text(), "alive");
         }
     });
-    join_all(asking).await;
+    join_all(requests).await;
 }
 
 #[tokio::test]
 async fn without_any_upstream_the_answer_says_so() {
-    let rig = Rig::start(&config("", "", &[fresh_address()])).await;
+    let rig = TestProxy::start(&config("", "", &[fresh_address()])).await;
     let response = rig.get("/").await;
     assert_eq!(response.status, 503);
     assert!(response.header("proxy-status")[0].contains("error=connection_refused"));
-    rig.counts("http_downstream_rq_flags_total", "\"UF\"", 1.0)
+    rig.wait_for_metric("http_downstream_rq_flags_total", "\"UF\"", 1.0)
         .await;
-    rig.counts("cluster_upstream_rq_retry_limit_exceeded_total", "", 1.0)
+    rig.wait_for_metric("cluster_upstream_rq_retry_limit_exceeded_total", "", 1.0)
         .await;
 }
 
@@ -104,13 +105,13 @@ async fn a_request_without_another_retry_is_flagged_as_such() {
     for (address, flags) in [(busy.address, "URX"), (fresh_address(), "UF,URX")] {
         let route = "retry: { when: [5xx], times: 1 }";
         let log = "---\nkind: Defaults\naccess_log: json\n";
-        let rig = Rig::start(&(config(route, "", &[address]) + log)).await;
+        let rig = TestProxy::start(&(config(route, "", &[address]) + log)).await;
         assert_eq!(rig.get("/").await.status, 503, "{flags}");
         eventually(flags, || {
             rig.log.lines().iter().any(|line| line["flags"] == flags)
         })
         .await;
-        rig.counts("http_downstream_rq_flags_total", "\"URX\"", 1.0)
+        rig.wait_for_metric("http_downstream_rq_flags_total", "\"URX\"", 1.0)
             .await;
         assert_eq!(
             rig.metric("cluster_upstream_rq_retry_success_total", ""),
@@ -122,11 +123,11 @@ async fn a_request_without_another_retry_is_flagged_as_such() {
 #[tokio::test]
 async fn retries_that_are_off_are_off() {
     let off = "retry: { times: 0 }";
-    let rig = Rig::start(&config(off, "", &[fresh_address()])).await;
+    let rig = TestProxy::start(&config(off, "", &[fresh_address()])).await;
     let response = rig.get("/").await;
     assert_eq!(response.status, 503);
     assert!(response.header("proxy-status")[0].contains("error=connection_refused"));
-    rig.counts("cluster_upstream_cx_connect_fail_total", "", 1.0)
+    rig.wait_for_metric("cluster_upstream_cx_connect_fail_total", "", 1.0)
         .await;
     // No limit was met, for none was asked to be tried again.
     assert_eq!(
@@ -135,7 +136,7 @@ async fn retries_that_are_off_are_off() {
     );
 
     let (backend, count) = closing().await;
-    let rig = Rig::start(&config(off, "", &[backend.address])).await;
+    let rig = TestProxy::start(&config(off, "", &[backend.address])).await;
     assert_eq!(rig.get("/").await.status, 502);
     assert_eq!(count.load(Ordering::Relaxed), 1);
 }
@@ -149,13 +150,13 @@ async fn a_request_lost_on_an_idle_connection_goes_again_unless_retries_are_off(
         let seen = seen.clone();
         async move {
             let mut buffer = Vec::new();
-            for answer in [Some(ok("first")), None] {
+            for response in [Some(ok("first")), None] {
                 if read_request(&mut stream, &mut buffer, 0).await.is_none() {
                     return;
                 }
                 seen.fetch_add(1, Ordering::Relaxed);
-                if let Some(answer) = answer {
-                    stream.write_all(&answer).await.unwrap();
+                if let Some(response) = response {
+                    stream.write_all(&response).await.unwrap();
                 }
             }
         }
@@ -163,7 +164,7 @@ async fn a_request_lost_on_an_idle_connection_goes_again_unless_retries_are_off(
     .await;
     let policy = "retry: { when: [connect-failure], times: 1 }";
     for (policy, status, requests) in [(policy, 200, 3), ("retry: { times: 0 }", 502, 2)] {
-        let rig = Rig::start(&config(policy, "", &[backend.address])).await;
+        let rig = TestProxy::start(&config(policy, "", &[backend.address])).await;
         let mut client = rig.connect().await;
         for status in [200, status] {
             client.send("PUT / HTTP/1.1\r\nhost: a\r\n\r\n").await;
@@ -208,13 +209,14 @@ async fn a_request_is_not_lost_on_one_idle_connection_after_the_other() {
             ca.ca().display()
         );
         let cluster = format!("http: {http}\n{tls}\noutlier: {{ consecutive_5xx: 1 }}");
-        let rig = Rig::start_with(options, &config(policy, &cluster, &[backend.address])).await;
+        let rig =
+            TestProxy::start_with(options, &config(policy, &cluster, &[backend.address])).await;
         join_all((0..IDLE).map(|_| rig.get("/"))).await;
         assert_eq!(rig.get("/deadly").await.status, 502);
         assert_eq!(count.swap(0, Ordering::Relaxed), 2, "{http}");
         // The second time was on a new connection, where a failure is the endpoint's.
         let ejected = "cluster_outlier_detection_ejections_enforced_total";
-        rig.counts(ejected, "", 1.0).await;
+        rig.wait_for_metric(ejected, "", 1.0).await;
     }
 }
 
@@ -237,12 +239,12 @@ async fn the_pauses_of_a_client_in_its_body_do_not_count_against_a_retry() {
         }
     })
     .await;
-    let rig = Rig::start(&config("timeout: 1s", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("timeout: 1s", "", &[backend.address])).await;
     let mut client = rig.connect().await;
     client
         .send("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\r\nx")
         .await;
-    let again = timeout(PATIENCE, given_up.recv()).await;
+    let again = timeout(TIMEOUT, given_up.recv()).await;
     again.expect("another try");
     client.send("y").await;
     assert_eq!(client.response().await.status, 200);
@@ -250,9 +252,9 @@ async fn the_pauses_of_a_client_in_its_body_do_not_count_against_a_retry() {
 
 #[tokio::test]
 async fn a_request_with_a_body_waits_no_longer_for_a_connection_than_its_route_allows() {
-    let gone = Gone::new().await;
+    let gone = Blackhole::new().await;
     let patient = "connect_timeout: 1h";
-    let rig = Rig::start(&config("timeout: 50ms", patient, &[gone.address])).await;
+    let rig = TestProxy::start(&config("timeout: 50ms", patient, &[gone.address])).await;
     let mut client = rig.connect().await;
     let post = "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\n\r\nx";
     client.send(post).await;
@@ -261,7 +263,7 @@ async fn a_request_with_a_body_waits_no_longer_for_a_connection_than_its_route_a
     // Nor does it pause for longer between two tries.
     let route =
         "timeout: 50ms\n    retry: { when: [connect-failure], back_off: { base: 1h, max: 1h } }";
-    let rig = Rig::start(&config(route, "", &[fresh_address()])).await;
+    let rig = TestProxy::start(&config(route, "", &[fresh_address()])).await;
     let mut client = rig.connect().await;
     client.send(post).await;
     assert_eq!(client.response().await.status, 504);
@@ -270,21 +272,21 @@ async fn a_request_with_a_body_waits_no_longer_for_a_connection_than_its_route_a
 #[tokio::test]
 async fn a_post_that_was_sent_is_never_sent_again() {
     let (backend, count) = closing().await;
-    let spare = Backend::saying("spare").await;
+    let spare = Backend::with_body("spare").await;
     let policy = "retry: { when: [connect-failure, reset, 5xx], times: 3 }";
     let endpoints = [backend.address, spare.address];
-    let rig = Rig::start(&config(policy, "balance: round_robin", &endpoints)).await;
-    let mut answers = Vec::new();
+    let rig = TestProxy::start(&config(policy, "balance: round_robin", &endpoints)).await;
+    let mut responses = Vec::new();
     for _ in 0..6 {
         let mut client = rig.connect().await;
         client
             .send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\n\r\nx")
             .await;
-        answers.push(client.response().await.status);
+        responses.push(client.response().await.status);
     }
-    let failed = answers.iter().filter(|status| **status == 502).count();
+    let failed = responses.iter().filter(|status| **status == 502).count();
     assert_eq!(failed, count.load(Ordering::Relaxed));
-    assert!(failed >= 2, "{answers:?}");
+    assert!(failed >= 2, "{responses:?}");
     assert_eq!(spare.seen().len() + failed, 6);
     // The same by an idempotent method reaches the spare one.
     for _ in 0..6 {
@@ -299,7 +301,7 @@ async fn a_post_that_was_sent_is_never_sent_again() {
 #[tokio::test]
 async fn a_body_too_long_to_keep_is_sent_once() {
     let (backend, count) = closing().await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let body = "x".repeat(100_000);
     let mut client = rig.connect().await;
     client
@@ -321,9 +323,9 @@ async fn a_body_too_long_to_keep_is_sent_once() {
 #[tokio::test]
 async fn statuses_are_retried_by_policy_and_the_last_answer_passes() {
     let count = Arc::new(AtomicUsize::new(0));
-    let tries = count.clone();
+    let attempts = count.clone();
     let backend = Backend::http(move |seen| {
-        let number = tries.fetch_add(1, Ordering::Relaxed);
+        let number = attempts.fetch_add(1, Ordering::Relaxed);
         if seen.head.starts_with("GET /never") || number == 0 {
             status(503, "busy")
         } else {
@@ -332,7 +334,7 @@ async fn statuses_are_retried_by_policy_and_the_last_answer_passes() {
     })
     .await;
     let policy = "retry: { when: [gateway-error], times: 2 }";
-    let rig = Rig::start(&config(policy, "", &[backend.address])).await;
+    let rig = TestProxy::start(&config(policy, "", &[backend.address])).await;
     let mut client = rig.connect().await;
     client
         .send("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\nbody")
@@ -344,7 +346,7 @@ async fn statuses_are_retried_by_policy_and_the_last_answer_passes() {
     let response = rig.get("/never").await;
     assert_eq!((response.status, response.text()), (503, "busy"));
     assert_eq!(count.load(Ordering::Relaxed), 3);
-    rig.counts("cluster_upstream_rq_xx_total", "class=\"5\"", 4.0)
+    rig.wait_for_metric("cluster_upstream_rq_xx_total", "class=\"5\"", 4.0)
         .await;
 }
 
@@ -353,11 +355,11 @@ async fn retries_end_at_the_budget() {
     let backend = Backend::http(|_| status(503, "busy")).await;
     let policy = "retry: { when: [5xx], times: 1 }";
     let limits = "limits: { retries: 0 }";
-    let rig = Rig::start(&config(policy, limits, &[backend.address])).await;
+    let rig = TestProxy::start(&config(policy, limits, &[backend.address])).await;
     // One request at a time: a fifth of one is none.
     assert_eq!(rig.get("/").await.status, 503);
     assert_eq!(backend.seen().len(), 1);
-    rig.counts("cluster_upstream_rq_retry_overflow_total", "", 1.0)
+    rig.wait_for_metric("cluster_upstream_rq_retry_overflow_total", "", 1.0)
         .await;
 }
 
@@ -367,14 +369,14 @@ async fn an_answer_that_goes_on_for_long_takes_nothing_of_the_budget() {
     let backend = Backend::raw(|mut stream, number| async move {
         read_request(&mut stream, &mut Vec::new(), 0).await;
         if number % 2 == 1 {
-            let begun = b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nbegun";
-            stream.write_all(begun).await.unwrap();
-            sleep(PATIENCE).await;
+            let started = b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nbegun";
+            stream.write_all(started).await.unwrap();
+            sleep(TIMEOUT).await;
         }
     })
     .await;
     let limits = "limits: { retries: 1 }";
-    let rig = Rig::start(&config("", limits, &[backend.address])).await;
+    let rig = TestProxy::start(&config("", limits, &[backend.address])).await;
     let mut clients = Vec::new();
     for _ in 0..3 {
         let mut client = rig.connect().await;
@@ -389,18 +391,18 @@ async fn an_answer_that_goes_on_for_long_takes_nothing_of_the_budget() {
 async fn a_slow_answer_becomes_504_and_tells_why() {
     let backend = Backend::raw(|mut stream, _| async move {
         read_request(&mut stream, &mut Vec::new(), 0).await;
-        sleep(PATIENCE).await;
+        sleep(TIMEOUT).await;
     })
     .await;
-    let rig = Rig::start(&config("timeout: 100ms", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("timeout: 100ms", "", &[backend.address])).await;
     let before = Instant::now();
     let response = rig.get("/").await;
     assert_eq!(response.status, 504);
     assert!(response.header("proxy-status")[0].contains("error=http_response_timeout"));
     assert!(before.elapsed() >= Duration::from_millis(100));
-    rig.counts("cluster_upstream_rq_timeout_total", "", 1.0)
+    rig.wait_for_metric("cluster_upstream_rq_timeout_total", "", 1.0)
         .await;
-    rig.counts("http_downstream_rq_flags_total", "\"UT\"", 1.0)
+    rig.wait_for_metric("http_downstream_rq_flags_total", "\"UT\"", 1.0)
         .await;
 }
 
@@ -408,13 +410,13 @@ async fn a_slow_answer_becomes_504_and_tells_why() {
 async fn a_slow_try_is_given_up_for_another_endpoint() {
     let slow = Backend::raw(|mut stream, _| async move {
         read_request(&mut stream, &mut Vec::new(), 0).await;
-        sleep(PATIENCE).await;
+        sleep(TIMEOUT).await;
     })
     .await;
-    let quick = Backend::saying("quick").await;
+    let quick = Backend::with_body("quick").await;
     let policy = "retry: { when: [reset], times: 1, per_try_timeout: 100ms }";
     let endpoints: [SocketAddr; 2] = [slow.address, quick.address];
-    let rig = Rig::start(&config(policy, "balance: round_robin", &endpoints)).await;
+    let rig = TestProxy::start(&config(policy, "balance: round_robin", &endpoints)).await;
     for _ in 0..4 {
         assert_eq!(rig.get("/").await.text(), "quick");
     }
@@ -433,11 +435,11 @@ async fn an_answer_that_takes_too_long_is_cut() {
         }
     })
     .await;
-    let rig = Rig::start(&config("timeout: 150ms", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("timeout: 150ms", "", &[backend.address])).await;
     let mut client = rig.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert!(client.try_response().await.is_none());
-    rig.counts("http_downstream_rq_flags_total", "\"UT\"", 1.0)
+    rig.wait_for_metric("http_downstream_rq_flags_total", "\"UT\"", 1.0)
         .await;
 }
 
@@ -454,7 +456,7 @@ async fn an_upstream_that_closes_idle_connections_costs_no_request() {
     })
     .await;
     let policy = "retry: { when: [connect-failure], times: 1 }";
-    let rig = Rig::start(&config(policy, "", &[backend.address])).await;
+    let rig = TestProxy::start(&config(policy, "", &[backend.address])).await;
     let mut client = rig.connect().await;
     for _ in 0..50 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
@@ -468,7 +470,7 @@ async fn an_upstream_that_closes_idle_connections_costs_no_request() {
 
 #[tokio::test]
 async fn a_standby_is_reached_behind_many_endpoints_that_refuse() {
-    let standby = Backend::saying("standby").await;
+    let standby = Backend::with_body("standby").await;
     let dead: Vec<_> = (0..16).map(|_| fresh_address()).collect();
     let last = format!(", {{ address: '{}', priority: 1 }}]\n", standby.address);
     let yaml = config("", "", &dead).replace("\"]\n\n", &format!("\"{last}"));
@@ -476,8 +478,8 @@ async fn a_standby_is_reached_behind_many_endpoints_that_refuse() {
         workers: 1,
         ..ProxyOptions::default()
     };
-    let rig = Rig::start_with(options, &yaml).await;
-    let deadline = Instant::now() + PATIENCE;
+    let rig = TestProxy::start_with(options, &yaml).await;
+    let deadline = Instant::now() + TIMEOUT;
     while rig.get("/").await.text() != "standby" {
         assert!(Instant::now() < deadline, "it is never reached");
     }
@@ -495,7 +497,7 @@ async fn a_retry_pauses_where_other_endpoints_are_not_for_its_route() {
                  retry: { when: [connect-failure], times: 3, back_off: { base: 1h, max: 1h } }";
     let endpoints = format!("endpoints: [{}, {}]", endpoint("a"), endpoint("b"));
     let yaml = config(route, "subsets: { keys: [[v]] }", &[]).replace("endpoints: []", &endpoints);
-    let rig = Rig::start(&yaml).await;
+    let rig = TestProxy::start(&yaml).await;
     // The pause is longer than the route's time.
     assert_eq!(rig.get("/").await.status, 504);
 }
@@ -511,7 +513,7 @@ async fn a_request_that_was_lost_takes_no_other_idle_connection_of_http2() {
             let lost = lost.clone();
             async move {
                 let mut connection = h2::server::handshake(stream).await.unwrap();
-                http2::say(connection.accept().await.unwrap().unwrap().1, "");
+                http2::send_text(connection.accept().await.unwrap().unwrap().1, "");
                 if let Some(Ok(_call)) = connection.accept().await {
                     lost.fetch_add(1, Ordering::Relaxed);
                     drop(connection);
@@ -522,7 +524,7 @@ async fn a_request_that_was_lost_takes_no_other_idle_connection_of_http2() {
     }
     let addresses: Vec<_> = backends.iter().map(|one| one.address).collect();
     let route = "retry: { when: [connect-failure], times: 1 }";
-    let rig = Rig::start(&config(route, "http: h2\nbalance: round_robin", &addresses)).await;
+    let rig = TestProxy::start(&config(route, "http: h2\nbalance: round_robin", &addresses)).await;
     let mut client = rig.connect().await;
     for _ in 0..4 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
@@ -533,14 +535,15 @@ async fn a_request_that_was_lost_takes_no_other_idle_connection_of_http2() {
 
 #[tokio::test]
 async fn the_wait_for_a_body_to_hedge_with_does_not_count_against_its_connection() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let route = "timeout: 1s\n    retry: { when: [5xx], hedge: true, per_try_timeout: 1100ms }";
-    let rig = Rig::start(&config(route, "", &[backend.address])).await;
+    let rig = TestProxy::start(&config(route, "", &[backend.address])).await;
     let mut client = rig.connect().await;
     client
         .send("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\r\nx")
         .await;
-    rig.counts("cluster_upstream_rq_total", "", 1.0).await;
+    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+        .await;
     client.send("y").await;
     assert_eq!(client.response().await.status, 200);
 }
@@ -556,7 +559,7 @@ async fn the_time_of_a_try_does_not_run_while_a_large_body_is_held_back() {
     })
     .await;
     let route = "timeout: 1h\n    retry: { when: [reset], per_try_timeout: 1s }";
-    let rig = Rig::start(&config(route, "", &[backend.address])).await;
+    let rig = TestProxy::start(&config(route, "", &[backend.address])).await;
     let mut client = rig.connect().await;
     let head = format!("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: {LENGTH}\r\n\r\n");
     client.send(&(head + &"x".repeat(LENGTH))).await;

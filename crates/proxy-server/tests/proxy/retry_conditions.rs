@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::io::AsyncWriteExt;
 
-use crate::harness::{Backend, Rig, config, eventually, ok, read_request};
+use crate::harness::{Backend, TestProxy, config, eventually, ok, read_request};
 
 /// An upstream whose first answer is this, and whose others are good.
-async fn at_first(answer: &'static str) -> Backend {
+async fn first_responding_with(response: &'static str) -> Backend {
     let seen = Arc::new(AtomicUsize::new(0));
     Backend::http(move |_| match seen.fetch_add(1, Ordering::Relaxed) {
-        0 => format!("HTTP/1.1 {answer}\r\ncontent-length: 0\r\n\r\n").into(),
+        0 => format!("HTTP/1.1 {response}\r\ncontent-length: 0\r\n\r\n").into(),
         _ => ok("again"),
     })
     .await
@@ -58,9 +58,9 @@ async fn answers_are_tried_again_by_status_header_and_grpc_status() {
             true,
         ),
     ] {
-        let backend = at_first(answer).await;
+        let backend = first_responding_with(answer).await;
         let route = format!("retry: {{ {retry} }}");
-        let rig = Rig::start(&config(&route, "", &[backend.address])).await;
+        let rig = TestProxy::start(&config(&route, "", &[backend.address])).await;
         let mut client = rig.connect().await;
         client
             .send(&format!(
@@ -84,10 +84,10 @@ async fn a_wait_that_is_asked_for_is_kept_if_there_is_time_for_it() {
         // There is no time for it, so the answer is as good as it gets.
         ("503 Said\r\nretry-after: 3600", false),
     ] {
-        let backend = at_first(answer).await;
+        let backend = first_responding_with(answer).await;
         let route =
             "timeout: 1m\n    retry: { when: [5xx], back_off: { base: 1h }, retry_after: 1h }";
-        let rig = Rig::start(&config(route, "", &[backend.address])).await;
+        let rig = TestProxy::start(&config(route, "", &[backend.address])).await;
         let response = rig.get("/").await;
         assert_eq!(response.status, if again { 200 } else { 503 }, "{answer}");
         assert_eq!(backend.seen().len(), 1 + usize::from(again));
@@ -118,16 +118,16 @@ async fn a_request_ends_by_the_limits_of_its_route() {
         let route = format!("timeout: 0s\n    {limit}");
         let yaml =
             config(&route, "", &[backend.address]) + "---\nkind: Defaults\naccess_log: json\n";
-        let rig = Rig::start(&yaml).await;
+        let rig = TestProxy::start(&yaml).await;
         assert_eq!(rig.get("/none").await.status, 504, "{limit}");
         let mut client = rig.connect().await;
         client.send("GET /begun HTTP/1.1\r\nhost: a\r\n\r\n").await;
         assert!(client.try_response().await.is_none(), "{limit}");
         eventually(details, || rig.log.lines().len() == 2).await;
         let lines = rig.log.lines();
-        let begun = lines.iter().find(|line| line["path"] == "/begun").unwrap();
+        let started = lines.iter().find(|line| line["path"] == "/begun").unwrap();
         assert_eq!(
-            (&begun["flags"], &begun["details"]),
+            (&started["flags"], &started["details"]),
             (&flag.into(), &details.into())
         );
     }

@@ -1,6 +1,6 @@
 //! What routes do with a request beyond passing it on: redirects, answers from the config, rewrites.
 
-use crate::harness::{Backend, Rig, eventually};
+use crate::harness::{Backend, TestProxy, eventually};
 
 fn routes(yaml: &str, backend: &Backend) -> String {
     format!(
@@ -14,14 +14,14 @@ fn routes(yaml: &str, backend: &Backend) -> String {
 
 #[tokio::test]
 async fn redirects_lead_elsewhere_and_reach_no_upstream() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let yaml = "
 - { match: { path_prefix: /old }, redirect: { path_prefix: /new/, code: 308 } }
 - { match: { path: /one }, redirect: { host: other.test, port: 81, path: /two, strip_query: true } }
 - { match: { path_prefix: /tls }, redirect: { scheme: https } }
 - { to: web }
 ";
-    let rig = Rig::start(&routes(yaml, &backend)).await;
+    let rig = TestProxy::start(&routes(yaml, &backend)).await;
     let mut client = rig.connect().await;
     for (path, host, status, location) in [
         (
@@ -47,10 +47,11 @@ async fn redirects_lead_elsewhere_and_reach_no_upstream() {
     }
     assert_eq!(rig.get("/olds").await.text(), "ok");
     assert_eq!(backend.seen().len(), 1);
-    rig.counts("http_rq_redirect_total", "edge", 4.0).await;
-    rig.counts("http_rq_direct_response_total", "edge", 0.0)
+    rig.wait_for_metric("http_rq_redirect_total", "edge", 4.0)
         .await;
-    rig.counts("http_downstream_rq_xx_total", "class=\"3\"", 4.0)
+    rig.wait_for_metric("http_rq_direct_response_total", "edge", 0.0)
+        .await;
+    rig.wait_for_metric("http_downstream_rq_xx_total", "class=\"3\"", 4.0)
         .await;
     eventually("the log", || rig.log.lines().len() == 5).await;
     // Each worker writes the lines of its own connections, so they come in no certain order.
@@ -70,7 +71,7 @@ async fn redirects_lead_elsewhere_and_reach_no_upstream() {
 
 #[tokio::test]
 async fn a_redirect_believes_a_trusted_proxy_about_the_scheme() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let yaml = "\n- { redirect: { path: /x } }\n";
     let request = "GET / HTTP/1.1\r\nhost: h:443\r\nx-forwarded-proto: https\r\n\r\n";
     for (defaults, location) in [
@@ -78,7 +79,7 @@ async fn a_redirect_believes_a_trusted_proxy_about_the_scheme() {
         ("trusted_hops: 1\n", "https://h:443/x"),
     ] {
         let yaml = routes(yaml, &backend).replace("json\n", &format!("json\n{defaults}"));
-        let rig = Rig::start(&yaml).await;
+        let rig = TestProxy::start(&yaml).await;
         let mut client = rig.connect().await;
         client.send(request).await;
         assert_eq!(client.response().await.header("location"), [location]);
@@ -87,13 +88,13 @@ async fn a_redirect_believes_a_trusted_proxy_about_the_scheme() {
 
 #[tokio::test]
 async fn answers_from_the_config_are_whole_and_keep_the_connection() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let yaml = "
 - { match: { path: /health }, respond: { status: 200, body: fine } }
 - { match: { path: /json }, respond: { status: 418, body: '{}', headers: { Content-Type: application/json, x-a: b c } } }
 - { match: { path: /none }, respond: { status: 204 } }
 ";
-    let rig = Rig::start(&routes(yaml, &backend)).await;
+    let rig = TestProxy::start(&routes(yaml, &backend)).await;
     let mut client = rig.connect().await;
     client
         .send(
@@ -132,9 +133,9 @@ async fn answers_from_the_config_are_whole_and_keep_the_connection() {
         .await;
     let head = client.head().await.unwrap();
     assert!(head.contains("\r\ncontent-length: 4\r\n") && head.ends_with("connection: close"));
-    assert!(client.ends().await);
+    assert!(client.is_closed().await);
     assert!(backend.seen().is_empty());
-    rig.counts("http_rq_direct_response_total", "edge", 4.0)
+    rig.wait_for_metric("http_rq_direct_response_total", "edge", 4.0)
         .await;
     eventually("the log", || rig.log.lines().len() == 4).await;
     assert_eq!(rig.log.lines()[1]["action"], "respond");
@@ -142,14 +143,14 @@ async fn answers_from_the_config_are_whole_and_keep_the_connection() {
 
 #[tokio::test]
 async fn a_rewritten_request_tells_its_old_path_and_keeps_its_query() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let yaml = "
 - { match: { path_prefix: /api }, to: web, rewrite: { path_prefix: / } }
 - { match: { path: /one }, to: web, rewrite: { path_prefix: /two/, host: 'in.test:81' } }
 - { match: { path_regex: '/r.*' }, to: web, rewrite: { path: /whole } }
 - { to: web, rewrite: { host: other } }
 ";
-    let rig = Rig::start(&routes(yaml, &backend)).await;
+    let rig = TestProxy::start(&routes(yaml, &backend)).await;
     let mut client = rig.connect().await;
     for (path, sent, host, original) in [
         (
@@ -173,16 +174,16 @@ async fn a_rewritten_request_tells_its_old_path_and_keeps_its_query() {
                 .starts_with(&format!("GET {sent} HTTP/1.1\r\nhost: {host}\r\n"))
         );
         assert_eq!(seen.header("host"), [host]);
-        let told = seen.header("x-envoy-original-path");
+        let header = seen.header("x-envoy-original-path");
         // Where nothing is rewritten, it is a header as any other.
-        assert_eq!(told, [original.unwrap_or("/forged")]);
+        assert_eq!(header, [original.unwrap_or("/forged")]);
         assert!(seen.header("a").is_empty());
     }
 }
 
 #[tokio::test]
 async fn paths_and_hosts_are_made_of_what_the_request_says() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let yaml = r"
 - { match: { path_prefix: /s }, to: web, rewrite: { path_regex: { pattern: '^/s/([^/]+)(.*)$', substitution: '\2/i/\1' } } }
 - { match: { path_template: '/u/{id}/{*rest}' }, to: web, rewrite: { path_template: '/{rest}/of/{id}' } }
@@ -190,7 +191,7 @@ async fn paths_and_hosts_are_made_of_what_the_request_says() {
 - { match: { path_prefix: /old }, redirect: { path_regex: { pattern: /old, substitution: /new } } }
 - { to: web, rewrite: { host_from_header: x-host } }
 ";
-    let rig = Rig::start(&routes(yaml, &backend)).await;
+    let rig = TestProxy::start(&routes(yaml, &backend)).await;
     let mut client = rig.connect().await;
     for (path, fields, sent, host) in [
         ("/s/x/a/..//y?q", "", "/y/i/x?q", "h"),

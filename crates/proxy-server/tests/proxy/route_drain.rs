@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::harness::{Client, Gone, Rig, eventually, fresh_address};
+use crate::harness::{Blackhole, Client, TestProxy, eventually, fresh_address};
 use crate::listeners::endless;
 
 /// A listener, the hosts `a` and `b` with a cluster of that name each, and the time of a drain. Some are left out.
@@ -28,12 +28,12 @@ fn config(endpoint: SocketAddr, (hosts, clusters): (&[&str], &[&str]), drain: &s
 
 const BOTH: &[&str] = &["a", "b"];
 
-async fn ask(rig: &Rig, client: &mut Client, host: &str) {
+async fn start_request(rig: &TestProxy, client: &mut Client, host: &str) {
     let before = rig.metric("cluster_upstream_rq_total", "");
     client
         .send(&format!("GET / HTTP/1.1\r\nhost: {host}\r\n\r\n"))
         .await;
-    rig.counts("cluster_upstream_rq_total", "", before + 1.0)
+    rig.wait_for_metric("cluster_upstream_rq_total", "", before + 1.0)
         .await;
 }
 
@@ -43,10 +43,10 @@ async fn a_request_ends_in_time_when_its_route_or_cluster_is_gone_unless_that_co
     let no_host = |left| (left, BOTH);
     let no_cluster = |left| (BOTH, left);
     for leaving in [&no_host as &dyn Fn(_) -> _, &no_cluster] {
-        let mut rig = Rig::start(&config(backend.address, (BOTH, BOTH), "1h")).await;
+        let mut rig = TestProxy::start(&config(backend.address, (BOTH, BOTH), "1h")).await;
         let (mut long, mut witness) = (rig.connect().await, rig.connect().await);
-        ask(&rig, &mut long, "a").await;
-        ask(&rig, &mut witness, "b").await;
+        start_request(&rig, &mut long, "a").await;
+        start_request(&rig, &mut witness, "b").await;
         rig.apply(&config(backend.address, leaving(&["b"][..]), "3s"))
             .await;
         // Requests hear of changes twice a second.
@@ -55,7 +55,8 @@ async fn a_request_ends_in_time_when_its_route_or_cluster_is_gone_unless_that_co
         rig.apply(&config(backend.address, leaving(&["a"][..]), "3s"))
             .await;
         assert_eq!(witness.response().await.status, 503);
-        rig.counts("http_downstream_rq_active", "", 1.0).await;
+        rig.wait_for_metric("http_downstream_rq_active", "", 1.0)
+            .await;
         rig.apply(&config(backend.address, leaving(&[][..]), "20ms"))
             .await;
         assert_eq!(long.response().await.status, 503);
@@ -66,15 +67,17 @@ async fn a_request_ends_in_time_when_its_route_or_cluster_is_gone_unless_that_co
 async fn a_request_from_during_a_drain_that_is_called_off_ends_with_its_cluster() {
     let backend = endless().await;
     let here = config(backend.address, (BOTH, BOTH), "1h");
-    let mut rig = Rig::start(&here).await;
+    let mut rig = TestProxy::start(&here).await;
     let mut client = rig.connect().await;
     // A connection with a head on its way is not idle.
     client.send("GET / HTTP/1.1\r\n").await;
-    rig.counts("http_downstream_cx_active", "", 1.0).await;
+    rig.wait_for_metric("http_downstream_cx_active", "", 1.0)
+        .await;
     rig.apply(&here.replace("EDGE", &fresh_address().to_string()))
         .await;
     client.send("host: a\r\n\r\n").await;
-    rig.counts("cluster_upstream_rq_total", "", 1.0).await;
+    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+        .await;
     rig.apply(&here).await;
     rig.apply(&config(backend.address, (BOTH, &["b"]), "20ms"))
         .await;
@@ -83,12 +86,13 @@ async fn a_request_from_during_a_drain_that_is_called_off_ends_with_its_cluster(
 
 #[tokio::test]
 async fn a_request_that_waits_for_a_connection_is_drained_too() {
-    let silent = Gone::new().await;
+    let silent = Blackhole::new().await;
     let yaml = |hosts| config(silent.address, (hosts, BOTH), "20ms\nconnect_timeout: 1h");
-    let mut rig = Rig::start(&yaml(BOTH)).await;
+    let mut rig = TestProxy::start(&yaml(BOTH)).await;
     let mut client = rig.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-    rig.counts("cluster_upstream_cx_total", "", 1.0).await;
+    rig.wait_for_metric("cluster_upstream_cx_total", "", 1.0)
+        .await;
     rig.apply(&yaml(&["b"])).await;
     assert_eq!(client.response().await.status, 503);
     eventually("a line", || rig.log.lines().len() == 1).await;

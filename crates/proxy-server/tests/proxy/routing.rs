@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::harness::{Backend, Rig, compiled};
+use crate::harness::{Backend, TestProxy, compiled};
 
 /// A listener for every host, whose routes are these.
 fn routes(yaml: &str, backend: &Backend) -> String {
@@ -16,7 +16,7 @@ fn routes(yaml: &str, backend: &Backend) -> String {
 
 #[tokio::test]
 async fn every_matcher_decides_on_the_bytes_that_came() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let yaml = "
 - { to: web, match: { path_template: '/users/{id}/files/{*rest}' } }
 - { to: web, match: { path_regex: '/v[0-9]+/.*', query: [{ name: beta, exact: 'a b' }] } }
@@ -26,7 +26,7 @@ async fn every_matcher_decides_on_the_bytes_that_came() {
 - { to: web, match: { path: /h, headers: [{ name: z, regex: '[a-c]{2}' }] } }
 - { to: web, match: { path: /h, headers: [{ name: z, present: true, invert: true }], methods: [PUT] } }
 ";
-    let rig = Rig::start(&routes(yaml, &backend)).await;
+    let rig = TestProxy::start(&routes(yaml, &backend)).await;
     let mut client = rig.connect().await;
     for (request, fields, taken) in [
         ("GET /users/7/files/a/b?x", "", true),
@@ -62,11 +62,11 @@ async fn every_matcher_decides_on_the_bytes_that_came() {
 
 #[tokio::test]
 async fn a_long_query_costs_one_pass_and_arrives_as_it_was_sent() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let yaml = "
 - { to: web, match: { query: [{ name: last, regex: '(a|aa)*b' }] } }
 ";
-    let rig = Rig::start(&routes(yaml, &backend)).await;
+    let rig = TestProxy::start(&routes(yaml, &backend)).await;
     let filler = "x=%20&".repeat(800) + &"a".repeat(5_000);
     let hostile = rig
         .get(&format!("/?{filler}&last={}", "a".repeat(5_000)))
@@ -85,7 +85,7 @@ async fn a_long_query_costs_one_pass_and_arrives_as_it_was_sent() {
 
 #[tokio::test]
 async fn a_domain_with_a_port_takes_requests_for_that_port_alone() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let mut yaml = "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n".to_owned();
     let hosts = [
         "shop.test:8443",
@@ -105,7 +105,7 @@ async fn a_domain_with_a_port_takes_requests_for_that_port_alone() {
         "---\nkind: Cluster\nname: web\nendpoints: [\"{}\"]\n",
         backend.address
     );
-    let rig = Rig::start(&yaml).await;
+    let rig = TestProxy::start(&yaml).await;
     let mut client = rig.connect().await;
     for (host, taken) in [
         ("Shop.test:8443", "shop.test:8443"),
@@ -128,7 +128,7 @@ async fn a_domain_with_a_port_takes_requests_for_that_port_alone() {
 
 #[tokio::test]
 async fn among_routes_that_each_ask_about_another_header_those_of_the_request_decide() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let names = ["a", "b", "c", "d", "x-forwarded-client-cert"];
     let route = |name| {
         format!(
@@ -136,7 +136,7 @@ async fn among_routes_that_each_ask_about_another_header_those_of_the_request_de
                   match: {{ headers: [{{ name: {name}, suffix: v }}] }} }}\n"
         )
     };
-    let rig = Rig::start(&routes(&names.map(route).concat(), &backend)).await;
+    let rig = TestProxy::start(&routes(&names.map(route).concat(), &backend)).await;
     let mut client = rig.connect().await;
     for (fields, taken) in [
         ("D: v\r\nC: u\r\nC: v\r\n", Some("c")),
@@ -145,31 +145,31 @@ async fn among_routes_that_each_ask_about_another_header_those_of_the_request_de
     ] {
         let text = format!("GET / HTTP/1.1\r\nhost: a\r\n{fields}\r\n");
         client.send(&text).await;
-        let answer = client.response().await;
-        assert_eq!((answer.status == 200).then(|| answer.text()), taken);
+        let response = client.response().await;
+        assert_eq!((response.status == 200).then(|| response.text()), taken);
     }
 }
 
 /// No config that was compiled as a whole has such a route, but a request may outlive its cluster.
 #[tokio::test]
 async fn a_route_whose_cluster_is_gone_says_so() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let yaml = routes("- to: web", &backend);
-    let rig = Rig::start(&yaml).await;
+    let rig = TestProxy::start(&yaml).await;
     let yaml = yaml.replace("EDGE", &rig.address("edge").to_string());
     let mut config = Arc::unwrap_or_clone(compiled(&yaml));
     config.clusters = Default::default();
-    rig.proxy.apply(Arc::new(config)).await;
-    let answer = rig.get("/").await;
-    assert_eq!(answer.status, 503);
-    assert!(answer.header("proxy-status")[0].contains("destination_not_found"));
-    rig.counts("http_downstream_rq_flags_total", "\"NC\"", 1.0)
+    rig.server.apply(Arc::new(config)).await;
+    let response = rig.get("/").await;
+    assert_eq!(response.status, 503);
+    assert!(response.header("proxy-status")[0].contains("destination_not_found"));
+    rig.wait_for_metric("http_downstream_rq_flags_total", "\"NC\"", 1.0)
         .await;
 }
 
 #[tokio::test]
 async fn routes_and_variables_see_what_the_upstream_is_told() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let yaml = "
 - { respond: { status: 403 }, match: { headers: [{ name: host, prefix: admin. }] } }
 - { respond: { status: 201 }, match: { headers: [{ name: x-forwarded-proto, exact: https }] } }
@@ -178,7 +178,7 @@ async fn routes_and_variables_see_what_the_upstream_is_told() {
   match: { headers: [{ name: x-forwarded-proto, exact: http }] }
   headers: { request: { set: { x-url: '%REQ(x-forwarded-proto)%://%REQ(host)%' } } }
 ";
-    let rig = Rig::start(&routes(yaml, &backend)).await;
+    let rig = TestProxy::start(&routes(yaml, &backend)).await;
     let mut client = rig.connect().await;
     for (target, fields, status) in [
         ("http://admin.a/", "", 403),
@@ -195,13 +195,13 @@ async fn routes_and_variables_see_what_the_upstream_is_told() {
 
 #[tokio::test]
 async fn a_host_is_taken_from_a_header_as_the_config_leaves_it() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let yaml = "
 - to: web
   rewrite: { host_from_header: x-host }
   headers: { request: { set: { x-host: safe.test } } }
 ";
-    let rig = Rig::start(&routes(yaml, &backend)).await;
+    let rig = TestProxy::start(&routes(yaml, &backend)).await;
     let mut client = rig.connect().await;
     client
         .send("GET / HTTP/1.1\r\nhost: a\r\nx-host: evil.test\r\n\r\n")
@@ -213,8 +213,8 @@ async fn a_host_is_taken_from_a_header_as_the_config_leaves_it() {
 /// Browsers do not escape one there.
 #[tokio::test]
 async fn a_query_may_have_a_backslash() {
-    let backend = Backend::saying("ok").await;
-    let rig = Rig::start(&routes("- to: web", &backend)).await;
+    let backend = Backend::with_body("ok").await;
+    let rig = TestProxy::start(&routes("- to: web", &backend)).await;
     assert_eq!(rig.get(r"/a\b?c").await.status, 400);
     assert_eq!(rig.get(r"/a?b\c").await.status, 200);
     assert!(backend.seen()[0].head.starts_with(r"GET /a?b\c "));
@@ -222,13 +222,14 @@ async fn a_query_may_have_a_backslash() {
 
 #[tokio::test]
 async fn a_redirect_keeps_the_scheme_of_the_first_of_several_proxies_and_makes_no_path_of_a_star() {
-    let backend = Backend::saying("ok").await;
+    let backend = Backend::with_body("ok").await;
     let yaml =
         routes("- redirect: { host: b }", &backend) + "---\nkind: Defaults\ntrusted_hops: 2\n";
-    let rig = Rig::start(&yaml).await;
+    let rig = TestProxy::start(&yaml).await;
     let mut client = rig.connect().await;
-    for (asked, location) in [("GET /x", "https://b/x"), ("OPTIONS *", "https://b")] {
-        let text = format!("{asked} HTTP/1.1\r\nhost: a\r\nx-forwarded-proto: https, http\r\n\r\n");
+    for (request_line, location) in [("GET /x", "https://b/x"), ("OPTIONS *", "https://b")] {
+        let text =
+            format!("{request_line} HTTP/1.1\r\nhost: a\r\nx-forwarded-proto: https, http\r\n\r\n");
         client.send(&text).await;
         assert_eq!(client.response().await.header("location"), [location]);
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use crate::harness::{Backend, Client, Rig, eventually, fresh_address};
+use crate::harness::{Backend, Client, TestProxy, eventually, fresh_address};
 
 /// Routes for `/v1`, `/v2` and `/v3` to the version of that name, and all others to any.
 fn yaml(endpoints: [(SocketAddr, &str); 3], fallback: &str) -> String {
@@ -23,18 +23,21 @@ fn yaml(endpoints: [(SocketAddr, &str); 3], fallback: &str) -> String {
     )
 }
 
-async fn homes(rig: &Rig, path: &str) -> BTreeSet<String> {
-    let mut homes = BTreeSet::new();
+async fn responses(rig: &TestProxy, path: &str) -> BTreeSet<String> {
+    let mut upstreams = BTreeSet::new();
     for _ in 0..12 {
         let response = rig.get(path).await;
-        homes.insert(format!("{} {}", response.status, response.text()));
+        upstreams.insert(format!("{} {}", response.status, response.text()));
     }
-    homes
+    upstreams
 }
 
 #[tokio::test]
 async fn a_copy_knows_nothing_of_the_routes_subset() {
-    let (web, copies) = (Backend::saying("web").await, Backend::saying("copy").await);
+    let (web, copies) = (
+        Backend::with_body("web").await,
+        Backend::with_body("copy").await,
+    );
     let endpoints = [web.address, web.address, web.address].map(|address| (address, "v1"));
     let yaml = yaml(endpoints, "").replace(
         "subset: { version: v1 }",
@@ -49,46 +52,52 @@ async fn a_copy_knows_nothing_of_the_routes_subset() {
         "---\nkind: Cluster\nname: copies\nendpoints: ['{}']\n",
         copies.address
     );
-    let rig = Rig::start(&format!("{yaml}{cluster}")).await;
+    let rig = TestProxy::start(&format!("{yaml}{cluster}")).await;
     assert_eq!(rig.get("/v1").await.text(), "web");
     eventually("the copy", || copies.seen().len() == 1).await;
 }
 
 #[tokio::test]
 async fn a_route_reaches_its_subset_alone_and_falls_back_as_the_cluster_says() {
-    let (a, b) = (Backend::saying("a").await, Backend::saying("b").await);
-    let c = Backend::saying("c").await;
+    let (a, b) = (Backend::with_body("a").await, Backend::with_body("b").await);
+    let c = Backend::with_body("c").await;
     let endpoints = [(a.address, "v1"), (b.address, "v2"), (c.address, "v2")];
-    let mut rig = Rig::start(&yaml(endpoints, "fallback: any")).await;
-    let set = |homes: &[&str]| {
-        homes
+    let mut rig = TestProxy::start(&yaml(endpoints, "fallback: any")).await;
+    let set = |upstreams: &[&str]| {
+        upstreams
             .iter()
             .map(ToString::to_string)
             .collect::<BTreeSet<_>>()
     };
-    assert_eq!(homes(&rig, "/v1").await, set(&["200 a"]));
-    assert_eq!(homes(&rig, "/v2").await, set(&["200 b", "200 c"]));
-    assert_eq!(homes(&rig, "/v3").await, set(&["200 a", "200 b", "200 c"]));
-    assert_eq!(homes(&rig, "/").await, set(&["200 a", "200 b", "200 c"]));
+    assert_eq!(responses(&rig, "/v1").await, set(&["200 a"]));
+    assert_eq!(responses(&rig, "/v2").await, set(&["200 b", "200 c"]));
+    assert_eq!(
+        responses(&rig, "/v3").await,
+        set(&["200 a", "200 b", "200 c"])
+    );
+    assert_eq!(
+        responses(&rig, "/").await,
+        set(&["200 a", "200 b", "200 c"])
+    );
 
     rig.apply(&yaml(
         endpoints,
         "fallback: default, default: { version: v1 }",
     ))
     .await;
-    assert_eq!(homes(&rig, "/v3").await, set(&["200 a"]));
+    assert_eq!(responses(&rig, "/v3").await, set(&["200 a"]));
 
     rig.apply(&yaml(endpoints, "fallback: none")).await;
     assert_eq!(rig.get("/v3").await.status, 503);
-    rig.counts("http_downstream_rq_flags_total", "UH", 1.0)
+    rig.wait_for_metric("http_downstream_rq_flags_total", "UH", 1.0)
         .await;
-    assert_eq!(homes(&rig, "/v1").await, set(&["200 a"]));
+    assert_eq!(responses(&rig, "/v1").await, set(&["200 a"]));
 }
 
 #[tokio::test]
 async fn a_split_leads_to_subsets_of_one_cluster() {
-    let (a, b) = (Backend::saying("a").await, Backend::saying("b").await);
-    let c = Backend::saying("c").await;
+    let (a, b) = (Backend::with_body("a").await, Backend::with_body("b").await);
+    let c = Backend::with_body("c").await;
     let endpoints = [(a.address, "v1"), (b.address, "v2"), (c.address, "v3")];
     let split = "[{ cluster: web, subset: { version: v1 } }, \
                   { cluster: web, subset: { version: v2 } }, \
@@ -98,12 +107,12 @@ async fn a_split_leads_to_subsets_of_one_cluster() {
         "---\nkind: Listener\nname: raw\nbind: '{}'\nprotocol: tcp\nto: {split}\n",
         fresh_address()
     );
-    let rig = Rig::start(&format!("{yaml}{raw}")).await;
+    let rig = TestProxy::start(&format!("{yaml}{raw}")).await;
     let expected: BTreeSet<String> = ["200 a", "200 b"].map(str::to_owned).into();
     // Each of them is missed by chance once in 10^18 runs.
     let mut found = BTreeSet::new();
     for _ in 0..5 {
-        found.append(&mut homes(&rig, "/").await);
+        found.append(&mut responses(&rig, "/").await);
     }
     assert_eq!(found, expected);
     let mut found = BTreeSet::new();

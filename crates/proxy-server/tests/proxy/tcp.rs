@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::harness::{Backend, PATIENCE, Rig, eventually, fresh_address};
+use crate::harness::{Backend, TIMEOUT, TestProxy, eventually, fresh_address};
 
 fn config(listener: &str, cluster: &str, endpoints: &[SocketAddr]) -> String {
     let endpoints: Vec<String> = endpoints.iter().map(|e| format!("\"{e}\"")).collect();
@@ -35,13 +35,13 @@ async fn reversing() -> Backend {
 #[tokio::test]
 async fn an_end_in_one_direction_leaves_the_other_open() {
     let backend = reversing().await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let sent: Vec<u8> = (0..3_000_000_u32).map(|at| (at % 251) as u8).collect();
     let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
     stream.write_all(&sent).await.unwrap();
     stream.shutdown().await.unwrap();
     let mut received = Vec::new();
-    let read = timeout(PATIENCE, stream.read_to_end(&mut received)).await;
+    let read = timeout(TIMEOUT, stream.read_to_end(&mut received)).await;
     read.expect("an answer in time").unwrap();
     received.reverse();
     assert!(received == sent, "{} bytes", received.len());
@@ -65,7 +65,7 @@ async fn the_upstream_may_end_first() {
         assert_eq!(bytes, b"goodbye");
     })
     .await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
     let mut received = Vec::new();
     stream.read_to_end(&mut received).await.unwrap();
@@ -79,7 +79,7 @@ async fn the_upstream_may_end_first() {
 }
 
 /// Closes a connection as a process does that dies with something unread.
-fn break_off(stream: TcpStream) {
+fn abort(stream: TcpStream) {
     let linger = SockRef::from(&stream).set_linger(Some(Duration::ZERO));
     linger.unwrap();
 }
@@ -97,24 +97,24 @@ async fn whoever_breaks_off_is_named_and_an_upstream_sees_that_it_is_no_end() {
                 let end = stream.read(&mut byte).await;
                 told.send(end.is_err()).await.unwrap();
             } else {
-                break_off(stream);
+                abort(stream);
             }
         }
     })
     .await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut byte = [0];
     let mut client = TcpStream::connect(rig.address("edge")).await.unwrap();
     client.write_all(b"x").await.unwrap();
     client.read_exact(&mut byte).await.unwrap();
-    break_off(client);
+    abort(client);
     assert!(ends.recv().await.unwrap(), "the upstream saw an end");
     eventually("a line", || rig.log.lines().len() == 1).await;
 
     let mut client = TcpStream::connect(rig.address("edge")).await.unwrap();
     client.write_all(b"x").await.unwrap();
     let mut received = Vec::new();
-    let read = timeout(PATIENCE, client.read_to_end(&mut received)).await;
+    let read = timeout(TIMEOUT, client.read_to_end(&mut received)).await;
     read.expect("an end in time").unwrap();
     // All that came from the upstream is the client's.
     assert_eq!(received, b"x");
@@ -131,13 +131,13 @@ async fn whoever_breaks_off_is_named_and_an_upstream_sees_that_it_is_no_end() {
 #[tokio::test]
 async fn what_an_upstream_says_before_it_takes_no_more_is_passed_on() {
     let backend = Backend::raw(|mut stream, _| async move {
-        let mut begun = [0; 1024];
-        stream.read_exact(&mut begun).await.unwrap();
+        let mut started = [0; 1024];
+        stream.read_exact(&mut started).await.unwrap();
         stream.write_all(b"too large").await.unwrap();
         // What is unread makes a reset of this end.
     })
     .await;
-    let rig = Rig::start(&config("", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     for _ in 0..20 {
         let stream = TcpStream::connect(rig.address("edge")).await.unwrap();
         let (mut reader, mut writer) = stream.into_split();
@@ -145,10 +145,10 @@ async fn what_an_upstream_says_before_it_takes_no_more_is_passed_on() {
             let piece = vec![7; 64 * 1024];
             while writer.write_all(&piece).await.is_ok() {}
         });
-        let mut answer = [0; 9];
-        let read = timeout(PATIENCE, reader.read_exact(&mut answer)).await;
+        let mut response = [0; 9];
+        let read = timeout(TIMEOUT, reader.read_exact(&mut response)).await;
         read.expect("an answer in time").unwrap();
-        assert_eq!(&answer, b"too large");
+        assert_eq!(&response, b"too large");
         sending.abort();
     }
 }
@@ -157,7 +157,7 @@ async fn what_an_upstream_says_before_it_takes_no_more_is_passed_on() {
 async fn what_a_drain_cuts_is_logged() {
     let backend = reversing().await;
     let text = config("", "", &[backend.address]);
-    let mut rig = Rig::start(&text).await;
+    let mut rig = TestProxy::start(&text).await;
     let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
     stream.write_all(b"hi").await.unwrap();
     eventually("a connection", || {
@@ -166,7 +166,7 @@ async fn what_a_drain_cuts_is_logged() {
     .await;
     rig.apply("kind: Defaults\nname: default\naccess_log: json\ndrain_timeout: 20ms\n")
         .await;
-    let ended = timeout(PATIENCE, stream.read(&mut [0])).await;
+    let ended = timeout(TIMEOUT, stream.read(&mut [0])).await;
     assert!(matches!(ended.expect("an end in time"), Ok(0) | Err(_)));
     eventually("a line", || rig.log.lines().len() == 1).await;
     let line = &rig.log.lines()[0];
@@ -178,7 +178,7 @@ async fn what_a_drain_cuts_is_logged() {
 async fn a_dead_endpoint_is_passed_over() {
     let backend = reversing().await;
     let endpoints = [fresh_address(), backend.address, fresh_address()];
-    let rig = Rig::start(&config("", "balance: round_robin", &endpoints)).await;
+    let rig = TestProxy::start(&config("", "balance: round_robin", &endpoints)).await;
     for _ in 0..6 {
         let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
         stream.write_all(b"abc").await.unwrap();
@@ -192,11 +192,11 @@ async fn a_dead_endpoint_is_passed_over() {
 
 #[tokio::test]
 async fn without_an_upstream_the_client_is_reset() {
-    let nobody = fresh_address();
-    let rig = Rig::start(&config("", "", &[nobody])).await;
+    let dead = fresh_address();
+    let rig = TestProxy::start(&config("", "", &[dead])).await;
     // The reset may come before the client noticed that it is connected.
     if let Ok(mut stream) = TcpStream::connect(rig.address("edge")).await {
-        let read = timeout(PATIENCE, stream.read(&mut [0; 1])).await.unwrap();
+        let read = timeout(TIMEOUT, stream.read(&mut [0; 1])).await.unwrap();
         assert!(read.is_err(), "{read:?}");
     }
     eventually("the flag", || {
@@ -206,13 +206,13 @@ async fn without_an_upstream_the_client_is_reset() {
     eventually("a line", || rig.log.lines().len() == 1).await;
     let line = &rig.log.lines()[0];
     assert_eq!(line["cluster"], "db");
-    assert_eq!(line["upstream"], nobody.to_string());
+    assert_eq!(line["upstream"], dead.to_string());
 }
 
 #[tokio::test]
 async fn silence_in_both_directions_ends_a_connection() {
     let backend = reversing().await;
-    let rig = Rig::start(&config("idle_timeout: 1s", "", &[backend.address])).await;
+    let rig = TestProxy::start(&config("idle_timeout: 1s", "", &[backend.address])).await;
     let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
     // Longer in all than the idle time, and each pause far shorter: activity keeps it open.
     for _ in 0..12 {
@@ -221,7 +221,7 @@ async fn silence_in_both_directions_ends_a_connection() {
     }
     let silent = || rig.metric("http_downstream_rq_flags_total", "\"SI\"");
     assert_eq!(silent(), 0.0, "it is open");
-    let read = timeout(PATIENCE, stream.read(&mut [0; 1])).await.unwrap();
+    let read = timeout(TIMEOUT, stream.read(&mut [0; 1])).await.unwrap();
     assert!(matches!(read, Ok(0) | Err(_)));
     eventually("the flag", || silent() == 1.0).await;
 }
@@ -236,7 +236,7 @@ async fn a_connection_whose_cluster_is_led_to_no_more_has_the_time_of_a_drain() 
     })
     .await;
     let before = config("", "", &[backend.address]);
-    let mut rig = Rig::start(&before).await;
+    let mut rig = TestProxy::start(&before).await;
     let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
     let mut echoed = [0; 2];
     stream.write_all(b"hi").await.unwrap();
@@ -257,7 +257,7 @@ async fn a_connection_whose_cluster_is_led_to_no_more_has_the_time_of_a_drain() 
 
     rig.apply(&moved.replace("access_log: json", "access_log: json\ndrain_timeout: 20ms"))
         .await;
-    let ended = timeout(PATIENCE, stream.read(&mut echoed)).await;
+    let ended = timeout(TIMEOUT, stream.read(&mut echoed)).await;
     assert!(matches!(ended.expect("an end in time"), Ok(0) | Err(_)));
     eventually("a line", || rig.log.lines().len() == 1).await;
     assert_eq!(rig.log.lines()[0]["flags"], "LC");
@@ -276,19 +276,21 @@ async fn a_connection_goes_on_where_its_listener_comes_back_in_time() {
             .replace("access_log: json", &format!("drain_timeout: {drain}"))
     };
     let (here, there) = (fresh_address(), fresh_address());
-    let mut rig = Rig::start(&at(here, "2s")).await;
+    let mut rig = TestProxy::start(&at(here, "2s")).await;
     let mut stream = TcpStream::connect(here).await.unwrap();
     stream.write_all(b"one").await.unwrap();
-    rig.counts("cluster_upstream_rq_total", "", 1.0).await;
+    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+        .await;
     rig.apply(&at(there, "2s")).await;
     let mut witness = TcpStream::connect(there).await.unwrap();
-    rig.counts("cluster_upstream_rq_total", "", 2.0).await;
+    rig.wait_for_metric("cluster_upstream_rq_total", "", 2.0)
+        .await;
     // The drain there begins later than the one here did, and nothing calls it off.
     rig.apply(&at(here, "2500ms")).await;
-    let ended = timeout(PATIENCE, witness.read(&mut [0])).await;
+    let ended = timeout(TIMEOUT, witness.read(&mut [0])).await;
     assert!(matches!(ended.expect("an end in time"), Ok(0) | Err(_)));
     stream.shutdown().await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    assert_eq!(answer, "eno");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert_eq!(response, "eno");
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use proxy_config::PrivateKey;
 use proxy_config::compiled::ResourceName;
-use proxy_server::{PrivateKeys, ProxyOptions, Unsealed};
+use proxy_server::{PlaintextKeys, PrivateKeys, ProxyOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -14,11 +14,11 @@ use tokio_rustls::rustls::crypto::aws_lc_rs::kx_group::{
 };
 use tokio_rustls::rustls::{ClientConfig, HandshakeKind};
 
-use crate::harness::{Backend, Client, PATIENCE, Rig, config, held_back, ok};
+use crate::harness::{Backend, Client, TIMEOUT, TestProxy, config, ok, wait_for_backpressure};
 use crate::http2;
-use crate::pki::{Authority, Pair, connect, shown, try_connect};
+use crate::pki::{Authority, Pair, connect, presented_certificate, try_connect};
 
-const TOLD: &str = "x-forwarded-client-cert";
+const XFCC: &str = "x-forwarded-client-cert";
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 
 /// An http listener with these certificates and settings.
@@ -41,9 +41,9 @@ async fn the_name_that_is_asked_for_chooses_the_certificate() {
     let first = ca.issue("first", &["first.example"]);
     let exact = ca.issue("exact", &["www.shop.example"]);
     let wild = ca.issue("wild", &["*.shop.example"]);
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let pairs = [&first, &wild, &exact];
-    let mut rig = Rig::start(&listener(&pairs, "", &backend)).await;
+    let mut rig = TestProxy::start(&listener(&pairs, "", &backend)).await;
     let edge = rig.address("edge");
     for (name, pair) in [
         ("first.example", &first),
@@ -52,7 +52,7 @@ async fn the_name_that_is_asked_for_chooses_the_certificate() {
         ("api.shop.example", &wild),
     ] {
         let mut client = connect(ca.client(None), edge, name).await;
-        assert_eq!(shown(&client), leaf(pair), "{name}");
+        assert_eq!(presented_certificate(&client), leaf(pair), "{name}");
         client.send(GET).await;
         assert_eq!(client.response().await.text(), "hi");
     }
@@ -64,8 +64,9 @@ async fn the_name_that_is_asked_for_chooses_the_certificate() {
         let text = refused.unwrap_err().to_string();
         assert!(text.contains("first.example"), "{name}: {text}");
     }
-    rig.counts("listener_ssl_handshake_total", "", 4.0).await;
-    rig.counts("listener_ssl_connection_error_total", "\"alert\"", 3.0)
+    rig.wait_for_metric("listener_ssl_handshake_total", "", 4.0)
+        .await;
+    rig.wait_for_metric("listener_ssl_connection_error_total", "\"alert\"", 3.0)
         .await;
 
     // Or nobody who asks for another name.
@@ -74,7 +75,7 @@ async fn the_name_that_is_asked_for_chooses_the_certificate() {
     let refused = try_connect(ca.client(None), edge, "other.example").await;
     let text = refused.unwrap_err().to_string();
     assert!(text.contains("AccessDenied"), "{text}");
-    rig.counts(
+    rig.wait_for_metric(
         "listener_ssl_connection_error_total",
         "\"unknown_name\"",
         1.0,
@@ -86,11 +87,11 @@ async fn the_name_that_is_asked_for_chooses_the_certificate() {
 #[tokio::test]
 async fn keys_are_agreed_on_as_the_client_wants_also_with_a_hybrid() {
     let ca = Authority::new();
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let own = ca.issue("own", &["a.example"]);
-    let rig = Rig::start(&listener(&[&own], "", &backend)).await;
+    let rig = TestProxy::start(&listener(&[&own], "", &backend)).await;
     for group in [X25519MLKEM768, X25519, SECP256R1, SECP384R1] {
-        let config = ca.client_agreeing_by(group);
+        let config = ca.client_with_key_exchange(group);
         let mut client = connect(config, rig.address("edge"), "a.example").await;
         client.send(GET).await;
         assert_eq!(client.response().await.text(), "hi", "{:?}", group.name());
@@ -101,17 +102,17 @@ async fn keys_are_agreed_on_as_the_client_wants_also_with_a_hybrid() {
 async fn clients_show_a_certificate_where_they_have_to() {
     let (ca, foreign) = (Authority::new(), Authority::new());
     let own = ca.issue("own", &["a.example"]);
-    let backend = Backend::saying("hi").await;
-    let asks = |mode: &str, names: &str| {
+    let backend = Backend::with_body("hi").await;
+    let requiring = |mode: &str, names: &str| {
         let settings = format!(
             "  client_certificate: {{ trusted_ca: {}, mode: {mode}, subject_alt_names: [{names}] }}\n",
             ca.ca().display()
         );
         listener(&[&own], &settings, &backend)
     };
-    let mut rig = Rig::start(&asks("required", "")).await;
+    let mut rig = TestProxy::start(&requiring("required", "")).await;
     let edge = rig.address("edge");
-    let comes_in = async |own: Option<&Pair>| {
+    let is_admitted = async |own: Option<&Pair>| {
         // TLS 1.3 tells a client with its first answer.
         let Ok(stream) = try_connect(ca.client(own), edge, "a.example").await else {
             return false;
@@ -122,18 +123,18 @@ async fn clients_show_a_certificate_where_they_have_to() {
     };
     let good = ca.issue("good", &["client.example", "spiffe://mesh/ns/shop"]);
     let expired = ca.issue_expired("expired", &["client.example"]);
-    let strange = foreign.issue("strange", &["client.example"]);
-    assert!(comes_in(Some(&good)).await);
-    assert!(!comes_in(None).await);
-    assert!(!comes_in(Some(&expired)).await);
-    assert!(!comes_in(Some(&strange)).await);
+    let untrusted = foreign.issue("strange", &["client.example"]);
+    assert!(is_admitted(Some(&good)).await);
+    assert!(!is_admitted(None).await);
+    assert!(!is_admitted(Some(&expired)).await);
+    assert!(!is_admitted(Some(&untrusted)).await);
     for reason in [
         "no_certificate",
         "certificate_expired",
         "certificate_untrusted",
     ] {
         let reason = format!("\"{reason}\"");
-        rig.counts("listener_ssl_connection_error_total", &reason, 1.0)
+        rig.wait_for_metric("listener_ssl_connection_error_total", &reason, 1.0)
             .await;
     }
     for (names, may) in [
@@ -142,12 +143,12 @@ async fn clients_show_a_certificate_where_they_have_to() {
         ("\"spiffe://mesh/ns/*\"", true),
         ("other.example, spiffe://mesh/ns/sho", false),
     ] {
-        rig.apply(&asks("required", names)).await;
-        assert_eq!(comes_in(Some(&good)).await, may, "{names}");
+        rig.apply(&requiring("required", names)).await;
+        assert_eq!(is_admitted(Some(&good)).await, may, "{names}");
     }
-    rig.apply(&asks("optional", "")).await;
-    assert!(comes_in(None).await);
-    assert!(!comes_in(Some(&strange)).await);
+    rig.apply(&requiring("optional", "")).await;
+    assert!(is_admitted(None).await);
+    assert!(!is_admitted(Some(&untrusted)).await);
 }
 
 /// A ticket would stand for a check of the past, and each one is good for the next: no certificate would ever end.
@@ -156,20 +157,20 @@ async fn who_has_to_show_a_certificate_does_so_in_every_handshake() {
     let (ca, next) = (Authority::new(), Authority::new());
     let own = ca.issue("own", &["a.example"]);
     let good = ca.issue("good", &["client.example"]);
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let trusted = ca.ca().with_file_name("clients.pem");
     std::fs::copy(ca.ca(), &trusted).unwrap();
-    let asks = |names: &str| {
+    let requiring = |names: &str| {
         let settings = format!(
             "  client_certificate: {{ trusted_ca: {}, subject_alt_names: [{names}] }}\n",
             trusted.display()
         );
         listener(&[&own], &settings, &backend)
     };
-    let mut rig = Rig::start(&asks("client.example")).await;
+    let mut rig = TestProxy::start(&requiring("client.example")).await;
     let edge = rig.address("edge");
     // How the handshake went, if the client was served.
-    let comes = async |known: &Arc<ClientConfig>| {
+    let handshake_kind = async |known: &Arc<ClientConfig>| {
         let stream = try_connect(known.clone(), edge, "a.example").await.ok()?;
         let mut client = Client::on(stream);
         client.stream.write_all(GET.as_bytes()).await.ok()?;
@@ -178,17 +179,18 @@ async fn who_has_to_show_a_certificate_does_so_in_every_handshake() {
     };
     let known = Arc::new(ca.client(Some(&good)));
     for _ in 0..2 {
-        assert_eq!(comes(&known).await, Some(HandshakeKind::Full));
+        assert_eq!(handshake_kind(&known).await, Some(HandshakeKind::Full));
     }
     // Other names are asked for.
-    rig.apply(&asks("other.example")).await;
-    assert_eq!(comes(&known).await, None);
-    rig.apply(&asks("client.example")).await;
-    assert_eq!(comes(&known).await, Some(HandshakeKind::Full));
+    rig.apply(&requiring("other.example")).await;
+    assert_eq!(handshake_kind(&known).await, None);
+    rig.apply(&requiring("client.example")).await;
+    assert_eq!(handshake_kind(&known).await, Some(HandshakeKind::Full));
     // Another CA is trusted.
     std::fs::copy(next.ca(), &trusted).unwrap();
-    rig.counts("listener_ssl_reload_total", "", 1.0).await;
-    assert_eq!(comes(&known).await, None);
+    rig.wait_for_metric("listener_ssl_reload_total", "", 1.0)
+        .await;
+    assert_eq!(handshake_kind(&known).await, None);
 }
 
 #[tokio::test]
@@ -196,8 +198,8 @@ async fn files_that_change_are_taken_over_and_bad_ones_are_not() {
     let ca = Authority::new();
     let old = ca.issue("own", &["a.example"]);
     let was = leaf(&old);
-    let backend = Backend::saying("hi").await;
-    let rig = Rig::start(&listener(&[&old], "", &backend)).await;
+    let backend = Backend::with_body("hi").await;
+    let rig = TestProxy::start(&listener(&[&old], "", &backend)).await;
     let edge = rig.address("edge");
     let mut open = connect(ca.client(None), edge, "a.example").await;
     open.send(GET).await;
@@ -205,9 +207,10 @@ async fn files_that_change_are_taken_over_and_bad_ones_are_not() {
 
     let new = leaf(&ca.issue("own", &["a.example"]));
     assert_ne!(new, was);
-    rig.counts("listener_ssl_reload_total", "", 1.0).await;
+    rig.wait_for_metric("listener_ssl_reload_total", "", 1.0)
+        .await;
     let client = connect(ca.client(None), edge, "a.example").await;
-    assert_eq!(shown(&client), new);
+    assert_eq!(presented_certificate(&client), new);
 
     // A key that belongs to another certificate changes nothing, and is told.
     std::fs::write(
@@ -215,9 +218,9 @@ async fn files_that_change_are_taken_over_and_bad_ones_are_not() {
         std::fs::read(ca.issue("other", &["b"]).key).unwrap(),
     )
     .unwrap();
-    rig.counts("listener_ssl_refused", "", 1.0).await;
+    rig.wait_for_metric("listener_ssl_refused", "", 1.0).await;
     let client = connect(ca.client(None), edge, "a.example").await;
-    assert_eq!(shown(&client), new);
+    assert_eq!(presented_certificate(&client), new);
     // The connection that stood has seen nothing of all that.
     open.send(GET).await;
     assert_eq!(open.response().await.text(), "hi");
@@ -229,20 +232,20 @@ async fn files_that_change_are_taken_over_and_bad_ones_are_not() {
 async fn a_listener_whose_files_are_no_good_stays_as_it_was() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
-    let backend = Backend::saying("hi").await;
-    let mut rig = Rig::start(&listener(&[&own], "", &backend)).await;
+    let backend = Backend::with_body("hi").await;
+    let mut rig = TestProxy::start(&listener(&[&own], "", &backend)).await;
     let mixed = Pair {
         key: ca.issue("other", &["b.example"]).key,
         ..own.clone()
     };
     let outcomes = rig.apply(&listener(&[&mixed], "", &backend)).await;
-    let fault = outcomes[0].result.as_ref().unwrap_err().to_string();
+    let error = outcomes[0].result.as_ref().unwrap_err().to_string();
     assert!(
-        fault.starts_with("private_key ") && fault.contains("not the key of the certificate"),
-        "{fault}"
+        error.starts_with("private_key ") && error.contains("not the key of the certificate"),
+        "{error}"
     );
     let secret = std::fs::read_to_string(&mixed.key).unwrap();
-    assert!(!fault.contains(secret.lines().nth(1).unwrap()));
+    assert!(!error.contains(secret.lines().nth(1).unwrap()));
     let edge = outcomes[0].bind;
     let mut client = connect(ca.client(None), edge, "a.example").await;
     client.send(GET).await;
@@ -253,12 +256,12 @@ async fn a_listener_whose_files_are_no_good_stays_as_it_was() {
         certificate: ca.path().join("late.crt"),
         key: ca.path().join("late.key"),
     };
-    let mut rig = Rig::start("kind: Defaults\nname: default\n").await;
+    let mut rig = TestProxy::start("kind: Defaults\nname: default\n").await;
     let outcomes = rig.apply(&listener(&[&late], "", &backend)).await;
-    let fault = outcomes[0].result.as_ref().unwrap_err().to_string();
+    let error = outcomes[0].result.as_ref().unwrap_err().to_string();
     assert!(
-        fault.contains("late.crt") && fault.contains("; give"),
-        "{fault}"
+        error.contains("late.crt") && error.contains("; give"),
+        "{error}"
     );
     assert!(TcpStream::connect(outcomes[0].bind).await.is_err());
     ca.issue("late", &["a.example"]);
@@ -271,9 +274,9 @@ async fn a_listener_whose_files_are_no_good_stays_as_it_was() {
 async fn what_is_no_handshake_is_counted_by_why() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let settings = "  handshake_timeout: 50ms\n  minimum_version: TLSv1_3\n";
-    let rig = Rig::start(&listener(&[&own], settings, &backend)).await;
+    let rig = TestProxy::start(&listener(&[&own], settings, &backend)).await;
     let edge = rig.address("edge");
     let fails = async |bytes: &[u8], reason: &str| {
         let mut stream = TcpStream::connect(edge).await.unwrap();
@@ -281,27 +284,27 @@ async fn what_is_no_handshake_is_counted_by_why() {
         if reason == "closed" {
             stream.shutdown().await.unwrap();
         }
-        let mut answer = Vec::new();
-        let read = timeout(PATIENCE, stream.read_to_end(&mut answer)).await;
+        let mut response = Vec::new();
+        let read = timeout(TIMEOUT, stream.read_to_end(&mut response)).await;
         let _ = read.expect("an end in time");
         let reason = format!("\"{reason}\"");
-        rig.counts("listener_ssl_connection_error_total", &reason, 1.0)
+        rig.wait_for_metric("listener_ssl_connection_error_total", &reason, 1.0)
             .await;
     };
     fails(GET.as_bytes(), "not_tls").await;
     // The head of a record, and half of what it announces.
     fails(&[0x16, 3, 1, 1, 0, 1, 0, 0, 0xfc], "timeout").await;
     fails(&[0x16, 3, 1, 1, 0, 1, 0, 0, 0xfc], "closed").await;
-    let old = try_connect(ca.old_client(), edge, "a.example").await;
+    let old = try_connect(ca.tls12_client(), edge, "a.example").await;
     assert!(old.unwrap_err().to_string().contains("ProtocolVersion"));
-    rig.counts("listener_ssl_connection_error_total", "\"version\"", 1.0)
+    rig.wait_for_metric("listener_ssl_connection_error_total", "\"version\"", 1.0)
         .await;
     // Whoever only looks whether somebody is here is no failure.
     drop(TcpStream::connect(edge).await.unwrap());
     let mut client = connect(ca.client(None), edge, "a.example").await;
     client.send(GET).await;
     assert_eq!(client.response().await.text(), "hi");
-    rig.counts("listener_ssl_connection_error_total", "", 4.0)
+    rig.wait_for_metric("listener_ssl_connection_error_total", "", 4.0)
         .await;
 }
 
@@ -309,8 +312,8 @@ async fn what_is_no_handshake_is_counted_by_why() {
 async fn a_session_goes_on_at_either_worker() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
-    let backend = Backend::saying("hi").await;
-    let rig = Rig::start(&listener(&[&own], "", &backend)).await;
+    let backend = Backend::with_body("hi").await;
+    let rig = TestProxy::start(&listener(&[&own], "", &backend)).await;
     let config = Arc::new(ca.client(None));
     let mut kinds = Vec::new();
     for _ in 0..8 {
@@ -327,7 +330,7 @@ async fn a_session_goes_on_at_either_worker() {
             .all(|kind| *kind == HandshakeKind::Resumed),
         "{kinds:?}"
     );
-    rig.counts("listener_ssl_session_reused_total", "", 7.0)
+    rig.wait_for_metric("listener_ssl_session_reused_total", "", 7.0)
         .await;
 }
 
@@ -337,15 +340,15 @@ async fn bodies_pass_both_ways_and_an_end_is_said() {
     let own = ca.issue("own", &["a.example"]);
     let body: Vec<u8> = (0..3_000_000_u32).map(|at| (at % 251) as u8).collect();
     let backend = Backend::http(|request| {
-        let mut answer = b"HTTP/1.1 200 OK\r\nconnection: close\r\n".to_vec();
+        let mut response = b"HTTP/1.1 200 OK\r\nconnection: close\r\n".to_vec();
         let head = format!("content-length: {}\r\n\r\n", request.body.len());
-        answer.extend_from_slice(head.as_bytes());
-        answer.extend(request.body.iter().rev());
-        answer
+        response.extend_from_slice(head.as_bytes());
+        response.extend(request.body.iter().rev());
+        response
     })
     .await;
-    let rig = Rig::start(&listener(&[&own], "", &backend)).await;
-    for config in [ca.client(None), ca.old_client()] {
+    let rig = TestProxy::start(&listener(&[&own], "", &backend)).await;
+    for config in [ca.client(None), ca.tls12_client()] {
         let client = connect(config, rig.address("edge"), "a.example").await;
         let (mut read, mut write) = tokio::io::split(client.stream);
         let head = format!(
@@ -357,13 +360,13 @@ async fn bodies_pass_both_ways_and_an_end_is_said() {
             write.write_all(&body).await.unwrap();
             write.flush().await.unwrap();
         };
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         // Without a close_notify, reading to the end would fail.
-        let (_, read) = tokio::join!(send, timeout(PATIENCE, read.read_to_end(&mut answer)));
+        let (_, read) = tokio::join!(send, timeout(TIMEOUT, read.read_to_end(&mut response)));
         read.expect("an answer in time")
             .expect("an end that was said");
-        let at = answer.len() - body.len();
-        assert!(answer[at..].iter().rev().eq(body.iter()));
+        let at = response.len() - body.len();
+        assert!(response[at..].iter().rev().eq(body.iter()));
     }
 }
 
@@ -377,15 +380,15 @@ async fn an_answer_that_breaks_off_does_not_look_whole() {
         stream.write_all(half).await.unwrap();
     })
     .await;
-    let rig = Rig::start(&listener(&[&own], "", &backend)).await;
+    let rig = TestProxy::start(&listener(&[&own], "", &backend)).await;
     // HTTP/1.0 without a length is the case where only the end of the connection tells.
     for request in [GET, "GET / HTTP/1.0\r\nhost: a\r\n\r\n"] {
         let mut client = connect(ca.client(None), rig.address("edge"), "a.example").await;
         client.send(request).await;
-        let mut answer = Vec::new();
-        let read = timeout(PATIENCE, client.stream.read_to_end(&mut answer)).await;
+        let mut response = Vec::new();
+        let read = timeout(TIMEOUT, client.stream.read_to_end(&mut response)).await;
         let read = read.expect("an end in time");
-        assert!(read.is_err(), "{request:?} gives {answer:?}");
+        assert!(read.is_err(), "{request:?} gives {response:?}");
     }
 }
 
@@ -393,17 +396,18 @@ async fn an_answer_that_breaks_off_does_not_look_whole() {
 async fn a_request_that_is_cut_is_not_taken_for_whole() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
-    let backend = Backend::saying("hi").await;
-    let rig = Rig::start(&listener(&[&own], "", &backend)).await;
+    let backend = Backend::with_body("hi").await;
+    let rig = TestProxy::start(&listener(&[&own], "", &backend)).await;
     let mut client = connect(ca.client(None), rig.address("edge"), "a.example").await;
     client
         .send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nhalf")
         .await;
-    rig.counts("cluster_upstream_rq_total", "", 1.0).await;
+    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+        .await;
     // The socket ends, and TLS does not.
     let (mut socket, _) = client.stream.into_inner();
     socket.shutdown().await.unwrap();
-    rig.counts("http_downstream_rq_flags_total", "\"DC\"", 1.0)
+    rig.wait_for_metric("http_downstream_rq_flags_total", "\"DC\"", 1.0)
         .await;
     assert!(backend.seen().is_empty());
 }
@@ -427,12 +431,12 @@ async fn a_slow_client_holds_its_upstream_up() {
         }
     })
     .await;
-    let rig = Rig::start(&listener(&[&own], "", &backend)).await;
+    let rig = TestProxy::start(&listener(&[&own], "", &backend)).await;
     let mut client = connect(ca.client(None), rig.address("edge"), "a.example").await;
     client.send(GET).await;
     client.head().await.unwrap();
     // It reads no more; what all sockets on the way hold is far less than the body.
-    let stalled = held_back(&written).await;
+    let stalled = wait_for_backpressure(&written).await;
     assert!(stalled < 100_000_000, "{stalled}");
 }
 
@@ -440,20 +444,20 @@ async fn a_slow_client_holds_its_upstream_up() {
 async fn a_client_for_whom_there_is_no_room_is_told_so_through_tls() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     // One for each of two workers.
     let options = ProxyOptions {
         connections: 2,
         ..ProxyOptions::default()
     };
-    let rig = Rig::start_with(options, &listener(&[&own], "", &backend)).await;
+    let rig = TestProxy::start_with(options, &listener(&[&own], "", &backend)).await;
     let mut served = Vec::new();
     let refused = loop {
         let mut client = connect(ca.client(None), rig.address("edge"), "a.example").await;
         client.send(GET).await;
-        let answer = client.response().await;
-        if answer.status != 200 {
-            break answer;
+        let response = client.response().await;
+        if response.status != 200 {
+            break response;
         }
         // With the next request begun, it does not make room for others.
         client.send("GET / HTTP/1.1\r\n").await;
@@ -469,7 +473,7 @@ async fn http2_is_spoken_where_both_want_it() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::http(|seen| ok(std::str::from_utf8(&seen.body).unwrap())).await;
-    let rig = Rig::start(&listener(&[&own], "", &backend)).await;
+    let rig = TestProxy::start(&listener(&[&own], "", &backend)).await;
     let mut config = ca.client(None);
     config.alpn_protocols = vec![b"http/1.1".to_vec(), b"h2".to_vec()];
     let stream = try_connect(config, rig.address("edge"), "a.example").await;
@@ -478,9 +482,9 @@ async fn http2_is_spoken_where_both_want_it() {
     let client = http2::Client::on(stream).await;
     // More than a record, a frame and a window hold.
     let body = "0123456789".repeat(100_000);
-    let (response, sending) = client.begin(http2::ask("POST", "/"), false).await;
+    let (response, sending) = client.start(http2::ask("POST", "/"), false).await;
     let sent = http2::send_all(sending, body.clone().into(), None);
-    let (_, answer) = tokio::join!(sent, http2::answer(response));
+    let (_, answer) = tokio::join!(sent, http2::read_response(response));
     let answer = answer.unwrap();
     assert_eq!((answer.status.as_u16(), answer.text()), (200, &*body));
     assert_eq!(backend.seen()[0].header("x-forwarded-proto"), ["https"]);
@@ -497,7 +501,7 @@ async fn a_tcp_listener_takes_tls_off() {
         stream.write_all(&bytes).await.unwrap();
     })
     .await;
-    let rig = Rig::start(&format!(
+    let rig = TestProxy::start(&format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: tcp\nto: db\n\
          tls: {{ alpn: [postgresql], certificates: [{}] }}\n\
          ---\nkind: Cluster\nname: db\nendpoints: [\"{}\"]\n",
@@ -513,11 +517,11 @@ async fn a_tcp_listener_takes_tls_off() {
     client.stream.write_all(b"abc").await.unwrap();
     // close_notify ends one direction, and the other goes on.
     client.stream.shutdown().await.unwrap();
-    let mut answer = String::new();
-    let read = timeout(PATIENCE, client.stream.read_to_string(&mut answer)).await;
+    let mut response = String::new();
+    let read = timeout(TIMEOUT, client.stream.read_to_string(&mut response)).await;
     read.expect("an answer in time")
         .expect("an end that was said");
-    assert_eq!(answer, "cba");
+    assert_eq!(response, "cba");
 }
 
 /// An http listener whose certificate is in a Secret.
@@ -540,16 +544,16 @@ fn with_secret(pair: &Pair, backend: &Backend) -> String {
 struct Counting(AtomicUsize);
 
 impl PrivateKeys for Counting {
-    fn open(&self, secret: &ResourceName, key: &PrivateKey) -> Result<Arc<str>, ::tls::Fault> {
+    fn open(&self, secret: &ResourceName, key: &PrivateKey) -> Result<Arc<str>, ::tls::LoadError> {
         self.0.fetch_add(1, Ordering::Relaxed);
-        Unsealed.open(secret, key)
+        PlaintextKeys.open(secret, key)
     }
 }
 
 #[tokio::test]
 async fn a_private_key_is_opened_once_as_long_as_its_listener_has_the_same_tls() {
     let ca = Authority::new();
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let keys = Arc::new(Counting::default());
     let options = ProxyOptions {
         private_keys: keys.clone(),
@@ -557,7 +561,7 @@ async fn a_private_key_is_opened_once_as_long_as_its_listener_has_the_same_tls()
     };
     let first = ca.issue("first", &["a.example"]);
     let yaml = with_secret(&first, &backend);
-    let mut rig = Rig::start_with(options, &yaml).await;
+    let mut rig = TestProxy::start_with(options, &yaml).await;
     let opened = || keys.0.load(Ordering::Relaxed);
     assert_eq!(opened(), 1);
     for settings in ["", "idle_timeout: 9s\n", "idle_timeout: 8s\n"] {
@@ -569,27 +573,27 @@ async fn a_private_key_is_opened_once_as_long_as_its_listener_has_the_same_tls()
     rig.apply(&with_secret(&second, &backend)).await;
     assert_eq!(opened(), 2);
     let client = connect(ca.client(None), rig.address("edge"), "a.example").await;
-    assert_eq!(shown(&client), leaf(&second));
+    assert_eq!(presented_certificate(&client), leaf(&second));
 }
 
 #[tokio::test]
 async fn a_secret_is_replaced_under_connections_as_files_are() {
     let ca = Authority::new();
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let with = |pair: &Pair| with_secret(pair, &backend);
     let old = ca.issue("old", &["a.example"]);
-    let mut rig = Rig::start(&with(&old)).await;
+    let mut rig = TestProxy::start(&with(&old)).await;
     let edge = rig.address("edge");
     let known = Arc::new(ca.client(None));
     let mut open = connect(known.clone(), edge, "a.example").await;
-    assert_eq!(shown(&open), leaf(&old));
+    assert_eq!(presented_certificate(&open), leaf(&old));
     open.send(GET).await;
     assert_eq!(open.response().await.text(), "hi");
 
     let new = ca.issue("new", &["a.example"]);
     rig.apply(&with(&new)).await;
     let client = connect(ca.client(None), edge, "a.example").await;
-    assert_eq!(shown(&client), leaf(&new));
+    assert_eq!(presented_certificate(&client), leaf(&new));
     // Who was here before goes on, on the old connection and with the old ticket.
     open.send(GET).await;
     assert_eq!(open.response().await.text(), "hi");
@@ -603,13 +607,13 @@ async fn a_secret_is_replaced_under_connections_as_files_are() {
         ..new.clone()
     };
     let outcomes = rig.apply(&with(&mixed)).await;
-    let fault = outcomes[0].result.as_ref().unwrap_err().to_string();
+    let error = outcomes[0].result.as_ref().unwrap_err().to_string();
     assert!(
-        fault.starts_with("Secret/own: private_key: it is not the key of the certificate"),
-        "{fault}"
+        error.starts_with("Secret/own: private_key: it is not the key of the certificate"),
+        "{error}"
     );
     let client = connect(ca.client(None), edge, "a.example").await;
-    assert_eq!(shown(&client), leaf(&new));
+    assert_eq!(presented_certificate(&client), leaf(&new));
 }
 
 #[tokio::test]
@@ -617,40 +621,40 @@ async fn upstreams_are_told_of_client_certificates_as_the_listener_says() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let cart = ca.issue("cart", &["cart.example", "spiffe://mesh/cart"]);
-    let backend = Backend::saying("hi").await;
-    let telling = |word: &str, mode: &str| {
+    let backend = Backend::with_body("hi").await;
+    let with_xfcc = |setting: &str, mode: &str| {
         let ca = ca.ca();
         let settings = format!(
-            "  client_certificate: {{ trusted_ca: {}, mode: {mode}, x_forwarded_client_cert: {word} }}\n",
+            "  client_certificate: {{ trusted_ca: {}, mode: {mode}, x_forwarded_client_cert: {setting} }}\n",
             ca.display()
         );
         listener(&[&own], &settings, &backend)
     };
-    let mut rig = Rig::start(&telling("sanitize", "optional")).await;
+    let mut rig = TestProxy::start(&with_xfcc("sanitize", "optional")).await;
     let edge = rig.address("edge");
     // What a client says of itself, with a certificate and without.
-    let told = async |own: Option<&Pair>| {
+    let forwarded_header = async |own: Option<&Pair>| {
         let mut client = connect(ca.client(own), edge, "a.example").await;
-        let claims = format!("GET / HTTP/1.1\r\nhost: a\r\n{TOLD}: By=me;Hash=0\r\n\r\n");
+        let claims = format!("GET / HTTP/1.1\r\nhost: a\r\n{XFCC}: By=me;Hash=0\r\n\r\n");
         client.send(&claims).await;
         assert_eq!(client.response().await.text(), "hi");
         let seen = backend.seen();
-        let headers = seen.last().unwrap().header(TOLD);
+        let headers = seen.last().unwrap().header(XFCC);
         headers.iter().map(ToString::to_string).collect::<Vec<_>>()
     };
-    assert!(told(Some(&cart)).await.is_empty());
-    for (word, came, seen) in [
+    assert!(forwarded_header(Some(&cart)).await.is_empty());
+    for (setting, keeps_incoming, adds_own) in [
         ("set", false, true),
         ("append", true, true),
         ("forward", true, false),
     ] {
-        rig.apply(&telling(word, "optional")).await;
-        let headers = told(Some(&cart)).await;
+        rig.apply(&with_xfcc(setting, "optional")).await;
+        let headers = forwarded_header(Some(&cart)).await;
         let mut left = headers.iter();
-        if came {
-            assert_eq!(left.next().unwrap(), "By=me;Hash=0", "{word}");
+        if keeps_incoming {
+            assert_eq!(left.next().unwrap(), "By=me;Hash=0", "{setting}");
         }
-        if seen {
+        if adds_own {
             let element = left.next().unwrap();
             let names = ";URI=spiffe://mesh/cart;DNS=cart.example";
             assert!(
@@ -658,18 +662,18 @@ async fn upstreams_are_told_of_client_certificates_as_the_listener_says() {
                 "{element}"
             );
         }
-        assert_eq!(left.next(), None, "{word}: {headers:?}");
+        assert_eq!(left.next(), None, "{setting}: {headers:?}");
         // Nobody speaks for others without a certificate.
-        assert!(told(None).await.is_empty(), "{word}");
+        assert!(forwarded_header(None).await.is_empty(), "{setting}");
     }
     // By HTTP/2 it is the same.
-    rig.apply(&telling("set", "required")).await;
+    rig.apply(&with_xfcc("set", "required")).await;
     let mut speaks_http2 = ca.client(Some(&cart));
     speaks_http2.alpn_protocols = vec![b"h2".to_vec()];
     let stream = try_connect(speaks_http2, edge, "a.example").await;
     let client = http2::Client::on(stream.unwrap()).await;
     assert_eq!(client.get("/").await.text(), "hi");
-    let seen = backend.seen().last().unwrap().header(TOLD).concat();
+    let seen = backend.seen().last().unwrap().header(XFCC).concat();
     assert!(seen.contains("cart.example"), "{seen}");
 }
 
@@ -681,50 +685,50 @@ async fn the_config_tells_of_client_certificates_in_its_own_words() {
         "cart",
         &["cart.example", "spiffe://mesh/cart", "basket.example"],
     );
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let settings = format!(
         "  client_certificate: {{ trusted_ca: {}, mode: optional }}\n\
          headers: {{ request: {{ set: {{ x-client: '%DOWNSTREAM_PEER_DNS_SAN% %DOWNSTREAM_PEER_URI_SAN%', \
-         x-print: '%DOWNSTREAM_PEER_FINGERPRINT_256%', {TOLD}: 'By=edge;URI=%DOWNSTREAM_PEER_URI_SAN%' }} }} }}\n",
+         x-print: '%DOWNSTREAM_PEER_FINGERPRINT_256%', {XFCC}: 'By=edge;URI=%DOWNSTREAM_PEER_URI_SAN%' }} }} }}\n",
         ca.ca().display()
     );
-    let rig = Rig::start(&listener(&[&own], &settings, &backend)).await;
-    let told = async |own: Option<&Pair>| {
+    let rig = TestProxy::start(&listener(&[&own], &settings, &backend)).await;
+    let upstream_headers = async |own: Option<&Pair>| {
         let mut client = connect(ca.client(own), rig.address("edge"), "a.example").await;
         let claims = "x-client: admin\r\nx-print: 0";
-        let request = format!("GET / HTTP/1.1\r\nhost: a\r\n{TOLD}: By=me\r\n{claims}\r\n\r\n");
+        let request = format!("GET / HTTP/1.1\r\nhost: a\r\n{XFCC}: By=me\r\n{claims}\r\n\r\n");
         client.send(&request).await;
         assert_eq!(client.response().await.text(), "hi");
         let seen = backend.seen();
         let seen = seen.last().unwrap();
-        ["x-client", TOLD, "x-print"].map(|name| seen.header(name).join("|"))
+        ["x-client", XFCC, "x-print"].map(|name| seen.header(name).join("|"))
     };
-    let [client, forwarded, print] = told(Some(&cart)).await;
+    let [client, forwarded, print] = upstream_headers(Some(&cart)).await;
     assert_eq!(client, "cart.example,basket.example spiffe://mesh/cart");
     assert_eq!(forwarded, "By=edge;URI=spiffe://mesh/cart");
     assert_eq!(print.len(), 64, "{print}");
     // Nobody passes off their own word for it.
-    let [client, forwarded, print] = told(None).await;
+    let [client, forwarded, print] = upstream_headers(None).await;
     assert_eq!((&*client, &*forwarded, &*print), ("", "By=edge;URI=", ""));
 }
 
 #[tokio::test]
 async fn nobody_speaks_of_certificates_at_a_plain_listener() {
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let route = format!(
-        "match: {{ headers: [{{ name: {TOLD}, present: true, invert: true }}] }}\n    \
-         headers: {{ request: {{ set: {{ x-client: 'by %REQ({TOLD})%' }} }} }}"
+        "match: {{ headers: [{{ name: {XFCC}, present: true, invert: true }}] }}\n    \
+         headers: {{ request: {{ set: {{ x-client: 'by %REQ({XFCC})%' }} }} }}"
     );
-    let rig = Rig::start(&config(&route, "", &[backend.address])).await;
+    let rig = TestProxy::start(&config(&route, "", &[backend.address])).await;
     let mut client = rig.connect().await;
     client
         .send(&format!(
-            "GET / HTTP/1.1\r\nhost: a\r\n{TOLD}: By=me\r\n\r\n"
+            "GET / HTTP/1.1\r\nhost: a\r\n{XFCC}: By=me\r\n\r\n"
         ))
         .await;
     assert_eq!(client.response().await.text(), "hi");
     let seen = &backend.seen()[0];
-    assert!(seen.header(TOLD).is_empty());
+    assert!(seen.header(XFCC).is_empty());
     assert_eq!(seen.header("x-client"), ["by"]);
 }
 
@@ -732,8 +736,8 @@ async fn nobody_speaks_of_certificates_at_a_plain_listener() {
 async fn old_alpn_names_are_accepted_as_by_nginx() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
-    let backend = Backend::saying("hi").await;
-    let mut rig = Rig::start(&listener(&[&own], "", &backend)).await;
+    let backend = Backend::with_body("hi").await;
+    let mut rig = TestProxy::start(&listener(&[&own], "", &backend)).await;
     for (settings, offered, expected) in [
         ("", "http/1.0", Some("http/1.0")),
         ("", "http/0.9", Some("http/0.9")),

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use proxy_config::PrivateKey;
 use proxy_config::compiled::ResourceName;
-use proxy_server::{BindError, PrivateKeys, ProxyOptions, Unsealed};
+use proxy_server::{BindError, PlaintextKeys, PrivateKeys, ProxyOptions};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
-use crate::harness::{Backend, Client, Rig, compiled, config, fresh_address};
+use crate::harness::{Backend, Client, TestProxy, compiled, config, fresh_address};
 use crate::pki::{Authority, Pair, connect, try_connect};
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
@@ -34,21 +34,21 @@ fn secret(pair: &Pair) -> String {
 }
 
 /// Whether the connection is refused or closed, nothing is answered and nothing passed on.
-async fn nobody_comes_in(ca: &Authority, edge: SocketAddr, backend: &Backend) {
+async fn assert_no_client_is_served(ca: &Authority, edge: SocketAddr, backend: &Backend) {
     let secured = try_connect(ca.client(None), edge, "a.example").await;
     assert!(secured.is_err(), "there is a handshake");
     if let Ok(stream) = TcpStream::connect(edge).await {
         let mut client = Client::on(stream);
         // It may be closed already.
         let _ = client.stream.write_all(GET.as_bytes()).await;
-        let answer = client.try_response().await;
-        assert!(answer.is_none(), "plain text is answered: {answer:?}");
+        let response = client.try_response().await;
+        assert!(response.is_none(), "plain text is answered: {response:?}");
     }
     assert!(backend.seen().is_empty(), "{:?}", backend.seen());
 }
 
 /// A request over TLS is answered, and is the first that the upstream sees.
-async fn is_served(ca: &Authority, edge: SocketAddr, backend: &Backend) {
+async fn assert_served(ca: &Authority, edge: SocketAddr, backend: &Backend) {
     let mut client = connect(ca.client(None), edge, "a.example").await;
     client.send(GET).await;
     assert_eq!(client.response().await.text(), "hi");
@@ -62,51 +62,51 @@ async fn nobody_comes_in_before_the_files_are_there() {
     // Not even where clients may do without TLS.
     for mode in ["", "mode: optional, "] {
         let (ca, edge) = (Authority::new(), fresh_address());
-        let backend = Backend::saying("hi").await;
+        let backend = Backend::with_body("hi").await;
         let late = Pair {
             certificate: ca.path().join("late.crt"),
             key: ca.path().join("late.key"),
         };
         let tls = format!("{mode}certificates: [{}]", late.yaml());
         let yaml = listener(edge, &tls, &backend);
-        let mut rig = Rig::start(NOTHING).await;
+        let mut rig = TestProxy::start(NOTHING).await;
         let outcomes = rig.apply(&yaml).await;
         let result = &outcomes[0].result;
         assert!(matches!(result, Err(BindError::Tls(_))), "{result:?}");
-        nobody_comes_in(&ca, edge, &backend).await;
+        assert_no_client_is_served(&ca, edge, &backend).await;
 
         ca.issue("late", &["a.example"]);
         assert_eq!(rig.apply(&yaml).await[0].result, Ok(edge));
-        is_served(&ca, edge, &backend).await;
+        assert_served(&ca, edge, &backend).await;
     }
 }
 
 #[tokio::test]
 async fn nobody_comes_in_before_the_secret_is_there() {
     let (ca, edge) = (Authority::new(), fresh_address());
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let yaml = listener(edge, "certificates: [own]", &backend);
-    let mut rig = Rig::start(NOTHING).await;
+    let mut rig = TestProxy::start(NOTHING).await;
     // Admission would refuse it; written past that, the listener is left out.
-    let outcomes = rig.proxy.apply(compiled(&yaml)).await;
+    let outcomes = rig.server.apply(compiled(&yaml)).await;
     assert!(outcomes.is_empty(), "{outcomes:?}");
-    nobody_comes_in(&ca, edge, &backend).await;
+    assert_no_client_is_served(&ca, edge, &backend).await;
 
     let whole = yaml + &secret(&ca.issue("own", &["a.example"]));
     assert_eq!(rig.apply(&whole).await[0].result, Ok(edge));
-    is_served(&ca, edge, &backend).await;
+    assert_served(&ca, edge, &backend).await;
 }
 
 /// Panics at a private key, until it is mended.
 #[derive(Debug, Default)]
 struct Broken {
-    is_mended: AtomicBool,
+    is_fixed: AtomicBool,
 }
 
 impl PrivateKeys for Broken {
-    fn open(&self, secret: &ResourceName, key: &PrivateKey) -> Result<Arc<str>, ::tls::Fault> {
-        assert!(self.is_mended.load(Ordering::Relaxed), "broken on purpose");
-        Unsealed.open(secret, key)
+    fn open(&self, secret: &ResourceName, key: &PrivateKey) -> Result<Arc<str>, ::tls::LoadError> {
+        assert!(self.is_fixed.load(Ordering::Relaxed), "broken on purpose");
+        PlaintextKeys.open(secret, key)
     }
 }
 
@@ -114,7 +114,7 @@ impl PrivateKeys for Broken {
 #[tokio::test]
 async fn nobody_comes_in_after_loading_the_certificates_panicked() {
     let (ca, edge) = (Authority::new(), fresh_address());
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     let keys = Arc::new(Broken::default());
     let options = ProxyOptions {
         private_keys: keys.clone(),
@@ -122,13 +122,13 @@ async fn nobody_comes_in_after_loading_the_certificates_panicked() {
     };
     let own = ca.issue("own", &["a.example"]);
     let yaml = listener(edge, "certificates: [own]", &backend) + &secret(&own);
-    let mut rig = Rig::start_with(options, NOTHING).await;
+    let mut rig = TestProxy::start_with(options, NOTHING).await;
     rig.apply(&yaml).await;
-    nobody_comes_in(&ca, edge, &backend).await;
+    assert_no_client_is_served(&ca, edge, &backend).await;
 
-    keys.is_mended.store(true, Ordering::Relaxed);
+    keys.is_fixed.store(true, Ordering::Relaxed);
     assert_eq!(rig.apply(&yaml).await[0].result, Ok(edge));
-    is_served(&ca, edge, &backend).await;
+    assert_served(&ca, edge, &backend).await;
 }
 
 /// Opens private keys only after the data key has arrived.
@@ -138,12 +138,12 @@ struct Sealed {
 }
 
 impl PrivateKeys for Sealed {
-    fn open(&self, secret: &ResourceName, key: &PrivateKey) -> Result<Arc<str>, ::tls::Fault> {
+    fn open(&self, secret: &ResourceName, key: &PrivateKey) -> Result<Arc<str>, ::tls::LoadError> {
         if self.has_data_key.load(Ordering::Relaxed) {
-            return Unsealed.open(secret, key);
+            return PlaintextKeys.open(secret, key);
         }
-        let named = ::tls::Named::held("private_key", "Secret/own", "");
-        Err(named.fault("the data key is missing", "wait for it"))
+        let named = ::tls::PemSource::inline("private_key", "Secret/own", "");
+        Err(named.error("the data key is missing", "wait for it"))
     }
 }
 
@@ -167,8 +167,8 @@ async fn a_cluster_is_retried_when_the_data_key_arrives() {
         ca.ca().display()
     );
     let yaml = config("", &tls, &[backend.address]) + &secret(&own);
-    let mut rig = Rig::start_with(options, &yaml).await;
-    let mut errors = rig.proxy.cluster_errors();
+    let mut rig = TestProxy::start_with(options, &yaml).await;
+    let mut errors = rig.server.cluster_errors();
     assert_eq!(errors.borrow_and_update().len(), 1);
     assert_eq!(rig.get("/").await.status, 503);
     rig.apply(&yaml).await;

@@ -5,7 +5,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use crate::harness::{Backend, Client, Rig, config, ok};
+use crate::harness::{Backend, Client, TestProxy, config, ok};
 use crate::http2;
 use crate::pki::{Authority, connect, try_connect};
 
@@ -25,8 +25,8 @@ fn listener(ca: &Authority, settings: &str, backend: &Backend) -> String {
 #[tokio::test]
 async fn one_port_serves_every_combination() {
     let ca = Authority::new();
-    let backend = Backend::saying("hi").await;
-    let rig = Rig::start(&listener(&ca, "", &backend)).await;
+    let backend = Backend::with_body("hi").await;
+    let rig = TestProxy::start(&listener(&ca, "", &backend)).await;
     let edge = rig.address("edge");
     let scheme = || backend.seen().pop().unwrap().header("x-forwarded-proto")[0].to_owned();
 
@@ -53,15 +53,16 @@ async fn one_port_serves_every_combination() {
     let client = http2::Client::on(stream).await;
     assert_eq!(client.get("/").await.text(), "hi");
     assert_eq!(scheme(), "https");
-    rig.counts("listener_ssl_handshake_total", "", 2.0).await;
+    rig.wait_for_metric("listener_ssl_handshake_total", "", 2.0)
+        .await;
     assert_eq!(rig.metric("listener_ssl_connection_error_total", ""), 0.0);
 }
 
 #[tokio::test]
 async fn what_begins_like_tls_has_to_be_tls() {
     let ca = Authority::new();
-    let backend = Backend::saying("hi").await;
-    let rig = Rig::start(&listener(&ca, "", &backend)).await;
+    let backend = Backend::with_body("hi").await;
+    let rig = TestProxy::start(&listener(&ca, "", &backend)).await;
     let edge = rig.address("edge");
     // Neither: it is HTTP then, and no good one.
     let mut client = Client::connect(edge).await;
@@ -73,31 +74,31 @@ async fn what_begins_like_tls_has_to_be_tls() {
     ] {
         let mut client = Client::connect(edge).await;
         client.stream.write_all(bytes).await.unwrap();
-        while !client.ends().await {
+        while !client.is_closed().await {
             client.buffer.clear();
         }
         let reason = format!("\"{reason}\"");
-        rig.counts("listener_ssl_connection_error_total", &reason, 1.0)
+        rig.wait_for_metric("listener_ssl_connection_error_total", &reason, 1.0)
             .await;
     }
     // Who says nothing does not stay for ever; who leaves without a word is no failure.
     let mut silent = Client::connect(edge).await;
-    assert!(silent.ends().await);
-    rig.counts("listener_ssl_connection_error_total", "\"timeout\"", 2.0)
+    assert!(silent.is_closed().await);
+    rig.wait_for_metric("listener_ssl_connection_error_total", "\"timeout\"", 2.0)
         .await;
     drop(TcpStream::connect(edge).await.unwrap());
     let mut client = Client::connect(edge).await;
     client.send(GET).await;
     assert_eq!(client.response().await.text(), "hi");
-    rig.counts("listener_ssl_connection_error_total", "", 3.0)
+    rig.wait_for_metric("listener_ssl_connection_error_total", "", 3.0)
         .await;
 }
 
 #[tokio::test]
 async fn a_client_that_is_refused_hears_why() {
     let ca = Authority::new();
-    let backend = Backend::saying("hi").await;
-    let rig = Rig::start(&listener(&ca, "", &backend)).await;
+    let backend = Backend::with_body("hi").await;
+    let rig = TestProxy::start(&listener(&ca, "", &backend)).await;
     let mut config = ca.client(None);
     config.alpn_protocols = vec![b"spdy/1".to_vec()];
     let refused = try_connect(config, rig.address("edge"), "a.example").await;
@@ -108,8 +109,8 @@ async fn a_client_that_is_refused_hears_why() {
 #[tokio::test]
 async fn either_may_begin_behind_the_proxy_protocol() {
     let ca = Authority::new();
-    let backend = Backend::saying("hi").await;
-    let rig = Rig::start(&listener(&ca, "proxy_protocol: required", &backend)).await;
+    let backend = Backend::with_body("hi").await;
+    let rig = TestProxy::start(&listener(&ca, "proxy_protocol: required", &backend)).await;
     let edge = rig.address("edge");
     let seen = || backend.seen().pop().unwrap();
     let mut client = Client::connect(edge).await;
@@ -132,7 +133,7 @@ async fn a_tcp_listener_may_take_both() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::http(|seen| ok(&seen.head)).await;
-    let rig = Rig::start(&format!(
+    let rig = TestProxy::start(&format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: tcp\nto: web\n\
          tls: {{ mode: optional, certificates: [{}] }}\n\
          ---\nkind: Cluster\nname: web\nendpoints: [\"{}\"]\n",

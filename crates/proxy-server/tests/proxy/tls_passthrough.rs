@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use tokio_rustls::rustls::ClientConnection;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use crate::harness::{Backend, Client, PATIENCE, Rig, eventually};
+use crate::harness::{Backend, Client, TIMEOUT, TestProxy, eventually};
 use crate::pki::{Authority, connect, try_connect};
 
 /// A listener with these routes (names, cluster), and these settings.
@@ -30,7 +30,7 @@ fn config(routes: &[(&str, &str)], settings: &str, clusters: &[(&str, SocketAddr
 /// A server with a certificate for this name, which says it and then what it hears.
 async fn server(ca: &Authority, name: &'static str) -> Backend {
     let own = ca.issue(name, &[name, "other.example", "127.0.0.1"]);
-    let acceptor = ca.server_of(&own, &["h2", "http/1.1"]);
+    let acceptor = ca.server_with_alpn(&own, &["h2", "http/1.1"]);
     Backend::raw(move |stream, _| {
         let accept = acceptor.accept(stream);
         async move {
@@ -46,15 +46,15 @@ async fn server(ca: &Authority, name: &'static str) -> Backend {
 }
 
 /// An upstream that keeps all that it is sent.
-async fn keeping() -> (Backend, Arc<Mutex<Vec<u8>>>) {
+async fn recording_upstream() -> (Backend, Arc<Mutex<Vec<u8>>>) {
     let kept: Arc<Mutex<Vec<u8>>> = Arc::default();
-    let room = kept.clone();
+    let recorded = kept.clone();
     let backend = Backend::raw(move |mut stream, _| {
-        let room = room.clone();
+        let recorded = recorded.clone();
         async move {
             let mut bytes = [0; 1024];
             while let Ok(count @ 1..) = stream.read(&mut bytes).await {
-                room.lock().unwrap().extend_from_slice(&bytes[..count]);
+                recorded.lock().unwrap().extend_from_slice(&bytes[..count]);
             }
         }
     })
@@ -71,9 +71,9 @@ fn hello(ca: &Authority, name: &str) -> Vec<u8> {
     bytes
 }
 
-async fn hears(client: &mut Client<crate::pki::Tls>, expected: &str) {
+async fn expect_bytes(client: &mut Client<crate::pki::Tls>, expected: &str) {
     let mut bytes = vec![0; expected.len()];
-    let read = timeout(PATIENCE, client.stream.read_exact(&mut bytes)).await;
+    let read = timeout(TIMEOUT, client.stream.read_exact(&mut bytes)).await;
     read.expect("bytes in time").unwrap();
     assert_eq!(String::from_utf8(bytes).unwrap(), expected);
 }
@@ -96,9 +96,9 @@ async fn the_name_that_is_asked_for_leads_to_its_upstream() {
         ("rest", rest.address),
         ("acme", acme.address),
     ];
-    let rig = Rig::start(&config(&routes, "to: rest", &clusters)).await;
+    let rig = TestProxy::start(&config(&routes, "to: rest", &clusters)).await;
     let edge = rig.address("edge");
-    for (name, said) in [
+    for (name, expected) in [
         ("shop.example", "shop.example"),
         ("SHOP.example", "shop.example"),
         ("a.shop.example", "*.shop.example"),
@@ -110,13 +110,13 @@ async fn the_name_that_is_asked_for_leads_to_its_upstream() {
         config.alpn_protocols = vec![b"h2".to_vec()];
         let mut client = connect(config, edge, name).await;
         assert_eq!(client.stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
-        hears(&mut client, said).await;
+        expect_bytes(&mut client, expected).await;
         client.send("and more").await;
-        hears(&mut client, "and more").await;
+        expect_bytes(&mut client, "and more").await;
     }
     let mut challenge = ca.client(None);
     challenge.alpn_protocols = vec![b"acme-tls/1".to_vec(), b"h2".to_vec()];
-    hears(
+    expect_bytes(
         &mut connect(challenge, edge, "other.example").await,
         "acme.example",
     )
@@ -124,7 +124,7 @@ async fn the_name_that_is_asked_for_leads_to_its_upstream() {
 
     eventually("six lines", || rig.log.lines().len() == 6).await;
     let names: Vec<_> = rig.log.lines();
-    let asked = |cluster: &str| {
+    let logged = |cluster: &str| {
         let line = names
             .iter()
             .find(|line| line["cluster"] == cluster)
@@ -134,21 +134,21 @@ async fn the_name_that_is_asked_for_leads_to_its_upstream() {
             line["requested_server_name"].clone(),
         )
     };
-    assert_eq!(asked("wild"), ("TLS".into(), "a.shop.example".into()));
-    rig.counts("listener_tls_inspector_total", "\"sni_found\"", 5.0)
+    assert_eq!(logged("wild"), ("TLS".into(), "a.shop.example".into()));
+    rig.wait_for_metric("listener_tls_inspector_total", "\"sni_found\"", 5.0)
         .await;
-    rig.counts("listener_tls_inspector_total", "\"sni_not_found\"", 1.0)
+    rig.wait_for_metric("listener_tls_inspector_total", "\"sni_not_found\"", 1.0)
         .await;
 }
 
 #[tokio::test]
 async fn a_first_message_in_pieces_is_passed_on_as_it_came() {
     let ca = Authority::new();
-    let (backend, kept) = keeping().await;
+    let (backend, kept) = recording_upstream().await;
     let clusters = [("web", backend.address)];
     let settings = "proxy_protocol: required";
     let routes = [("server_names: [a.example]", "web")];
-    let rig = Rig::start(&config(&routes, settings, &clusters)).await;
+    let rig = TestProxy::start(&config(&routes, settings, &clusters)).await;
     let whole = hello(&ca, "a.example");
     // In records of a few bytes, which is allowed, with something behind that is none of ours.
     let record = |piece: &[u8]| [&[0x16, 3, 1, 0, piece.len() as u8][..], piece].concat();
@@ -176,11 +176,11 @@ async fn a_first_message_in_pieces_is_passed_on_as_it_came() {
 #[tokio::test]
 async fn what_cannot_be_routed_goes_nowhere_and_is_counted_by_why() {
     let ca = Authority::new();
-    let (backend, kept) = keeping().await;
+    let (backend, kept) = recording_upstream().await;
     let clusters = [("web", backend.address)];
     let routes = [("server_names: [a.example]", "web")];
     let text = config(&routes, "", &clusters);
-    let mut rig = Rig::start(&text).await;
+    let mut rig = TestProxy::start(&text).await;
     let edge = rig.address("edge");
 
     let refused = try_connect(ca.client(None), edge, "b.example").await;
@@ -188,7 +188,7 @@ async fn what_cannot_be_routed_goes_nowhere_and_is_counted_by_why() {
     assert!(text_of.contains("UnrecognisedName"), "{text_of}");
     let refused = try_connect(ca.client(None), edge, "127.0.0.1").await;
     assert!(refused.is_err());
-    rig.counts("http_downstream_rq_flags_total", "\"NR\"", 2.0)
+    rig.wait_for_metric("http_downstream_rq_flags_total", "\"NR\"", 2.0)
         .await;
 
     let whole = hello(&ca, "a.example");
@@ -212,32 +212,33 @@ async fn what_cannot_be_routed_goes_nowhere_and_is_counted_by_why() {
         let before = rig.metric("listener_tls_inspector_total", &labels);
         let mut client = Client::connect(edge).await;
         client.stream.write_all(&bytes).await.unwrap();
-        assert!(client.ends().await, "{result}");
-        rig.counts("listener_tls_inspector_total", &labels, before + 1.0)
+        assert!(client.is_closed().await, "{result}");
+        rig.wait_for_metric("listener_tls_inspector_total", &labels, before + 1.0)
             .await;
     }
-    rig.counts("http_downstream_rq_flags_total", "\"DPE\"", 6.0)
+    rig.wait_for_metric("http_downstream_rq_flags_total", "\"DPE\"", 6.0)
         .await;
     // Half of it, and no more: whoever leaves, and whoever stays.
     let mut client = Client::connect(edge).await;
     client.stream.write_all(&whole[..50]).await.unwrap();
     client.stream.shutdown().await.unwrap();
-    assert!(client.ends().await);
-    rig.counts("listener_tls_inspector_total", "\"closed\"", 1.0)
+    assert!(client.is_closed().await);
+    rig.wait_for_metric("listener_tls_inspector_total", "\"closed\"", 1.0)
         .await;
     rig.apply(&text.replace("head_timeout: 10s", "head_timeout: 50ms"))
         .await;
     let mut client = Client::connect(edge).await;
     client.stream.write_all(&whole[..50]).await.unwrap();
-    assert!(client.ends().await);
-    rig.counts("listener_tls_inspector_total", "\"timeout\"", 1.0)
+    assert!(client.is_closed().await);
+    rig.wait_for_metric("listener_tls_inspector_total", "\"timeout\"", 1.0)
         .await;
-    rig.counts("http_downstream_rq_flags_total", "\"RT\"", 1.0)
+    rig.wait_for_metric("http_downstream_rq_flags_total", "\"RT\"", 1.0)
         .await;
     // Whoever only looks whether somebody is here is no failure.
     let before = rig.metric("listener_tls_inspector_total", "");
     drop(TcpStream::connect(edge).await.unwrap());
-    rig.counts("http_downstream_cx_active", "", 0.0).await;
+    rig.wait_for_metric("http_downstream_cx_active", "", 0.0)
+        .await;
     assert_eq!(rig.metric("listener_tls_inspector_total", ""), before);
     assert!(kept.lock().unwrap().is_empty());
 
@@ -254,24 +255,25 @@ async fn connections_outlive_their_route_and_drain_with_their_listener() {
     let second = server(&ca, "b.example").await;
     let clusters = [("first", first.address), ("second", second.address)];
     let to = |cluster| config(&[("server_names: [other.example]", cluster)], "", &clusters);
-    let mut rig = Rig::start(&to("first")).await;
+    let mut rig = TestProxy::start(&to("first")).await;
     let edge = rig.address("edge");
     let mut old = connect(ca.client(None), edge, "other.example").await;
-    hears(&mut old, "a.example").await;
+    expect_bytes(&mut old, "a.example").await;
     rig.apply(&to("second")).await;
     let mut new = connect(ca.client(None), edge, "other.example").await;
-    hears(&mut new, "b.example").await;
+    expect_bytes(&mut new, "b.example").await;
     old.send("still here").await;
-    hears(&mut old, "still here").await;
+    expect_bytes(&mut old, "still here").await;
 
     // One that has not said whole what it wants does not hold the drain up for ever.
     let mut half = Client::connect(edge).await;
     half.stream.write_all(&[0x16, 3, 1]).await.unwrap();
-    rig.counts("http_downstream_cx_active", "", 3.0).await;
+    rig.wait_for_metric("http_downstream_cx_active", "", 3.0)
+        .await;
     rig.apply("kind: Defaults\nname: default\ndrain_timeout: 100ms\n")
         .await;
     assert!(TcpStream::connect(edge).await.is_err());
     old.send("and still").await;
-    hears(&mut old, "and still").await;
-    assert!(half.ends().await && new.ends().await && old.ends().await);
+    expect_bytes(&mut old, "and still").await;
+    assert!(half.is_closed().await && new.is_closed().await && old.is_closed().await);
 }

@@ -2,10 +2,12 @@
 
 use tokio::io::AsyncWriteExt;
 
-use crate::harness::{Backend, Client, Response, Rig, config, eventually, ok, read_head, status};
+use crate::harness::{
+    Backend, Client, Response, TestProxy, config, eventually, ok, read_head, status,
+};
 use crate::http2;
 
-async fn send(rig: &Rig, request: &str) -> Response {
+async fn send(rig: &TestProxy, request: &str) -> Response {
     let mut client = rig.connect().await;
     client.send(request).await;
     client.response().await
@@ -23,7 +25,7 @@ async fn a_content_length_of_zero_is_forwarded_in_every_pairing() {
         h2::server::Builder::new(),
         |(request, respond), _| async move {
             let length = request.headers().get("content-length");
-            http2::say(
+            http2::send_text(
                 respond,
                 length.map(|it| it.as_bytes().to_vec()).unwrap_or_default(),
             );
@@ -31,19 +33,19 @@ async fn a_content_length_of_zero_is_forwarded_in_every_pairing() {
     )
     .await;
     for (backend, cluster) in [(old, ""), (new, "http: h2")] {
-        let rig = Rig::start(&config("", cluster, &[backend.address])).await;
+        let rig = TestProxy::start(&config("", cluster, &[backend.address])).await;
         let client = http2::Client::connect(rig.address("edge")).await;
         for method in ["GET", "DELETE", "POST"] {
             let request = format!("{method} / HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n");
             assert_eq!(send(&rig, &request).await.text(), "0", "{method} {cluster}");
             let request = http2::ask(method, "/").header("content-length", "0");
-            let response = http2::answer(client.begin(request, true).await.0).await;
+            let response = http2::read_response(client.start(request, true).await.0).await;
             assert_eq!(response.unwrap().text(), "0", "{method} {cluster}");
         }
         assert_eq!(rig.get("/").await.text(), "", "none is added");
     }
-    let empty = Backend::saying("").await;
-    let rig = Rig::start(&config("", "", &[empty.address])).await;
+    let empty = Backend::with_body("").await;
+    let rig = TestProxy::start(&config("", "", &[empty.address])).await;
     let client = http2::Client::connect(rig.address("edge")).await;
     assert_eq!(client.get("/").await.header("content-length"), "0");
     assert_eq!(rig.get("/").await.header("content-length"), ["0"]);
@@ -54,7 +56,8 @@ async fn routes_match_the_normalised_path_and_the_upstream_gets_the_clients_spel
     let backend = target_echo().await;
     let routes = "routes:\n  - { match: { path_prefix: /admin }, respond: { status: 403, body: denied } }\n  \
                   - { match: { path_prefix: /api }, to: web, rewrite: { path_prefix: /v2 } }\n";
-    let rig = Rig::start(&config("", "", &[backend.address]).replace("routes:\n", routes)).await;
+    let rig =
+        TestProxy::start(&config("", "", &[backend.address]).replace("routes:\n", routes)).await;
     for (sent, received) in [
         ("/sig/a%7Eb.jpg?x=%7e", "/sig/a%7Eb.jpg?x=%7e"),
         ("/caf%c3%a9", "/caf%c3%a9"),
@@ -71,9 +74,9 @@ async fn routes_match_the_normalised_path_and_the_upstream_gets_the_clients_spel
 async fn a_refused_url_names_the_setting_that_accepts_it() {
     let backend = target_echo().await;
     let yaml = config("", "", &[backend.address]);
-    let strict = Rig::start(&yaml).await;
+    let strict = TestProxy::start(&yaml).await;
     let settings = "protocol: http\nescaped_slashes: keep\nlenient_urls: true\n";
-    let lenient = Rig::start(&yaml.replace("protocol: http\n", settings)).await;
+    let lenient = TestProxy::start(&yaml.replace("protocol: http\n", settings)).await;
     for (target, setting) in [
         ("/@scope%2fname", "escaped_slashes"),
         ("/café", "lenient_urls"),
@@ -90,8 +93,8 @@ async fn a_refused_url_names_the_setting_that_accepts_it() {
 
 #[tokio::test]
 async fn a_refusal_at_a_limit_names_its_setting() {
-    let backend = Backend::saying("hi").await;
-    let rig = Rig::start(&config("max_request_body: 1B", "", &[backend.address])).await;
+    let backend = Backend::with_body("hi").await;
+    let rig = TestProxy::start(&config("max_request_body: 1B", "", &[backend.address])).await;
     for (header, setting) in [
         ("content-length: 2", "max_request_body"),
         ("connection: upgrade\r\nupgrade: websocket", "upgrades"),
@@ -117,7 +120,7 @@ async fn header_case_is_preserved_in_both_directions_if_the_cluster_asks_for_it(
             .await;
     let request = "POST / HTTP/1.1\r\nHOST: a\r\nSOAPAction: b\r\nContent-length: 0\r\n\r\n";
     let route = "headers: { request: { set: { x-added: c } } }";
-    let mut rig = Rig::start(&config(
+    let mut rig = TestProxy::start(&config(
         route,
         "preserve_header_case: true",
         &[backend.address],
@@ -157,7 +160,7 @@ async fn a_forwarded_expect_is_answered_by_the_upstream() {
         proxy.stream.write_all(&ok(&body)).await.unwrap();
     })
     .await;
-    let rig = Rig::start(&config("", "forward_expect: true", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "forward_expect: true", &[backend.address])).await;
     let head = |path| {
         format!(
             "PUT {path} HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\ncontent-length: 6\r\n\r\n"
@@ -193,7 +196,7 @@ async fn a_connection_is_not_reused_after_a_body_that_the_upstream_did_not_ask_f
         }
     })
     .await;
-    let rig = Rig::start(&config("", "forward_expect: true", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "forward_expect: true", &[backend.address])).await;
     let body = "GET /smuggled HTTP/1.1\r\nhost: a\r\n\r\n";
     let length = body.len();
     let mut client = rig.connect().await;
@@ -211,7 +214,7 @@ async fn the_access_log_has_values_that_are_not_utf8_and_forwarded_addresses_wit
     let yaml = config("", "", &[crate::harness::fresh_address()])
         .replace("to: web", "respond: { status: 200 }")
         + "---\nkind: Defaults\naccess_log: json\ntrusted_hops: 1\n";
-    let rig = Rig::start(&yaml).await;
+    let rig = TestProxy::start(&yaml).await;
     let mut client = rig.connect().await;
     let request = b"GET / HTTP/1.1\r\nhost: a\r\nuser-agent: a\xff\tb\xc3\xa9\xc2\x9b\r\n\
                     x-forwarded-for: [2001:db8::1]:443\r\n\r\n";

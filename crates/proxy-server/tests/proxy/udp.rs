@@ -10,7 +10,7 @@ use tokio::net::UdpSocket;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::harness::{Backend, PATIENCE, Rig, eventually, fresh_address, ok};
+use crate::harness::{Backend, TIMEOUT, TestProxy, eventually, fresh_address, ok};
 
 /// A server that answers each datagram with its name and what it was sent.
 struct Server {
@@ -38,8 +38,8 @@ impl Server {
                     continue;
                 };
                 known.lock().unwrap().insert(client);
-                let answer = [name.as_bytes(), &room[..count]].concat();
-                let _ = socket.send_to(&answer, client).await;
+                let response = [name.as_bytes(), &room[..count]].concat();
+                let _ = socket.send_to(&response, client).await;
             }
         });
         Self {
@@ -81,42 +81,44 @@ async fn client(to: SocketAddr) -> UdpSocket {
     socket
 }
 
-async fn hear(client: &UdpSocket) -> Vec<u8> {
+async fn receive(client: &UdpSocket) -> Vec<u8> {
     let mut room = vec![0; 1 << 16];
-    let heard = timeout(PATIENCE, client.recv(&mut room)).await;
+    let heard = timeout(TIMEOUT, client.recv(&mut room)).await;
     let count = heard.expect("an answer in time").unwrap();
     room.truncate(count);
     room
 }
 
-async fn ask(client: &UdpSocket, text: &str) -> String {
+async fn exchange(client: &UdpSocket, text: &str) -> String {
     client.send(text.as_bytes()).await.unwrap();
-    String::from_utf8(hear(client).await).unwrap()
+    String::from_utf8(receive(client).await).unwrap()
 }
 
 #[tokio::test]
 async fn a_clients_datagrams_are_a_session_with_one_endpoint() {
     let server = Server::named("a:").await;
-    let rig = Rig::start(&config("", "", &[server.address])).await;
+    let rig = TestProxy::start(&config("", "", &[server.address])).await;
     let edge = rig.address("edge");
     let (one, other) = (client(edge).await, client(edge).await);
     for _ in 0..3 {
-        assert_eq!(ask(&one, "x").await, "a:x");
-        assert_eq!(ask(&other, "yy").await, "a:yy");
+        assert_eq!(exchange(&one, "x").await, "a:x");
+        assert_eq!(exchange(&other, "yy").await, "a:yy");
     }
-    assert_eq!(ask(&one, "").await, "a:");
+    assert_eq!(exchange(&one, "").await, "a:");
     // Each client has a socket of its own towards the upstream.
     assert_eq!(server.clients(), 2);
     // The largest that the loopback takes, and one that the server's answer makes too large.
     let large = vec![7; 60_000];
     one.send(&large).await.unwrap();
-    assert_eq!(hear(&one).await.len(), large.len() + 2);
+    assert_eq!(receive(&one).await.len(), large.len() + 2);
 
-    rig.counts("http_downstream_cx_active", "", 2.0).await;
-    rig.counts("cluster_upstream_cx_active", "", 2.0).await;
-    rig.counts("udp_downstream_sess_rx_datagrams_total", "\"edge\"", 8.0)
+    rig.wait_for_metric("http_downstream_cx_active", "", 2.0)
         .await;
-    rig.counts("udp_downstream_sess_tx_datagrams_total", "", 8.0)
+    rig.wait_for_metric("cluster_upstream_cx_active", "", 2.0)
+        .await;
+    rig.wait_for_metric("udp_downstream_sess_rx_datagrams_total", "\"edge\"", 8.0)
+        .await;
+    rig.wait_for_metric("udp_downstream_sess_tx_datagrams_total", "", 8.0)
         .await;
     assert_eq!(
         rig.metric("udp_downstream_sess_dropped_datagrams_total", ""),
@@ -127,14 +129,15 @@ async fn a_clients_datagrams_are_a_session_with_one_endpoint() {
 #[tokio::test]
 async fn silence_ends_a_session_and_the_next_datagram_begins_another() {
     let server = Server::named("").await;
-    let rig = Rig::start(&config("idle_timeout: 100ms", "", &[server.address])).await;
+    let rig = TestProxy::start(&config("idle_timeout: 100ms", "", &[server.address])).await;
     let one = client(rig.address("edge")).await;
-    assert_eq!(ask(&one, "first").await, "first");
-    assert_eq!(ask(&one, "second").await, "second");
-    rig.counts("udp_downstream_sess_idle_timeout_total", "", 1.0)
+    assert_eq!(exchange(&one, "first").await, "first");
+    assert_eq!(exchange(&one, "second").await, "second");
+    rig.wait_for_metric("udp_downstream_sess_idle_timeout_total", "", 1.0)
         .await;
-    rig.counts("cluster_upstream_cx_active", "", 0.0).await;
-    assert_eq!(ask(&one, "third").await, "third");
+    rig.wait_for_metric("cluster_upstream_cx_active", "", 0.0)
+        .await;
+    assert_eq!(exchange(&one, "third").await, "third");
     assert_eq!(server.clients(), 2);
     eventually("a line", || !rig.log.lines().is_empty()).await;
     let line = &rig.log.lines()[0];
@@ -152,19 +155,19 @@ async fn silence_ends_a_session_and_the_next_datagram_begins_another() {
 async fn more_sessions_than_the_limit_are_not_begun() {
     let server = Server::named("").await;
     let limits = "limits: { connections: 1 }";
-    let rig = Rig::start(&config("", limits, &[server.address])).await;
+    let rig = TestProxy::start(&config("", limits, &[server.address])).await;
     let edge = rig.address("edge");
     let (one, other) = (client(edge).await, client(edge).await);
-    assert_eq!(ask(&one, "x").await, "x");
+    assert_eq!(exchange(&one, "x").await, "x");
     other.send(b"y").await.unwrap();
-    rig.counts("http_downstream_rq_flags_total", "\"UO\"", 1.0)
+    rig.wait_for_metric("http_downstream_rq_flags_total", "\"UO\"", 1.0)
         .await;
-    rig.counts("udp_downstream_sess_dropped_datagrams_total", "", 1.0)
+    rig.wait_for_metric("udp_downstream_sess_dropped_datagrams_total", "", 1.0)
         .await;
-    rig.counts("cluster_upstream_cx_overflow_total", "", 1.0)
+    rig.wait_for_metric("cluster_upstream_cx_overflow_total", "", 1.0)
         .await;
     // Who has one keeps it.
-    assert_eq!(ask(&one, "z").await, "z");
+    assert_eq!(exchange(&one, "z").await, "z");
     assert_eq!(server.clients(), 1);
 }
 
@@ -172,10 +175,10 @@ async fn more_sessions_than_the_limit_are_not_begun() {
 async fn an_endpoint_that_refuses_loses_the_session() {
     let server = Server::named("").await;
     let endpoints = [fresh_address(), server.address];
-    let rig = Rig::start(&config("", "balance: round_robin", &endpoints)).await;
+    let rig = TestProxy::start(&config("", "balance: round_robin", &endpoints)).await;
     let one = client(rig.address("edge")).await;
     // Whichever comes first: what was sent to nobody is lost, and the next one may go elsewhere.
-    let answer = async {
+    let response = async {
         loop {
             one.send(b"x").await.unwrap();
             let mut room = [0; 16];
@@ -185,15 +188,16 @@ async fn an_endpoint_that_refuses_loses_the_session() {
             }
         }
     };
-    assert_eq!(timeout(PATIENCE, answer).await.unwrap(), b"x");
+    assert_eq!(timeout(TIMEOUT, response).await.unwrap(), b"x");
     // With nobody else, every session ends so.
-    let rig = Rig::start(&config("", "", &endpoints[..1])).await;
+    let rig = TestProxy::start(&config("", "", &endpoints[..1])).await;
     let one = client(rig.address("edge")).await;
     one.send(b"x").await.unwrap();
-    rig.counts("http_downstream_rq_flags_total", "\"UF\"", 1.0)
+    rig.wait_for_metric("http_downstream_rq_flags_total", "\"UF\"", 1.0)
         .await;
-    rig.counts("http_downstream_cx_active", "", 0.0).await;
-    rig.counts("cluster_upstream_cx_connect_fail_total", "", 1.0)
+    rig.wait_for_metric("http_downstream_cx_active", "", 0.0)
+        .await;
+    rig.wait_for_metric("cluster_upstream_cx_connect_fail_total", "", 1.0)
         .await;
     eventually("a line", || rig.log.lines().len() == 1).await;
     assert_eq!(rig.log.lines()[0]["flags"], "UF");
@@ -202,14 +206,14 @@ async fn an_endpoint_that_refuses_loses_the_session() {
 #[tokio::test]
 async fn other_endpoints_are_for_new_sessions() {
     let (old, new) = (Server::named("old").await, Server::named("new").await);
-    let mut rig = Rig::start(&config("", "", &[old.address])).await;
+    let mut rig = TestProxy::start(&config("", "", &[old.address])).await;
     let edge = rig.address("edge");
     let one = client(edge).await;
-    assert_eq!(ask(&one, "").await, "old");
+    assert_eq!(exchange(&one, "").await, "old");
     rig.apply(&config("", "", &[new.address])).await;
-    assert_eq!(ask(&one, "").await, "old");
+    assert_eq!(exchange(&one, "").await, "old");
     let other = client(edge).await;
-    assert_eq!(ask(&other, "").await, "new");
+    assert_eq!(exchange(&other, "").await, "new");
 }
 
 #[tokio::test]
@@ -219,10 +223,10 @@ async fn who_never_falls_silent_has_the_time_of_a_drain_at_what_is_gone() {
         let text = config("", cluster, &[endpoint]);
         text.replace("access_log: json", "drain_timeout: 20ms")
     };
-    let mut rig = Rig::start(&with("", old.address)).await;
+    let mut rig = TestProxy::start(&with("", old.address)).await;
     let one = client(rig.address("edge")).await;
     // An answer may be lost where a session ends, as any datagram.
-    let until = async |name: &str| {
+    let wait_for = async |name: &str| {
         let talks = async {
             let mut room = [0; 8];
             loop {
@@ -233,12 +237,12 @@ async fn who_never_falls_silent_has_the_time_of_a_drain_at_what_is_gone() {
                 }
             }
         };
-        timeout(PATIENCE, talks).await.expect(name);
+        timeout(TIMEOUT, talks).await.expect(name);
     };
-    until("old").await;
+    wait_for("old").await;
     // The endpoint left the cluster...
     rig.apply(&with("", new.address)).await;
-    until("new").await;
+    wait_for("new").await;
     // ...and the listener leads to another one.
     let another = format!(
         "---\nkind: Cluster\nname: other\nendpoints: ['{}']\n",
@@ -246,24 +250,24 @@ async fn who_never_falls_silent_has_the_time_of_a_drain_at_what_is_gone() {
     );
     let moved = with("", new.address).replace("to: dns", "to: other") + &another;
     rig.apply(&moved).await;
-    until("old").await;
+    wait_for("old").await;
 }
 
 #[tokio::test]
 async fn a_listener_that_cannot_move_answers_where_it_was() {
     let server = Server::named("a").await;
     let text = config("", "", &[server.address]);
-    let mut rig = Rig::start(&text).await;
+    let mut rig = TestProxy::start(&text).await;
     let edge = rig.address("edge");
     let taken = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let wanted = taken.local_addr().unwrap();
     let moved = text.replace("EDGE", &wanted.to_string());
     let outcomes = rig.apply(&moved).await;
     assert_eq!(outcomes[0].result, Err(BindError::InUse(wanted)));
-    assert_eq!(ask(&client(edge).await, "").await, "a");
+    assert_eq!(exchange(&client(edge).await, "").await, "a");
     drop(taken);
     assert_eq!(rig.apply(&moved).await[0].result, Ok(wanted));
-    assert_eq!(ask(&client(wanted).await, "").await, "a");
+    assert_eq!(exchange(&client(wanted).await, "").await, "a");
 }
 
 #[tokio::test]
@@ -274,16 +278,16 @@ async fn sessions_of_a_listener_that_goes_stay_with_their_workers() {
         ..ProxyOptions::default()
     };
     let text = config("", "", &[server.address]);
-    let mut rig = Rig::start_with(options, &text).await;
+    let mut rig = TestProxy::start_with(options, &text).await;
     let edge = rig.address("edge");
     let clients = [client(edge).await, client(edge).await, client(edge).await];
     for client in &clients {
-        assert_eq!(ask(client, "x").await, "x");
+        assert_eq!(exchange(client, "x").await, "x");
     }
     rig.apply("kind: Defaults\nname: default\n").await;
     for _ in 0..3 {
         for client in &clients {
-            assert_eq!(ask(client, "still").await, "still");
+            assert_eq!(exchange(client, "still").await, "still");
         }
     }
     assert_eq!(server.clients(), 3);
@@ -292,11 +296,11 @@ async fn sessions_of_a_listener_that_goes_stay_with_their_workers() {
 #[tokio::test]
 async fn clients_alike_go_to_the_same_endpoint() {
     let (a, b) = (Server::named("a").await, Server::named("b").await);
-    let rig = Rig::start(&config("", "balance: ip_hash", &[a.address, b.address])).await;
+    let rig = TestProxy::start(&config("", "balance: ip_hash", &[a.address, b.address])).await;
     let edge = rig.address("edge");
-    let first = ask(&client(edge).await, "").await;
+    let first = exchange(&client(edge).await, "").await;
     for _ in 0..10 {
-        assert_eq!(ask(&client(edge).await, "").await, first);
+        assert_eq!(exchange(&client(edge).await, "").await, first);
     }
 }
 
@@ -304,17 +308,17 @@ async fn clients_alike_go_to_the_same_endpoint() {
 async fn a_listener_that_goes_answers_who_has_a_session_and_nobody_else() {
     let server = Server::named("").await;
     let text = config("", "", &[server.address]);
-    let mut rig = Rig::start(&text).await;
+    let mut rig = TestProxy::start(&text).await;
     let edge = rig.address("edge");
     let one = client(edge).await;
-    assert_eq!(ask(&one, "x").await, "x");
+    assert_eq!(exchange(&one, "x").await, "x");
     rig.apply("kind: Defaults\nname: default\n").await;
-    assert_eq!(ask(&one, "still").await, "still");
+    assert_eq!(exchange(&one, "still").await, "still");
     client(edge).await.send(b"new").await.unwrap();
     // The address comes back at once, with whoever it serves now.
     let outcomes = rig.apply(&text).await;
     assert_eq!(outcomes[0].result, Ok(edge));
-    assert_eq!(ask(&one, "again").await, "again");
+    assert_eq!(exchange(&one, "again").await, "again");
     assert_eq!(server.clients(), 2);
 
     // A deadline ends what goes on.
@@ -326,7 +330,7 @@ async fn a_listener_that_goes_answers_who_has_a_session_and_nobody_else() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, closed).await.expect("it closes");
+    timeout(TIMEOUT, closed).await.expect("it closes");
 }
 
 /// A session holds the listener's socket, and which of the two ends first goes by what else there is to do.
@@ -334,13 +338,13 @@ async fn a_listener_that_goes_answers_who_has_a_session_and_nobody_else() {
 async fn a_listener_that_left_a_session_comes_back_at_once_every_time() {
     let server = Server::named("").await;
     let text = config("", "", &[server.address]);
-    let mut rig = Rig::start(&text).await;
+    let mut rig = TestProxy::start(&text).await;
     let edge = rig.address("edge");
     let one = client(edge).await;
     for _ in 0..1000 {
-        assert_eq!(ask(&one, "x").await, "x");
+        assert_eq!(exchange(&one, "x").await, "x");
         rig.apply("kind: Defaults\nname: default\n").await;
-        assert_eq!(ask(&one, "still").await, "still");
+        assert_eq!(exchange(&one, "still").await, "still");
         client(edge).await.send(b"new").await.unwrap();
         assert_eq!(rig.apply(&text).await[0].result, Ok(edge));
     }
@@ -356,10 +360,10 @@ async fn one_port_has_room_for_both_transports() {
         config("", "", &[server.address]),
         backend.address
     );
-    let mut rig = Rig::start(&both).await;
+    let mut rig = TestProxy::start(&both).await;
     let edge = rig.address("edge");
     assert_eq!(rig.address("web"), edge);
-    assert_eq!(ask(&client(edge).await, "x").await, "udp:x");
+    assert_eq!(exchange(&client(edge).await, "x").await, "udp:x");
     assert_eq!(rig.get("/").await.text(), "tcp");
     // One may become the other.
     let swapped = both
@@ -374,7 +378,7 @@ async fn one_port_has_room_for_both_transports() {
         outcomes.iter().all(|one| one.result == Ok(edge)),
         "{outcomes:?}"
     );
-    assert_eq!(ask(&client(edge).await, "x").await, "udp:x");
+    assert_eq!(exchange(&client(edge).await, "x").await, "udp:x");
     assert_eq!(rig.get("/").await.text(), "tcp");
 }
 
@@ -385,8 +389,11 @@ async fn ipv6_on_both_sides() {
     let edge = free.local_addr().unwrap();
     drop(free);
     let text = config("", "", &[server.address]).replace("EDGE", &edge.to_string());
-    let rig = Rig::start(&text).await;
-    assert_eq!(ask(&client(rig.address("edge")).await, "x").await, "six:x");
+    let rig = TestProxy::start(&text).await;
+    assert_eq!(
+        exchange(&client(rig.address("edge")).await, "x").await,
+        "six:x"
+    );
 }
 
 #[tokio::test]
@@ -400,15 +407,15 @@ async fn at_all_addresses_answers_come_from_the_one_that_was_asked() {
     let four = config("", "", &[server.address]).replace("EDGE", &format!("0.0.0.0:{port}"));
     let six =
         format!("---\nkind: Listener\nname: six\nbind: \"[::]:{port}\"\nprotocol: udp\nto: dns\n");
-    let _rig = Rig::start(&(four + &six)).await;
+    let _rig = TestProxy::start(&(four + &six)).await;
     // One socket asks at several: each is a session.
     let client = client(([127, 0, 0, 1], port).into()).await;
     for last in [1, 2, 3, 2] {
         let asked = SocketAddr::from(([127, 0, 0, last], port));
         client.connect(asked).await.unwrap();
-        assert_eq!(ask(&client, "x").await, "a:x", "{asked}");
+        assert_eq!(exchange(&client, "x").await, "a:x", "{asked}");
     }
     assert_eq!(server.clients(), 3);
     let client = self::client((std::net::Ipv6Addr::LOCALHOST, port).into()).await;
-    assert_eq!(ask(&client, "6").await, "a:6");
+    assert_eq!(exchange(&client, "6").await, "a:6");
 }

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use mesh_health::{EndpointKey, Verdict};
-use proxy_server::health_check::Prober;
+use proxy_server::health_check::HealthChecker;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::harness::{Backend, PATIENCE, Rig, compiled, eventually, ok, read_request};
+use crate::harness::{Backend, TIMEOUT, TestProxy, compiled, eventually, ok, read_request};
 use crate::pki::Authority;
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
@@ -55,7 +55,7 @@ impl Server {
     }
 
     /// One that answers every request with this.
-    fn saying(path: &Path, text: &'static str) -> Self {
+    fn with_body(path: &Path, text: &'static str) -> Self {
         Self::start(path, move |mut stream| async move {
             let mut buffer = Vec::new();
             while read_request(&mut stream, &mut buffer, 0).await.is_some() {
@@ -65,10 +65,10 @@ impl Server {
     }
 }
 
-fn folder() -> (TempDir, PathBuf) {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("app.sock");
-    (folder, path)
+fn socket_directory() -> (TempDir, PathBuf) {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("app.sock");
+    (directory, path)
 }
 
 fn config(path: &Path, settings: &str) -> String {
@@ -83,9 +83,9 @@ fn config(path: &Path, settings: &str) -> String {
 
 #[tokio::test]
 async fn requests_are_sent_to_a_socket_and_its_connection_is_used_again() {
-    let (_folder, path) = folder();
-    let server = Server::saying(&path, "hi");
-    let rig = Rig::start(&config(&path, "connections: { tcp_keepalive: {} }")).await;
+    let (_directory, path) = socket_directory();
+    let server = Server::with_body(&path, "hi");
+    let rig = TestProxy::start(&config(&path, "connections: { tcp_keepalive: {} }")).await;
     let mut client = rig.connect().await;
     for _ in 0..3 {
         client.send(GET).await;
@@ -99,8 +99,8 @@ async fn requests_are_sent_to_a_socket_and_its_connection_is_used_again() {
 
 #[tokio::test]
 async fn a_socket_without_a_server_is_a_failure_to_connect_until_there_is_one() {
-    let (folder, path) = folder();
-    let rig = Rig::start(&config(&path, "")).await;
+    let (directory, path) = socket_directory();
+    let rig = TestProxy::start(&config(&path, "")).await;
     let fails = async || {
         let response = rig.get("/").await;
         assert_eq!(response.status, 503);
@@ -119,24 +119,24 @@ async fn a_socket_without_a_server_is_a_failure_to_connect_until_there_is_one() 
     std::fs::remove_file(&path).unwrap();
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
     fails().await;
-    rig.counts("http_downstream_rq_flags_total", "\"UF\"", 3.0)
+    rig.wait_for_metric("http_downstream_rq_flags_total", "\"UF\"", 3.0)
         .await;
     std::fs::remove_file(&path).unwrap();
-    let _server = Server::saying(&path, "hi");
+    let _server = Server::with_body(&path, "hi");
     assert_eq!(rig.get("/").await.text(), "hi");
-    drop(folder);
+    drop(directory);
 }
 
 #[tokio::test]
 async fn other_endpoints_stand_in_for_a_socket() {
-    let (_folder, path) = folder();
-    let backend = Backend::saying("other").await;
+    let (_directory, path) = socket_directory();
+    let backend = Backend::with_body("other").await;
     let text = config(&path, "balance: round_robin");
     let both = text.replace(
         "endpoints: [",
         &format!("endpoints: [\"{}\", ", backend.address),
     );
-    let rig = Rig::start(&both).await;
+    let rig = TestProxy::start(&both).await;
     for _ in 0..4 {
         assert_eq!(rig.get("/").await.text(), "other");
     }
@@ -145,14 +145,14 @@ async fn other_endpoints_stand_in_for_a_socket() {
 
 #[tokio::test]
 async fn bytes_and_ends_pass_to_a_socket() {
-    let (_folder, path) = folder();
+    let (_directory, path) = socket_directory();
     let _server = Server::start(&path, |mut stream| async move {
         let mut bytes = Vec::new();
         stream.read_to_end(&mut bytes).await.unwrap();
         bytes.reverse();
         stream.write_all(&bytes).await.unwrap();
     });
-    let rig = Rig::start(&format!(
+    let rig = TestProxy::start(&format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: tcp\nto: db\n\
          ---\nkind: Cluster\nname: db\nendpoints: [\"unix:{}\"]\n",
         path.display()
@@ -163,7 +163,7 @@ async fn bytes_and_ends_pass_to_a_socket() {
     stream.write_all(&sent).await.unwrap();
     stream.shutdown().await.unwrap();
     let mut received = Vec::new();
-    let read = timeout(PATIENCE, stream.read_to_end(&mut received)).await;
+    let read = timeout(TIMEOUT, stream.read_to_end(&mut received)).await;
     read.expect("an answer in time").unwrap();
     received.reverse();
     assert!(received == sent, "{} bytes", received.len());
@@ -171,17 +171,17 @@ async fn bytes_and_ends_pass_to_a_socket() {
 
 #[tokio::test]
 async fn tls_and_http2_are_spoken_over_a_socket_too() {
-    let (_folder, path) = folder();
+    let (_directory, path) = socket_directory();
     let ca = Authority::new();
     let own = ca.issue("own", &["app.example"]);
-    let acceptor = ca.server_of(&own, &["h2"]);
+    let acceptor = ca.server_with_alpn(&own, &["h2"]);
     let _server = Server::start(&path, move |stream| {
         let accept = acceptor.accept(stream);
         async move {
             let mut connection = h2::server::handshake(accept.await.unwrap()).await.unwrap();
             while let Some(Ok((_, mut respond))) = connection.accept().await {
-                let answer = http::Response::builder().status(204).body(()).unwrap();
-                respond.send_response(answer, true).unwrap();
+                let response = http::Response::builder().status(204).body(()).unwrap();
+                respond.send_response(response, true).unwrap();
             }
         }
     });
@@ -189,7 +189,7 @@ async fn tls_and_http2_are_spoken_over_a_socket_too() {
         "http: h2\ntls: {{ trusted_ca: {}, sni: app.example }}",
         ca.ca().display()
     );
-    let rig = Rig::start(&config(&path, &settings)).await;
+    let rig = TestProxy::start(&config(&path, &settings)).await;
     for _ in 0..3 {
         assert_eq!(rig.get("/").await.status, 204);
     }
@@ -197,8 +197,8 @@ async fn tls_and_http2_are_spoken_over_a_socket_too() {
 
 #[tokio::test]
 async fn probes_ask_the_socket() {
-    let (_folder, path) = folder();
-    let server = Server::saying(&path, "ok");
+    let (_directory, path) = socket_directory();
+    let server = Server::with_body(&path, "ok");
     let config = compiled(&config(
         &path,
         "probe: { http: /, every: 50ms, unhealthy_after: 1, healthy_after: 1 }",
@@ -211,17 +211,17 @@ async fn probes_ask_the_socket() {
     };
     let mut probe = cluster.probe.clone().unwrap();
     probe.socket = endpoint.socket.clone();
-    let mut prober = Prober::new();
-    prober.assign([(key, probe)].into());
-    let reports = prober.reports();
-    let says = |verdict| {
+    let mut checker = HealthChecker::new();
+    checker.assign([(key, probe)].into());
+    let reports = checker.reports();
+    let has_verdict = |verdict| {
         let reports = reports.borrow();
         let report = reports.get(&cluster.key);
         report.is_some_and(|report| report.verdicts.get(&endpoint.address) == Some(&verdict))
     };
-    eventually("it is healthy", || says(Verdict::Healthy)).await;
+    eventually("it is healthy", || has_verdict(Verdict::Healthy)).await;
     let path = server.path.clone();
     drop(server);
     std::fs::remove_file(&path).unwrap();
-    eventually("it is unhealthy", || says(Verdict::Unhealthy)).await;
+    eventually("it is unhealthy", || has_verdict(Verdict::Unhealthy)).await;
 }

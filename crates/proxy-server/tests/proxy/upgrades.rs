@@ -13,7 +13,9 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::harness::{Backend, Client, PATIENCE, Rig, config, eventually, ok, read_head, status};
+use crate::harness::{
+    Backend, Client, TIMEOUT, TestProxy, config, eventually, ok, read_head, status,
+};
 use crate::http2::{
     self, Call, DATA, END_HEADERS, Frame, HEADERS, RST_STREAM, Raw, SETTINGS, fields, read_all,
     send_all, upstream,
@@ -21,14 +23,14 @@ use crate::http2::{
 
 /// What a browser asks with, and what it expects (RFC 6455, 1.3).
 const KEY: &str = "dGhlIHNhbXBsZSBub25jZQ==";
-const PROOF: &str = "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=";
-const ASK: &str = "GET /chat HTTP/1.1\r\nhost: a\r\nconnection: keep-alive, Upgrade\r\n\
+const ACCEPT: &str = "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=";
+const UPGRADE_REQUEST: &str = "GET /chat HTTP/1.1\r\nhost: a\r\nconnection: keep-alive, Upgrade\r\n\
                    upgrade: WebSocket\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
                    sec-websocket-protocol: chat\r\n\r\n";
 /// What follows an upgrade is no body.
 const WEBSOCKET: &str = "upgrades: [websocket]\n    max_request_body: 1B";
 
-fn proof(key: &str) -> String {
+fn accept_value(key: &str) -> String {
     let mut hash = Sha1::new();
     hash.update(key);
     hash.update("258EAFA5-E914-47DA-95CA-C5AB0DC85B11");
@@ -36,7 +38,7 @@ fn proof(key: &str) -> String {
 }
 
 /// Reads a request for WebSocket, and agrees.
-async fn agree(stream: &mut TcpStream) {
+async fn accept_upgrade(stream: &mut TcpStream) {
     let mut buffer = Vec::new();
     let head = read_head(stream, &mut buffer).await.unwrap();
     assert!(
@@ -47,18 +49,18 @@ async fn agree(stream: &mut TcpStream) {
     // Nothing comes before both agreed.
     assert!(buffer.is_empty(), "{buffer:?}");
     let key = head.split("sec-websocket-key: ").nth(1).unwrap();
-    let proof = proof(key.lines().next().unwrap());
-    let answer = format!(
+    let accept = accept_value(key.lines().next().unwrap());
+    let response = format!(
         "HTTP/1.1 101 Switching Protocols\r\nupgrade: websocket\r\nconnection: Upgrade\r\n\
-         sec-websocket-accept: {proof}\r\nsec-websocket-protocol: chat\r\n\r\nhello"
+         sec-websocket-accept: {accept}\r\nsec-websocket-protocol: chat\r\n\r\nhello"
     );
-    stream.write_all(answer.as_bytes()).await.unwrap();
+    stream.write_all(response.as_bytes()).await.unwrap();
 }
 
 /// Goes over, says hello, and sends back what comes until its end; then it says bye.
-async fn old_echo() -> Backend {
+async fn http1_echo() -> Backend {
     Backend::raw(|mut stream, _| async move {
-        agree(&mut stream).await;
+        accept_upgrade(&mut stream).await;
         let (mut read, mut write) = stream.into_split();
         if tokio::io::copy(&mut read, &mut write).await.is_ok() {
             let _ = write.write_all(b"bye").await;
@@ -74,7 +76,7 @@ fn extended() -> server::Builder {
 }
 
 /// The same over HTTP/2.
-async fn new_echo() -> Backend {
+async fn http2_echo() -> Backend {
     upstream(extended(), |(request, mut respond): Call, _| async move {
         assert_eq!(request.method(), Method::CONNECT);
         assert_eq!(request.uri(), "http://a/chat");
@@ -83,9 +85,9 @@ async fn new_echo() -> Backend {
         let headers = request.headers();
         assert!(!headers.contains_key("sec-websocket-key"));
         assert_eq!(headers["sec-websocket-protocol"], "chat");
-        let mut answer = Response::new(());
-        *answer.headers_mut() = fields(&[("sec-websocket-protocol", "chat")]);
-        let mut to = respond.send_response(answer, false).unwrap();
+        let mut response = Response::new(());
+        *response.headers_mut() = fields(&[("sec-websocket-protocol", "chat")]);
+        let mut to = respond.send_response(response, false).unwrap();
         to.send_data(Bytes::from_static(b"hello"), false).unwrap();
         let mut from = request.into_body();
         while let Some(Ok(data)) = from.data().await {
@@ -98,8 +100,8 @@ async fn new_echo() -> Backend {
 }
 
 /// A proxy before this upstream, with more settings of the route and the cluster.
-async fn rig(backend: &Backend, route: &str, cluster: &str) -> Rig {
-    Rig::start(&yaml(backend, route, cluster)).await
+async fn start_proxy(backend: &Backend, route: &str, cluster: &str) -> TestProxy {
+    TestProxy::start(&yaml(backend, route, cluster)).await
 }
 
 fn yaml(backend: &Backend, route: &str, cluster: &str) -> String {
@@ -108,33 +110,33 @@ fn yaml(backend: &Backend, route: &str, cluster: &str) -> String {
 }
 
 /// The only line of the access log.
-async fn line(rig: &Rig) -> serde_json::Value {
+async fn line(rig: &TestProxy) -> serde_json::Value {
     eventually("a line", || rig.log.lines().len() == 1).await;
     rig.log.lines().remove(0)
 }
 
-async fn reads(client: &mut Client, expected: &[u8]) {
+async fn expect_bytes(client: &mut Client, expected: &[u8]) {
     let read = async {
         while client.buffer.len() < expected.len() {
             assert_ne!(client.stream.read_buf(&mut client.buffer).await.unwrap(), 0);
         }
     };
-    timeout(PATIENCE, read).await.expect("bytes in time");
+    timeout(TIMEOUT, read).await.expect("bytes in time");
     assert!(client.buffer == expected, "{:?}", client.buffer);
     client.buffer.clear();
 }
 
 /// A client of HTTP/2 that asked for something.
-struct Asked {
-    answer: Response<()>,
+struct Http2Tunnel {
+    response: Response<()>,
     to: SendStream<Bytes>,
     from: RecvStream,
     _client: http2::Client,
 }
 
-impl Asked {
+impl Http2Tunnel {
     /// Asks for this protocol, or by CONNECT alone, and sends `early` before an answer.
-    async fn new(rig: &Rig, protocol: Option<&'static str>, early: &'static str) -> Self {
+    async fn new(rig: &TestProxy, protocol: Option<&'static str>, early: &'static str) -> Self {
         let client = http2::Client::connect(rig.address("edge")).await;
         let uri = protocol.map_or("a:443", |_| "http://a/chat");
         let mut request = Request::builder()
@@ -156,22 +158,20 @@ impl Asked {
         let (response, mut to) = send.send_request(request, false).unwrap();
         to.send_data(Bytes::from_static(early.as_bytes()), false)
             .unwrap();
-        let answer = timeout(PATIENCE, response)
-            .await
-            .expect("an answer in time");
+        let answer = timeout(TIMEOUT, response).await.expect("an answer in time");
         let (parts, from) = answer.unwrap().into_parts();
         Self {
-            answer: Response::from_parts(parts, ()),
+            response: Response::from_parts(parts, ()),
             to,
             from,
             _client: client,
         }
     }
 
-    async fn reads(&mut self, expected: &[u8]) {
+    async fn expect_bytes(&mut self, expected: &[u8]) {
         let mut read = Vec::new();
         while read.len() < expected.len() {
-            let data = timeout(PATIENCE, self.from.data()).await;
+            let data = timeout(TIMEOUT, self.from.data()).await;
             let data = data.expect("bytes in time").unwrap().unwrap();
             read.extend_from_slice(&data);
             let _ = self.from.flow_control().release_capacity(data.len());
@@ -180,8 +180,8 @@ impl Asked {
     }
 
     /// What the stream was reset with.
-    async fn breaks(mut self) -> Reason {
-        let read = timeout(PATIENCE, read_all(&mut self.from)).await;
+    async fn reset_reason(mut self) -> Reason {
+        let read = timeout(TIMEOUT, read_all(&mut self.from)).await;
         let error = read.expect("an end in time").unwrap_err();
         error.reason().unwrap()
     }
@@ -204,7 +204,7 @@ async fn exchange(client: Client, sent: Bytes) -> Vec<u8> {
         write
     });
     let mut got = Vec::new();
-    let all = timeout(PATIENCE, read.read_to_end(&mut got)).await;
+    let all = timeout(TIMEOUT, read.read_to_end(&mut got)).await;
     all.expect("an end in time").unwrap();
     drop(sending.await.unwrap());
     got
@@ -212,11 +212,11 @@ async fn exchange(client: Client, sent: Bytes) -> Vec<u8> {
 
 #[tokio::test]
 async fn bytes_go_both_ways_from_http1_and_each_end_is_passed_on() {
-    for (backend, cluster) in [(old_echo().await, ""), (new_echo().await, "http: h2")] {
-        let rig = rig(&backend, WEBSOCKET, cluster).await;
+    for (backend, cluster) in [(http1_echo().await, ""), (http2_echo().await, "http: h2")] {
+        let rig = start_proxy(&backend, WEBSOCKET, cluster).await;
         let mut client = rig.connect().await;
         // Some of them come with the head.
-        client.send(&format!("{ASK}early")).await;
+        client.send(&format!("{UPGRADE_REQUEST}early")).await;
         let head = client.head().await.unwrap();
         assert!(
             head.starts_with("HTTP/1.1 101 Switching Protocols\r\n"),
@@ -224,7 +224,7 @@ async fn bytes_go_both_ways_from_http1_and_each_end_is_passed_on() {
         );
         assert_eq!(head.matches("sec-websocket-accept").count(), 1, "{head}");
         assert!(
-            head.contains(&format!("sec-websocket-accept: {PROOF}")),
+            head.contains(&format!("sec-websocket-accept: {ACCEPT}")),
             "{head}"
         );
         assert!(head.contains("\r\nsec-websocket-protocol: chat"), "{head}");
@@ -232,56 +232,59 @@ async fn bytes_go_both_ways_from_http1_and_each_end_is_passed_on() {
             head.ends_with("connection: upgrade\r\nupgrade: websocket"),
             "{head}"
         );
-        reads(&mut client, b"helloearly").await;
+        expect_bytes(&mut client, b"helloearly").await;
         let large = pattern(1_000_000);
         let got = exchange(client, large.clone()).await;
         assert!(got.strip_suffix(b"bye") == Some(&large[..]));
         let line = line(&rig).await;
-        let told = (&line["status"], &line["flags"], &line["bytes_received"]);
-        assert_eq!(told, (&101.into(), &"-".into(), &1_000_005.into()));
+        let logged = (&line["status"], &line["flags"], &line["bytes_received"]);
+        assert_eq!(logged, (&101.into(), &"-".into(), &1_000_005.into()));
         assert!(line["bytes_sent"].as_u64().unwrap() > 1_000_000);
-        rig.counts("cluster_upstream_rq_active", "", 0.0).await;
-        rig.counts("http_downstream_rq_active", "", 0.0).await;
+        rig.wait_for_metric("cluster_upstream_rq_active", "", 0.0)
+            .await;
+        rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+            .await;
     }
 }
 
 #[tokio::test]
 async fn bytes_go_both_ways_from_http2_and_each_end_is_passed_on() {
-    for (backend, cluster) in [(old_echo().await, ""), (new_echo().await, "http: h2")] {
-        let rig = rig(&backend, WEBSOCKET, cluster).await;
-        let mut asked = Asked::new(&rig, Some("websocket"), "early").await;
-        assert_eq!(asked.answer.status(), StatusCode::OK);
-        let headers = asked.answer.headers();
+    for (backend, cluster) in [(http1_echo().await, ""), (http2_echo().await, "http: h2")] {
+        let rig = start_proxy(&backend, WEBSOCKET, cluster).await;
+        let mut asked = Http2Tunnel::new(&rig, Some("websocket"), "early").await;
+        assert_eq!(asked.response.status(), StatusCode::OK);
+        let headers = asked.response.headers();
         assert_eq!(headers["sec-websocket-protocol"], "chat");
         for none in ["sec-websocket-accept", "upgrade", "connection"] {
             assert!(!headers.contains_key(none), "{headers:?}");
         }
-        asked.reads(b"helloearly").await;
+        asked.expect_bytes(b"helloearly").await;
         let large = pattern(1_000_000);
         let sending = send_all(asked.to, large.clone(), None);
-        let (got, ()) = tokio::join!(timeout(PATIENCE, read_all(&mut asked.from)), sending);
+        let (got, ()) = tokio::join!(timeout(TIMEOUT, read_all(&mut asked.from)), sending);
         let (got, _) = got.expect("an end in time").unwrap();
         assert!(got.strip_suffix(b"bye") == Some(&large[..]));
         let line = line(&rig).await;
-        let told = (&line["status"], &line["flags"], &line["bytes_received"]);
-        assert_eq!(told, (&200.into(), &"-".into(), &1_000_005.into()));
+        let logged = (&line["status"], &line["flags"], &line["bytes_received"]);
+        assert_eq!(logged, (&200.into(), &"-".into(), &1_000_005.into()));
         assert_eq!(line["bytes_sent"], 1_000_013);
         assert_eq!(
             (&line["method"], &line["path"]),
             (&"GET".into(), &"/chat".into())
         );
-        rig.counts("cluster_upstream_rq_active", "", 0.0).await;
+        rig.wait_for_metric("cluster_upstream_rq_active", "", 0.0)
+            .await;
     }
 }
 
 #[tokio::test]
 async fn a_route_without_the_word_refuses() {
-    let backend = Backend::saying("x").await;
-    let plain = rig(&backend, "", "").await;
-    let other = rig(&backend, "upgrades: [other]", "").await;
+    let backend = Backend::with_body("x").await;
+    let plain = start_proxy(&backend, "", "").await;
+    let other = start_proxy(&backend, "upgrades: [other]", "").await;
     for rig in [&plain, &other] {
         let mut client = rig.connect().await;
-        client.send(ASK).await;
+        client.send(UPGRADE_REQUEST).await;
         let refused = client.response().await;
         assert_eq!(refused.status, 403);
         assert_eq!(
@@ -293,14 +296,14 @@ async fn a_route_without_the_word_refuses() {
     }
     // Over HTTP/2 an ordinary answer would say yes.
     for protocol in ["websocket", "foreign"] {
-        let asked = Asked::new(&plain, Some(protocol), "").await;
-        assert_eq!(asked.answer.status(), StatusCode::FORBIDDEN);
+        let asked = Http2Tunnel::new(&plain, Some(protocol), "").await;
+        assert_eq!(asked.response.status(), StatusCode::FORBIDDEN);
     }
     assert!(backend.seen().is_empty());
     // What asks for something else by HTTP/1.1, or does not ask in full, is answered without it.
     for (from, to) in [("WebSocket", "h2c"), ("Upgrade\r\n", "x\r\n")] {
         let mut client = plain.connect().await;
-        client.send(&ASK.replace(from, to)).await;
+        client.send(&UPGRADE_REQUEST.replace(from, to)).await;
         assert_eq!(client.response().await.text(), "x");
     }
     for seen in backend.seen() {
@@ -313,13 +316,13 @@ async fn what_is_answered_here_is_no_yes_to_http2() {
     let yes = "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n\
                ---\nkind: VirtualHost\nname: all\ndomains: [\"*\"]\n\
                routes: [{ respond: { status: 200, body: x } }]\n";
-    let rig = Rig::start(yes).await;
-    let asked = Asked::new(&rig, Some("websocket"), "").await;
-    assert_eq!(asked.answer.status(), StatusCode::FORBIDDEN);
-    let asked = Asked::new(&rig, None, "").await;
-    assert_eq!(asked.answer.status(), StatusCode::METHOD_NOT_ALLOWED);
+    let rig = TestProxy::start(yes).await;
+    let asked = Http2Tunnel::new(&rig, Some("websocket"), "").await;
+    assert_eq!(asked.response.status(), StatusCode::FORBIDDEN);
+    let asked = Http2Tunnel::new(&rig, None, "").await;
+    assert_eq!(asked.response.status(), StatusCode::METHOD_NOT_ALLOWED);
     let mut client = rig.connect().await;
-    client.send(ASK).await;
+    client.send(UPGRADE_REQUEST).await;
     assert_eq!(client.response().await.text(), "x");
 }
 
@@ -330,47 +333,47 @@ async fn an_upstream_may_decline_and_nothing_is_lost() {
         false => ok("no"),
     })
     .await;
-    let rig = rig(&backend, WEBSOCKET, "").await;
+    let rig = start_proxy(&backend, WEBSOCKET, "").await;
     let mut client = rig.connect().await;
     // The next request follows the refusal as if nothing had been asked.
     client
         .send(&format!(
-            "{ASK}GET / HTTP/1.1\r\nhost: a\r\nx-gone: 1\r\n\r\n"
+            "{UPGRADE_REQUEST}GET / HTTP/1.1\r\nhost: a\r\nx-gone: 1\r\n\r\n"
         ))
         .await;
     assert_eq!(client.response().await.text(), "no");
     assert_eq!(client.response().await.text(), "gone");
     assert_eq!(backend.seen()[0].connection, backend.seen()[1].connection);
     // To a client of HTTP/2 the same answer would say yes.
-    let asked = Asked::new(&rig, Some("websocket"), "").await;
-    assert_eq!(asked.answer.status(), StatusCode::BAD_GATEWAY);
-    let about = asked.answer.headers()["proxy-status"].to_str().unwrap();
+    let asked = Http2Tunnel::new(&rig, Some("websocket"), "").await;
+    assert_eq!(asked.response.status(), StatusCode::BAD_GATEWAY);
+    let about = asked.response.headers()["proxy-status"].to_str().unwrap();
     assert!(about.contains("http_upgrade_failed"), "{about}");
 }
 
 #[tokio::test]
 async fn an_upstream_of_http2_may_decline_or_not_know_how() {
     let declines = |(_request, mut respond): Call, _| async move {
-        let mut answer = Response::new(());
-        *answer.status_mut() = StatusCode::IM_A_TEAPOT;
-        let mut to = respond.send_response(answer, false).unwrap();
+        let mut response = Response::new(());
+        *response.status_mut() = StatusCode::IM_A_TEAPOT;
+        let mut to = respond.send_response(response, false).unwrap();
         to.send_data(Bytes::from_static(b"no"), true).unwrap();
     };
     for (builder, status) in [(extended(), 418), (server::Builder::new(), 502)] {
         let backend = upstream(builder, declines).await;
-        let rig = rig(&backend, WEBSOCKET, "http: h2").await;
+        let rig = start_proxy(&backend, WEBSOCKET, "http: h2").await;
         let mut client = rig.connect().await;
-        client.send(ASK).await;
+        client.send(UPGRADE_REQUEST).await;
         assert_eq!(client.response().await.status, status);
-        let asked = Asked::new(&rig, Some("websocket"), "").await;
-        assert_eq!(asked.answer.status().as_u16(), status);
+        let asked = Http2Tunnel::new(&rig, Some("websocket"), "").await;
+        assert_eq!(asked.response.status().as_u16(), status);
     }
 }
 
 #[tokio::test]
 async fn an_answer_that_agrees_to_something_else_is_none() {
     let switch = "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\n";
-    for (answer, old, new) in [
+    for (response, old, new) in [
         (format!("{switch}upgrade: other\r\n\r\n"), 502, 502),
         (format!("{switch}\r\n"), 502, 502),
         (
@@ -381,14 +384,14 @@ async fn an_answer_that_agrees_to_something_else_is_none() {
         // A browser asks for the proof itself.
         (format!("{switch}upgrade: websocket\r\n\r\n"), 101, 502),
     ] {
-        let backend = Backend::http(move |_| answer.clone().into_bytes()).await;
-        let rig = rig(&backend, WEBSOCKET, "").await;
+        let backend = Backend::http(move |_| response.clone().into_bytes()).await;
+        let rig = start_proxy(&backend, WEBSOCKET, "").await;
         let mut client = rig.connect().await;
-        client.send(ASK).await;
+        client.send(UPGRADE_REQUEST).await;
         let head = client.head().await.unwrap();
         assert!(head.starts_with(&format!("HTTP/1.1 {old} ")), "{head}");
-        let asked = Asked::new(&rig, Some("websocket"), "").await;
-        assert_eq!(asked.answer.status().as_u16(), new);
+        let asked = Http2Tunnel::new(&rig, Some("websocket"), "").await;
+        assert_eq!(asked.response.status().as_u16(), new);
     }
 }
 
@@ -406,7 +409,7 @@ async fn other_protocols_may_begin_with_a_body() {
         tokio::io::copy(&mut read, &mut write).await.unwrap();
     })
     .await;
-    let rig = rig(&backend, "upgrades: [tcp]", "").await;
+    let rig = start_proxy(&backend, "upgrades: [tcp]", "").await;
     let mut client = rig.connect().await;
     client
         .send(
@@ -415,16 +418,18 @@ async fn other_protocols_may_begin_with_a_body() {
         )
         .await;
     assert!(client.head().await.unwrap().ends_with("upgrade: tcp"));
-    reads(&mut client, b"more").await;
+    expect_bytes(&mut client, b"more").await;
 }
 
 /// HTTP/2 has one method for it: the upstream would act on another one than the route was chosen by.
 #[tokio::test]
 async fn nothing_but_get_goes_over_at_an_upstream_of_http2() {
-    let backend = new_echo().await;
-    let rig = rig(&backend, WEBSOCKET, "http: h2").await;
+    let backend = http2_echo().await;
+    let rig = start_proxy(&backend, WEBSOCKET, "http: h2").await;
     let mut client = rig.connect().await;
-    client.send(&ASK.replace("GET", "OPTIONS")).await;
+    client
+        .send(&UPGRADE_REQUEST.replace("GET", "OPTIONS"))
+        .await;
     assert_eq!(client.response().await.status, 502);
 }
 
@@ -434,20 +439,20 @@ async fn an_upstream_that_goes_over_before_the_body_came_is_not_blamed() {
     let backend = Backend::raw(|mut stream, _| async move {
         let mut buffer = Vec::new();
         while let Some(head) = read_head(&mut stream, &mut buffer).await {
-            let answer = match head.contains("\r\nupgrade: tcp") {
+            let response = match head.contains("\r\nupgrade: tcp") {
                 true => {
                     b"HTTP/1.1 101 UPGRADED\r\nconnection: upgrade\r\nupgrade: tcp\r\n\r\n".into()
                 }
                 false => ok("x"),
             };
-            if stream.write_all(&answer).await.is_err() {
+            if stream.write_all(&response).await.is_err() {
                 break;
             }
         }
     })
     .await;
     let cluster = "panic_threshold: 0\noutlier: { consecutive_5xx: 1 }";
-    let rig = rig(&backend, "upgrades: [tcp]", cluster).await;
+    let rig = start_proxy(&backend, "upgrades: [tcp]", cluster).await;
     for _ in 0..4 {
         let mut client = rig.connect().await;
         client
@@ -467,9 +472,9 @@ async fn an_upstream_that_goes_over_before_the_body_came_is_not_blamed() {
 }
 
 /// An upstream that goes over, and is reset when it hears `die`.
-async fn mortal() -> Backend {
+async fn resetting_upstream() -> Backend {
     Backend::raw(|mut stream, _| async move {
-        agree(&mut stream).await;
+        accept_upgrade(&mut stream).await;
         let mut die = [0; 3];
         if stream.read_exact(&mut die).await.is_ok() {
             SockRef::from(&stream)
@@ -482,24 +487,24 @@ async fn mortal() -> Backend {
 
 #[tokio::test]
 async fn an_upstream_that_breaks_off_breaks_its_client_off() {
-    let backend = mortal().await;
-    let old = rig(&backend, WEBSOCKET, "").await;
+    let backend = resetting_upstream().await;
+    let old = start_proxy(&backend, WEBSOCKET, "").await;
     let mut client = old.connect().await;
-    client.send(ASK).await;
+    client.send(UPGRADE_REQUEST).await;
     client.head().await.unwrap();
-    reads(&mut client, b"hello").await;
+    expect_bytes(&mut client, b"hello").await;
     client.send("die").await;
-    assert!(!client.ends_whole().await);
+    assert!(!client.is_closed_cleanly().await);
     assert_eq!(line(&old).await["flags"], "UC");
 
-    let new = rig(&backend, WEBSOCKET, "").await;
-    let mut asked = Asked::new(&new, Some("websocket"), "").await;
-    asked.reads(b"hello").await;
+    let new = start_proxy(&backend, WEBSOCKET, "").await;
+    let mut asked = Http2Tunnel::new(&new, Some("websocket"), "").await;
+    asked.expect_bytes(b"hello").await;
     asked
         .to
         .send_data(Bytes::from_static(b"die"), false)
         .unwrap();
-    assert_eq!(asked.breaks().await, Reason::CANCEL);
+    assert_eq!(asked.reset_reason().await, Reason::CANCEL);
     assert_eq!(line(&new).await["flags"], "UC");
 }
 
@@ -511,7 +516,7 @@ async fn what_an_upstream_says_before_it_takes_no_more_is_passed_on() {
         // What is unread makes a reset of this end.
     })
     .await;
-    let rig = rig(&backend, "upgrades: [connect]", "").await;
+    let rig = start_proxy(&backend, "upgrades: [connect]", "").await;
     // The second number is too little to go on sending while the upstream ends.
     for sent in [10_000_000, 2_000].repeat(10) {
         let mut client = rig.connect().await;
@@ -524,15 +529,15 @@ async fn what_an_upstream_says_before_it_takes_no_more_is_passed_on() {
             let _ = write.write_all(&pattern(sent)).await;
             write
         });
-        let mut said = [0; 9];
-        let all = timeout(PATIENCE, read.read_exact(&mut said)).await;
+        let mut received = [0; 9];
+        let all = timeout(TIMEOUT, read.read_exact(&mut received)).await;
         all.expect("an answer in time").unwrap();
-        assert_eq!(&said, b"too large");
+        assert_eq!(&received, b"too large");
         sending.abort();
 
-        let mut asked = Asked::new(&rig, None, "").await;
+        let mut asked = Http2Tunnel::new(&rig, None, "").await;
         asked.to.send_data(pattern(sent), false).unwrap();
-        asked.reads(b"too large").await;
+        asked.expect_bytes(b"too large").await;
     }
 }
 
@@ -547,16 +552,16 @@ async fn the_end_of_an_upstream_that_wants_no_more_is_an_end() {
             .unwrap();
     })
     .await;
-    let old = rig(&backend, WEBSOCKET, "http: h2").await;
+    let old = start_proxy(&backend, WEBSOCKET, "http: h2").await;
     let mut client = old.connect().await;
-    client.send(ASK).await;
+    client.send(UPGRADE_REQUEST).await;
     client.head().await.unwrap();
     assert_eq!(exchange(client, pattern(1_000_000)).await, b"too large");
 
-    let new = rig(&backend, WEBSOCKET, "http: h2").await;
-    let mut asked = Asked::new(&new, Some("websocket"), "x").await;
-    let said = timeout(PATIENCE, read_all(&mut asked.from)).await;
-    assert_eq!(said.expect("an end in time").unwrap().0, b"too large");
+    let new = start_proxy(&backend, WEBSOCKET, "http: h2").await;
+    let mut asked = Http2Tunnel::new(&new, Some("websocket"), "x").await;
+    let received = timeout(TIMEOUT, read_all(&mut asked.from)).await;
+    assert_eq!(received.expect("an end in time").unwrap().0, b"too large");
 }
 
 #[tokio::test]
@@ -578,15 +583,15 @@ async fn what_an_upstream_says_before_it_breaks_off_is_passed_on() {
         }
     })
     .await;
-    let rig = rig(&backend, WEBSOCKET, "http: h2").await;
+    let rig = start_proxy(&backend, WEBSOCKET, "http: h2").await;
     let mut client = rig.connect().await;
-    client.send(ASK).await;
+    client.send(UPGRADE_REQUEST).await;
     client.head().await.unwrap();
-    reads(&mut client, b"too late").await;
-    assert!(!client.ends_whole().await);
-    let mut asked = Asked::new(&rig, Some("websocket"), "").await;
-    asked.reads(b"too late").await;
-    assert_eq!(asked.breaks().await, Reason::CANCEL);
+    expect_bytes(&mut client, b"too late").await;
+    assert!(!client.is_closed_cleanly().await);
+    let mut asked = Http2Tunnel::new(&rig, Some("websocket"), "").await;
+    asked.expect_bytes(b"too late").await;
+    assert_eq!(asked.reset_reason().await, Reason::CANCEL);
 }
 
 #[tokio::test]
@@ -595,18 +600,18 @@ async fn a_client_that_breaks_off_breaks_its_upstream_off() {
     let backend = Backend::raw(move |mut stream, _| {
         let told = told.clone();
         async move {
-            agree(&mut stream).await;
+            accept_upgrade(&mut stream).await;
             let mut rest = Vec::new();
             let _ = stream.read_to_end(&mut rest).await;
             told.send(rest).await.unwrap();
         }
     })
     .await;
-    let old = rig(&backend, WEBSOCKET, "").await;
+    let old = start_proxy(&backend, WEBSOCKET, "").await;
     let mut client = old.connect().await;
-    client.send(ASK).await;
+    client.send(UPGRADE_REQUEST).await;
     client.head().await.unwrap();
-    reads(&mut client, b"hello").await;
+    expect_bytes(&mut client, b"hello").await;
     client.send("x").await;
     SockRef::from(&client.stream)
         .set_linger(Some(std::time::Duration::ZERO))
@@ -615,61 +620,63 @@ async fn a_client_that_breaks_off_breaks_its_upstream_off() {
     assert!(b"x".starts_with(&ends.recv().await.unwrap()));
     assert_eq!(line(&old).await["flags"], "DC");
 
-    let new = rig(&backend, WEBSOCKET, "").await;
-    let mut asked = Asked::new(&new, Some("websocket"), "y").await;
-    asked.reads(b"hello").await;
+    let new = start_proxy(&backend, WEBSOCKET, "").await;
+    let mut asked = Http2Tunnel::new(&new, Some("websocket"), "y").await;
+    asked.expect_bytes(b"hello").await;
     asked.to.send_reset(Reason::CANCEL);
     ends.recv().await.unwrap();
     assert_eq!(line(&new).await["flags"], "DR");
-    new.counts("cluster_upstream_cx_active", "", 0.0).await;
+    new.wait_for_metric("cluster_upstream_cx_active", "", 0.0)
+        .await;
 }
 
 #[tokio::test]
 async fn one_that_is_silent_is_ended() {
     for limit in ["idle_timeout: 30ms", "max_stream_duration: 60ms"] {
-        let backend = old_echo().await;
+        let backend = http1_echo().await;
         // The route's time is for the handshake.
         let route = format!("{WEBSOCKET}\n    timeout: 10s\n    {limit}");
-        let rig = rig(&backend, &route, "").await;
+        let rig = start_proxy(&backend, &route, "").await;
         let mut client = rig.connect().await;
-        client.send(ASK).await;
+        client.send(UPGRADE_REQUEST).await;
         client.head().await.unwrap();
-        reads(&mut client, b"hello").await;
-        assert!(client.ends().await);
+        expect_bytes(&mut client, b"hello").await;
+        assert!(client.is_closed().await);
         let flag = if limit.starts_with("idle") {
             "SI"
         } else {
             "UMSDR"
         };
         assert_eq!(line(&rig).await["flags"], flag);
-        rig.counts("cluster_upstream_cx_active", "", 0.0).await;
+        rig.wait_for_metric("cluster_upstream_cx_active", "", 0.0)
+            .await;
     }
 }
 
 #[tokio::test]
 async fn the_time_of_a_route_is_over_when_both_agreed() {
-    let backend = old_echo().await;
+    let backend = http1_echo().await;
     let route = format!("{WEBSOCKET}\n    timeout: 50ms");
-    let rig = rig(&backend, &route, "").await;
+    let rig = start_proxy(&backend, &route, "").await;
     let mut client = rig.connect().await;
-    client.send(ASK).await;
+    client.send(UPGRADE_REQUEST).await;
     client.head().await.unwrap();
-    reads(&mut client, b"hello").await;
+    expect_bytes(&mut client, b"hello").await;
     tokio::time::sleep(std::time::Duration::from_millis(80)).await;
     client.send("still").await;
-    reads(&mut client, b"still").await;
+    expect_bytes(&mut client, b"still").await;
 }
 
 #[tokio::test]
 async fn connections_that_went_over_count_at_the_limit() {
-    let backend = old_echo().await;
+    let backend = http1_echo().await;
     let cluster = "limits: { connections: 1 }\nconnect_timeout: 20ms";
-    let rig = rig(&backend, WEBSOCKET, cluster).await;
+    let rig = start_proxy(&backend, WEBSOCKET, cluster).await;
     let mut first = rig.connect().await;
-    first.send(ASK).await;
+    first.send(UPGRADE_REQUEST).await;
     first.head().await.unwrap();
     let mut second = rig.connect().await;
-    second.send(ASK).await;
+    second.send(UPGRADE_REQUEST).await;
     let refused = second.response().await;
     assert_eq!(refused.status, 503);
     assert!(
@@ -678,32 +685,33 @@ async fn connections_that_went_over_count_at_the_limit() {
         refused.head
     );
     drop(first);
-    rig.counts("cluster_upstream_cx_active", "", 0.0).await;
-    second.send(ASK).await;
+    rig.wait_for_metric("cluster_upstream_cx_active", "", 0.0)
+        .await;
+    second.send(UPGRADE_REQUEST).await;
     assert!(second.head().await.unwrap().starts_with("HTTP/1.1 101 "));
 }
 
 #[tokio::test]
 async fn it_survives_changes_and_ends_with_its_route() {
-    let backend = old_echo().await;
-    let mut rig = rig(&backend, WEBSOCKET, "").await;
+    let backend = http1_echo().await;
+    let mut rig = start_proxy(&backend, WEBSOCKET, "").await;
     let mut client = rig.connect().await;
-    client.send(ASK).await;
+    client.send(UPGRADE_REQUEST).await;
     client.head().await.unwrap();
-    reads(&mut client, b"hello").await;
-    let mut asked = Asked::new(&rig, Some("websocket"), "").await;
-    asked.reads(b"hello").await;
+    expect_bytes(&mut client, b"hello").await;
+    let mut asked = Http2Tunnel::new(&rig, Some("websocket"), "").await;
+    asked.expect_bytes(b"hello").await;
     // Another endpoint, another time: its route still leads to its cluster.
-    let elsewhere = Backend::saying("x").await;
+    let elsewhere = Backend::with_body("x").await;
     let changed = yaml(&elsewhere, &format!("{WEBSOCKET}\n    timeout: 1s"), "");
     rig.apply(&format!("{changed}drain_timeout: 20ms\n")).await;
     client.send("still").await;
-    reads(&mut client, b"still").await;
+    expect_bytes(&mut client, b"still").await;
     // And now it does not.
     let changed = yaml(&elsewhere, "", "");
     rig.apply(&format!("{changed}drain_timeout: 20ms\n")).await;
-    assert!(client.ends().await);
-    assert_eq!(asked.breaks().await, Reason::CANCEL);
+    assert!(client.is_closed().await);
+    assert_eq!(asked.reset_reason().await, Reason::CANCEL);
     eventually("two lines", || rig.log.lines().len() == 2).await;
     for line in rig.log.lines() {
         assert_eq!(line["flags"], "LC", "{line}");
@@ -715,17 +723,17 @@ async fn it_survives_changes_and_ends_with_its_route() {
 
 #[tokio::test]
 async fn it_ends_with_its_listener_at_the_drain_s_deadline() {
-    let backend = old_echo().await;
-    let mut rig = rig(&backend, WEBSOCKET, "").await;
+    let backend = http1_echo().await;
+    let mut rig = start_proxy(&backend, WEBSOCKET, "").await;
     let mut client = rig.connect().await;
-    client.send(ASK).await;
+    client.send(UPGRADE_REQUEST).await;
     client.head().await.unwrap();
-    reads(&mut client, b"hello").await;
+    expect_bytes(&mut client, b"hello").await;
     let drain = "kind: Defaults\nname: default\naccess_log: json\ndrain_timeout: 200ms\n";
     rig.apply(drain).await;
     client.send("still").await;
-    reads(&mut client, b"still").await;
-    assert!(client.ends().await);
+    expect_bytes(&mut client, b"still").await;
+    assert!(client.is_closed().await);
     let line = line(&rig).await;
     assert_eq!(
         (&line["flags"], &line["status"]),
@@ -735,7 +743,7 @@ async fn it_ends_with_its_listener_at_the_drain_s_deadline() {
 }
 
 /// Bytes that are sent back until their end; then it says bye.
-async fn bytes() -> Backend {
+async fn tcp_echo() -> Backend {
     Backend::raw(|mut stream, _| async move {
         let (mut read, mut write) = stream.split();
         if tokio::io::copy(&mut read, &mut write).await.is_ok() {
@@ -749,14 +757,14 @@ async fn bytes() -> Backend {
 async fn connect_leads_to_an_endpoint_whatever_it_names() {
     // Which HTTP the cluster is spoken to does not matter: none is.
     for cluster in ["", "http: h2"] {
-        let backend = bytes().await;
-        let rig = rig(&backend, "upgrades: [connect]", cluster).await;
+        let backend = tcp_echo().await;
+        let rig = start_proxy(&backend, "upgrades: [connect]", cluster).await;
         let mut client = rig.connect().await;
         client
             .send("CONNECT b:443 HTTP/1.1\r\nhost: b:443\r\n\r\nearly")
             .await;
         assert_eq!(client.head().await.unwrap(), "HTTP/1.1 200 OK");
-        reads(&mut client, b"early").await;
+        expect_bytes(&mut client, b"early").await;
         let got = exchange(client, pattern(100_000)).await;
         assert!(got.strip_suffix(b"bye") == Some(&pattern(100_000)[..]));
         let line = line(&rig).await;
@@ -769,23 +777,24 @@ async fn connect_leads_to_an_endpoint_whatever_it_names() {
             (&"CONNECT".into(), &100_005.into())
         );
 
-        let mut asked = Asked::new(&rig, None, "early").await;
-        assert_eq!(asked.answer.status(), StatusCode::OK);
-        assert_eq!(asked.answer.version(), Version::HTTP_2);
-        asked.reads(b"early").await;
+        let mut asked = Http2Tunnel::new(&rig, None, "early").await;
+        assert_eq!(asked.response.status(), StatusCode::OK);
+        assert_eq!(asked.response.version(), Version::HTTP_2);
+        asked.expect_bytes(b"early").await;
         let sending = send_all(asked.to, pattern(100_000), None);
-        let (got, ()) = tokio::join!(timeout(PATIENCE, read_all(&mut asked.from)), sending);
+        let (got, ()) = tokio::join!(timeout(TIMEOUT, read_all(&mut asked.from)), sending);
         assert!(got.unwrap().unwrap().0.strip_suffix(b"bye") == Some(&pattern(100_000)[..]));
         // Ordinary requests go their way.
-        rig.counts("cluster_upstream_cx_active", "", 0.0).await;
+        rig.wait_for_metric("cluster_upstream_cx_active", "", 0.0)
+            .await;
     }
 }
 
 #[tokio::test]
 async fn connect_goes_nowhere_unless_a_route_says_so() {
-    let backend = bytes().await;
-    let off = rig(&backend, WEBSOCKET, "").await;
-    let on = rig(&backend, "upgrades: [connect]", "").await;
+    let backend = tcp_echo().await;
+    let off = start_proxy(&backend, WEBSOCKET, "").await;
+    let on = start_proxy(&backend, "upgrades: [connect]", "").await;
     for (rig, target, status) in [
         (&off, "b:443", 405),
         (&on, "b", 400),
@@ -807,10 +816,10 @@ async fn connect_goes_nowhere_unless_a_route_says_so() {
         assert_eq!(refused.status, status, "{target}");
         // What follows was perhaps meant for the other end.
         assert_eq!(refused.header("connection"), ["close"]);
-        assert!(client.ends().await);
+        assert!(client.is_closed().await);
     }
-    let asked = Asked::new(&off, None, "").await;
-    assert_eq!(asked.answer.status(), StatusCode::METHOD_NOT_ALLOWED);
+    let asked = Http2Tunnel::new(&off, None, "").await;
+    assert_eq!(asked.response.status(), StatusCode::METHOD_NOT_ALLOWED);
 }
 
 #[tokio::test]
@@ -818,7 +827,7 @@ async fn connect_tells_that_an_endpoint_cannot_be_reached() {
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = closed.local_addr().unwrap();
     drop(closed);
-    let rig = Rig::start(&config("upgrades: [connect]", "", &[address])).await;
+    let rig = TestProxy::start(&config("upgrades: [connect]", "", &[address])).await;
     let mut client = rig.connect().await;
     client
         .send("CONNECT b:443 HTTP/1.1\r\nhost: b:443\r\n\r\nGET / HTTP/1.1\r\n")
@@ -826,10 +835,11 @@ async fn connect_tells_that_an_endpoint_cannot_be_reached() {
     let refused = client.response().await;
     assert_eq!(refused.status, 503);
     assert_eq!(refused.header("connection"), ["close"]);
-    assert!(client.ends().await);
-    let asked = Asked::new(&rig, None, "").await;
-    assert_eq!(asked.answer.status(), StatusCode::SERVICE_UNAVAILABLE);
-    rig.counts("cluster_upstream_rq_retry_total", "", 4.0).await;
+    assert!(client.is_closed().await);
+    let asked = Http2Tunnel::new(&rig, None, "").await;
+    assert_eq!(asked.response.status(), StatusCode::SERVICE_UNAVAILABLE);
+    rig.wait_for_metric("cluster_upstream_rq_retry_total", "", 4.0)
+        .await;
 }
 
 #[tokio::test]
@@ -842,9 +852,9 @@ async fn a_connection_that_breaks_behind_connect_is_told_so() {
             .unwrap();
     })
     .await;
-    let rig = rig(&backend, "upgrades: [connect]", "").await;
-    let asked = Asked::new(&rig, None, "die").await;
-    assert_eq!(asked.breaks().await, Reason::CONNECT_ERROR);
+    let rig = start_proxy(&backend, "upgrades: [connect]", "").await;
+    let asked = Http2Tunnel::new(&rig, None, "die").await;
+    assert_eq!(asked.reset_reason().await, Reason::CONNECT_ERROR);
     assert_eq!(line(&rig).await["flags"], "UC");
 }
 
@@ -863,9 +873,9 @@ async fn headers_are_changed_on_the_way_to_another_protocol_too() {
         "{WEBSOCKET}\n    headers: {{ request: {{ set: {{ x-in: \"1\" }} }}, \
          response: {{ set: {{ x-out: \"2\" }}, remove: [server] }} }}"
     );
-    let rig = rig(&backend, &route, "").await;
+    let rig = start_proxy(&backend, &route, "").await;
     let mut client = rig.connect().await;
-    client.send(ASK).await;
+    client.send(UPGRADE_REQUEST).await;
     let head = client.head().await.unwrap();
     assert!(
         head.contains("x-out: 2") && !head.contains("secret"),
@@ -879,8 +889,8 @@ async fn headers_are_changed_on_the_way_to_another_protocol_too() {
 
 #[test]
 fn the_key_of_the_tests_is_that_of_the_rfc() {
-    assert!(ASK.contains(KEY));
-    assert_eq!(proof(KEY), PROOF);
+    assert!(UPGRADE_REQUEST.contains(KEY));
+    assert_eq!(accept_value(KEY), ACCEPT);
 }
 
 #[tokio::test]
@@ -888,7 +898,7 @@ async fn the_example_does_what_it_says() {
     let path = "/../../config-examples/websocket.yaml";
     let path = [env!("CARGO_MANIFEST_DIR"), path].concat();
     let example = std::fs::read_to_string(path).unwrap();
-    let (live, db) = (old_echo().await, bytes().await);
+    let (live, db) = (http1_echo().await, tcp_echo().await);
     let config = example
         .replace(":8080\"\nprotocol", "EDGE\"\nprotocol")
         .replace(
@@ -896,19 +906,19 @@ async fn the_example_does_what_it_says() {
             &live.address.to_string(),
         )
         .replace("10.0.0.9:5432", &db.address.to_string());
-    let rig = Rig::start(&config).await;
+    let rig = TestProxy::start(&config).await;
     let mut client = rig.connect().await;
-    let ask = ASK.replace("/chat", "/live/chat");
+    let request = UPGRADE_REQUEST.replace("/chat", "/live/chat");
     client
-        .send(&ask.replace("host: a", "host: shop.example.com"))
+        .send(&request.replace("host: a", "host: shop.example.com"))
         .await;
     assert!(client.head().await.unwrap().starts_with("HTTP/1.1 101 "));
-    reads(&mut client, b"hello").await;
+    expect_bytes(&mut client, b"hello").await;
     let mut client = rig.connect().await;
-    let ask = "CONNECT db.example.com:5432 HTTP/1.1\r\nhost: db.example.com:5432\r\n\r\nquery";
-    client.send(ask).await;
+    let request = "CONNECT db.example.com:5432 HTTP/1.1\r\nhost: db.example.com:5432\r\n\r\nquery";
+    client.send(request).await;
     assert!(client.head().await.unwrap().starts_with("HTTP/1.1 200 "));
-    reads(&mut client, b"query").await;
+    expect_bytes(&mut client, b"query").await;
     // Nobody else gets through there.
     let mut client = rig.connect().await;
     client

@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use mesh_health::EndpointKey;
-use proxy_server::health_check::Prober;
+use proxy_server::health_check::HealthChecker;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use crate::harness::{Backend, Client, PATIENCE, Rig, compiled, config, eventually, ok};
+use crate::harness::{Backend, Client, TIMEOUT, TestProxy, compiled, config, eventually, ok};
 use crate::http2;
 use crate::pki::Authority;
 
@@ -53,7 +53,7 @@ impl Headers {
     }
 
     /// A server that reads one before each connection's requests, if it is there, and says hi.
-    async fn serving(&self) -> Backend {
+    async fn active(&self) -> Backend {
         let headers = self.clone();
         let open = move |mut stream: TcpStream| {
             let headers = headers.clone();
@@ -81,9 +81,9 @@ fn line(client: &TcpStream, local: SocketAddr) -> String {
 async fn a_connection_is_introduced_as_its_client_and_serves_no_other() {
     for version in ["v1", "v2"] {
         let headers = Headers::default();
-        let backend = headers.serving().await;
+        let backend = headers.active().await;
         let cluster = format!("proxy_protocol: {version}");
-        let rig = Rig::start(&config("", &cluster, &[backend.address])).await;
+        let rig = TestProxy::start(&config("", &cluster, &[backend.address])).await;
         let edge = rig.address("edge");
         let mut clients = [rig.connect().await, rig.connect().await];
         for _ in 0..3 {
@@ -109,7 +109,7 @@ async fn a_connection_is_introduced_as_its_client_and_serves_no_other() {
 #[tokio::test]
 async fn who_was_introduced_here_is_introduced_there() {
     let headers = Headers::default();
-    let backend = headers.serving().await;
+    let backend = headers.active().await;
     // Where a listener has all addresses, the one that was asked is told.
     let port = TcpListener::bind("0.0.0.0:0").await.unwrap();
     let everywhere = port.local_addr().unwrap();
@@ -117,7 +117,7 @@ async fn who_was_introduced_here_is_introduced_there() {
     let text = config("", "proxy_protocol: v1", &[backend.address])
         .replace("protocol: http", "protocol: http\nproxy_protocol: optional")
         .replace("EDGE", &everywhere.to_string());
-    let rig = Rig::start(&text).await;
+    let rig = TestProxy::start(&text).await;
     assert_eq!(rig.address("edge"), everywhere);
     let local = SocketAddr::from(([127, 0, 0, 1], everywhere.port()));
     let mut client = Client::connect(local).await;
@@ -145,11 +145,11 @@ async fn who_was_introduced_here_is_introduced_there() {
 async fn an_upstream_that_speaks_first_has_its_header_at_once_and_tls_begins_behind_it() {
     let ca = Authority::new();
     let own = ca.issue("own", &["db.example"]);
-    let acceptor = ca.server_of(&own, &[]);
+    let acceptor = ca.server_with_alpn(&own, &[]);
     let headers = Headers::default();
-    let heard = headers.clone();
+    let received = headers.clone();
     let backend = Backend::raw(move |mut stream, _| {
-        let (heard, acceptor) = (heard.clone(), acceptor.clone());
+        let (heard, acceptor) = (received.clone(), acceptor.clone());
         async move {
             if heard.read(&mut stream).await.is_some() {
                 let mut stream = acceptor.accept(stream).await.unwrap();
@@ -159,7 +159,7 @@ async fn an_upstream_that_speaks_first_has_its_header_at_once_and_tls_begins_beh
         }
     })
     .await;
-    let rig = Rig::start(&format!(
+    let rig = TestProxy::start(&format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: tcp\nto: db\n\
          ---\nkind: Cluster\nname: db\nendpoints: [\"{}\"]\nproxy_protocol: v2\n\
          tls: {{ trusted_ca: {}, sni: db.example }}\n",
@@ -169,7 +169,7 @@ async fn an_upstream_that_speaks_first_has_its_header_at_once_and_tls_begins_beh
     .await;
     let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
     let mut greeting = [0; 7];
-    let read = timeout(PATIENCE, stream.read_exact(&mut greeting)).await;
+    let read = timeout(TIMEOUT, stream.read_exact(&mut greeting)).await;
     read.expect("a greeting in time").unwrap();
     assert_eq!(&greeting, b"welcome");
     assert_eq!(headers.all(), [line(&stream, rig.address("edge"))]);
@@ -178,11 +178,16 @@ async fn an_upstream_that_speaks_first_has_its_header_at_once_and_tls_begins_beh
 #[tokio::test]
 async fn a_cluster_that_is_told_no_more_begins_anew() {
     let headers = Headers::default();
-    let backend = headers.serving().await;
-    let told = config("", "proxy_protocol: v1", &[backend.address]);
-    let mut rig = Rig::start(&told).await;
+    let backend = headers.active().await;
+    let with_header = config("", "proxy_protocol: v1", &[backend.address]);
+    let mut rig = TestProxy::start(&with_header).await;
     let mut client = rig.connect().await;
-    for text in [&told, &told, &config("", "", &[backend.address]), &told] {
+    for text in [
+        &with_header,
+        &with_header,
+        &config("", "", &[backend.address]),
+        &with_header,
+    ] {
         rig.apply(text).await;
         client.send(GET).await;
         assert_eq!(client.response().await.text(), "hi");
@@ -197,7 +202,7 @@ async fn a_cluster_that_is_told_no_more_begins_anew() {
 async fn probes_speak_for_themselves() {
     for version in ["v1", "v2"] {
         let headers = Headers::default();
-        let backend = headers.serving().await;
+        let backend = headers.active().await;
         let cluster = format!("proxy_protocol: {version}\nprobe: {{ http: /, every: 50ms }}");
         let config = compiled(&config("", &cluster, &[backend.address]));
         let cluster = config.clusters.values().next().unwrap();
@@ -205,8 +210,8 @@ async fn probes_speak_for_themselves() {
             cluster: cluster.key.clone(),
             address: backend.address,
         };
-        let mut prober = Prober::new();
-        prober.assign([(key, cluster.probe.clone().unwrap())].into());
+        let mut checker = HealthChecker::new();
+        checker.assign([(key, cluster.probe.clone().unwrap())].into());
         eventually("a probe", || !backend.seen().is_empty()).await;
         let header = &headers.all()[0];
         if version == "v2" {

@@ -6,18 +6,18 @@ use std::time::Instant;
 
 use mesh_health::{EndpointKey, Verdict};
 use proxy_server::ProxyOptions;
-use proxy_server::health_check::Prober;
+use proxy_server::health_check::HealthChecker;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_rustls::rustls::HandshakeKind;
 use tokio_rustls::rustls::server::Acceptor;
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 
-use crate::harness::{Backend, Gone, PATIENCE, Rig, config, eventually, ok};
+use crate::harness::{Backend, Blackhole, TIMEOUT, TestProxy, config, eventually, ok};
 use crate::pki::{Authority, Pair};
 
 /// A server that says hi.
-async fn saying_hi(acceptor: TlsAcceptor) -> Backend {
+async fn tls_upstream(acceptor: TlsAcceptor) -> Backend {
     let open = move |stream| {
         let accept = acceptor.accept(stream);
         async move { accept.await.ok() }
@@ -26,7 +26,7 @@ async fn saying_hi(acceptor: TlsAcceptor) -> Backend {
 }
 
 /// A cluster with these settings of `tls`.
-fn calling(settings: &str, backend: &Backend) -> String {
+fn tls_cluster(settings: &str, backend: &Backend) -> String {
     let cluster = format!("tls: {{ {settings} }}");
     config("", &cluster, &[backend.address])
 }
@@ -39,16 +39,17 @@ fn trusting(ca: &Authority) -> String {
 async fn connections_are_made_with_tls_and_used_again() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
-    let backend = saying_hi(ca.server(&own, false)).await;
+    let backend = tls_upstream(ca.server(&own, false)).await;
     let settings = format!("{}, sni: api.example", trusting(&ca));
-    let rig = Rig::start(&calling(&settings, &backend)).await;
+    let rig = TestProxy::start(&tls_cluster(&settings, &backend)).await;
     let mut client = rig.connect().await;
     for _ in 0..3 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         assert_eq!(client.response().await.text(), "hi");
     }
     assert!(backend.seen().iter().all(|seen| seen.connection == 0));
-    rig.counts("cluster_upstream_cx_total", "", 1.0).await;
+    rig.wait_for_metric("cluster_upstream_cx_total", "", 1.0)
+        .await;
     // What is spoken to the client is told, not what is spoken to the upstream.
     assert_eq!(backend.seen()[0].header("x-forwarded-proto"), ["http"]);
 }
@@ -57,10 +58,10 @@ async fn connections_are_made_with_tls_and_used_again() {
 async fn who_cannot_prove_its_name_gets_no_request() {
     let (ca, foreign) = (Authority::new(), Authority::new());
     let own = ca.issue("own", &["api.example", "spiffe://mesh/api"]);
-    let backend = saying_hi(ca.server(&own, false)).await;
+    let backend = tls_upstream(ca.server(&own, false)).await;
     let trusting_ca = trusting(&ca);
-    let mut rig = Rig::start(&calling(&trusting_ca, &backend)).await;
-    for (settings, status, said) in [
+    let mut rig = TestProxy::start(&tls_cluster(&trusting_ca, &backend)).await;
+    for (settings, status, cause) in [
         // Called by its address, it would have to have that in its certificate.
         (trusting_ca.clone(), 503, "another name"),
         (
@@ -89,20 +90,20 @@ async fn who_cannot_prove_its_name_gets_no_request() {
             "",
         ),
     ] {
-        rig.apply(&calling(&settings, &backend)).await;
+        rig.apply(&tls_cluster(&settings, &backend)).await;
         let response = rig.get("/").await;
         assert_eq!(response.status, status, "{settings}");
         if status == 503 {
             let why = response.header("proxy-status").concat();
             assert!(
-                why.contains("tls_certificate_error") && why.contains(said),
+                why.contains("tls_certificate_error") && why.contains(cause),
                 "{why}"
             );
         }
     }
     let expired = ca.issue_expired("expired", &["api.example"]);
-    let backend = saying_hi(ca.server(&expired, false)).await;
-    rig.apply(&calling(
+    let backend = tls_upstream(ca.server(&expired, false)).await;
+    rig.apply(&tls_cluster(
         &format!("{trusting_ca}, sni: api.example"),
         &backend,
     ))
@@ -121,12 +122,12 @@ async fn who_cannot_prove_its_name_gets_no_request() {
 async fn who_speaks_an_older_version_than_the_cluster_wants_gets_no_request() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
-    let backend = saying_hi(ca.old_server(&own)).await;
+    let backend = tls_upstream(ca.tls12_server(&own)).await;
     let settings = format!("{}, sni: api.example", trusting(&ca));
-    let mut rig = Rig::start(&calling(&settings, &backend)).await;
+    let mut rig = TestProxy::start(&tls_cluster(&settings, &backend)).await;
     assert_eq!(rig.get("/").await.text(), "hi");
     let settings = format!("{settings}, minimum_version: TLSv1_3");
-    rig.apply(&calling(&settings, &backend)).await;
+    rig.apply(&tls_cluster(&settings, &backend)).await;
     let refused = rig.get("/").await;
     let why = refused.header("proxy-status").concat();
     assert!(refused.status == 503 && why.contains("tls_"), "{why}");
@@ -136,14 +137,14 @@ async fn who_speaks_an_older_version_than_the_cluster_wants_gets_no_request() {
 #[tokio::test]
 async fn a_plain_endpoint_is_told_from_one_that_is_down() {
     let ca = Authority::new();
-    let backend = Backend::saying("hi").await;
+    let backend = Backend::with_body("hi").await;
     // What a plain server says to a handshake is no TLS.
     let plain = Backend::raw(|mut stream, _| async move {
         let _ = stream.read(&mut [0; 64]).await;
         let _ = stream.write_all(b"HTTP/1.1 400 What\r\n\r\n").await;
     })
     .await;
-    let mut rig = Rig::start(&calling(&trusting(&ca), &plain)).await;
+    let mut rig = TestProxy::start(&tls_cluster(&trusting(&ca), &plain)).await;
     let response = rig.get("/").await;
     let why = response.header("proxy-status").concat();
     assert!(
@@ -160,13 +161,13 @@ async fn skein_shows_its_own_certificate() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
     let client = ca.issue("client", &["skein.example"]);
-    let backend = saying_hi(ca.server(&own, true)).await;
+    let backend = tls_upstream(ca.server(&own, true)).await;
     let settings = format!("{}, sni: api.example", trusting(&ca));
-    let mut rig = Rig::start(&calling(&settings, &backend)).await;
+    let mut rig = TestProxy::start(&tls_cluster(&settings, &backend)).await;
     let refused = rig.get("/").await;
     assert!(matches!(refused.status, 502 | 503), "{}", refused.head);
     let settings = format!("{settings}, certificate: {}", client.yaml());
-    rig.apply(&calling(&settings, &backend)).await;
+    rig.apply(&tls_cluster(&settings, &backend)).await;
     assert_eq!(rig.get("/").await.text(), "hi");
     let left = rig.metric("cluster_ssl_certificate_expires_in_seconds", "client.crt");
     assert!(left > 86_400.0, "{left}");
@@ -176,14 +177,14 @@ async fn skein_shows_its_own_certificate() {
 async fn files_that_come_late_are_used_when_they_are_there() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
-    let backend = saying_hi(ca.server(&own, false)).await;
+    let backend = tls_upstream(ca.server(&own, false)).await;
     let late = ca.path().join("late.pem");
     let settings = format!("trusted_ca: {}, sni: api.example", late.display());
-    let rig = Rig::start(&calling(&settings, &backend)).await;
+    let rig = TestProxy::start(&tls_cluster(&settings, &backend)).await;
     let response = rig.get("/").await;
     assert_eq!(response.status, 503, "{}", response.head);
-    rig.counts("cluster_ssl_refused", "", 1.0).await;
-    let errors = rig.proxy.cluster_errors();
+    rig.wait_for_metric("cluster_ssl_refused", "", 1.0).await;
+    let errors = rig.server.cluster_errors();
     let error = errors.borrow()[0].clone();
     assert_eq!(&*error.name.name, "web");
     assert!(
@@ -192,7 +193,7 @@ async fn files_that_come_late_are_used_when_they_are_there() {
     );
     std::fs::copy(ca.ca(), &late).unwrap();
     eventually("the error to clear", || errors.borrow().is_empty()).await;
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     while rig.get("/").await.status != 200 {
         assert!(
             tokio::time::Instant::now() < deadline,
@@ -218,10 +219,10 @@ async fn sessions_with_an_upstream_are_resumed() {
             Some(stream)
         }
     };
-    let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
-    let backend = Backend::http_over(open, |_| answer.to_vec()).await;
+    let response = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+    let backend = Backend::http_over(open, |_| response.to_vec()).await;
     let settings = format!("{}, sni: api.example", trusting(&ca));
-    let rig = Rig::start(&calling(&settings, &backend)).await;
+    let rig = TestProxy::start(&tls_cluster(&settings, &backend)).await;
     for _ in 0..4 {
         assert_eq!(rig.get("/").await.status, 200);
     }
@@ -250,7 +251,7 @@ async fn closing_abruptly(ca: &Authority, response: String, raw: &'static [u8]) 
 async fn a_response_without_a_length_may_end_without_close_notify() {
     let (ca, body) = (Authority::new(), "0123456789".repeat(100_000));
     let backend = closing_abruptly(&ca, format!("HTTP/1.0 200 OK\r\n\r\n{body}"), b"").await;
-    let rig = Rig::start(&calling(&trusting(&ca), &backend)).await;
+    let rig = TestProxy::start(&tls_cluster(&trusting(&ca), &backend)).await;
     assert!(rig.get("/").await.text() == body);
     let client = crate::http2::Client::connect(rig.address("edge")).await;
     assert!(client.get("/").await.text() == body);
@@ -266,11 +267,11 @@ async fn a_truncated_response_is_not_passed_on_as_whole() {
     ] {
         let ca = Authority::new();
         let backend = closing_abruptly(&ca, format!("HTTP/1.1 200 OK\r\n{rest}"), raw).await;
-        let rig = Rig::start(&calling(&trusting(&ca), &backend)).await;
+        let rig = TestProxy::start(&tls_cluster(&trusting(&ca), &backend)).await;
         let mut client = rig.connect().await;
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         assert!(client.try_response().await.is_none(), "{rest}");
-        rig.counts("http_downstream_rq_flags_total", "\"UC\"", 1.0)
+        rig.wait_for_metric("http_downstream_rq_flags_total", "\"UC\"", 1.0)
             .await;
     }
 }
@@ -288,14 +289,14 @@ async fn a_pinned_certificate_is_trusted_without_a_ca_or_a_name() {
         .map(|byte| format!("{byte:02X}"))
         .collect();
     let settings = format!("pinned_sha256: ['{}']", pin.join(":"));
-    let pinned = saying_hi(ca.server(&own, false)).await;
-    let mut rig = Rig::start(&calling(&settings, &pinned)).await;
+    let pinned = tls_upstream(ca.server(&own, false)).await;
+    let mut rig = TestProxy::start(&tls_cluster(&settings, &pinned)).await;
     assert_eq!(rig.get("/").await.text(), "hi");
     let probed = format!("tls: {{ {settings} }}\nprobe: {{ http: /, every: 50ms }}");
-    is_found(Verdict::Healthy, &probed, &pinned).await;
+    wait_for_verdict(Verdict::Healthy, &probed, &pinned).await;
 
-    let other = saying_hi(ca.server(&ca.issue("other", &["127.0.0.1"]), false)).await;
-    rig.apply(&calling(&settings, &other)).await;
+    let other = tls_upstream(ca.server(&ca.issue("other", &["127.0.0.1"]), false)).await;
+    rig.apply(&tls_cluster(&settings, &other)).await;
     let refused = rig.get("/").await;
     let why = refused.header("proxy-status").concat();
     assert!(
@@ -309,10 +310,10 @@ async fn a_pinned_certificate_is_trusted_without_a_ca_or_a_name() {
 async fn an_unusable_file_is_reported_while_the_previous_settings_serve() {
     let ca = Authority::new();
     let own = ca.issue("own", &["127.0.0.1"]);
-    let backend = saying_hi(ca.server(&own, false)).await;
-    let good = calling(&trusting(&ca), &backend);
-    let mut rig = Rig::start(&good).await;
-    let errors = rig.proxy.cluster_errors();
+    let backend = tls_upstream(ca.server(&own, false)).await;
+    let good = tls_cluster(&trusting(&ca), &backend);
+    let mut rig = TestProxy::start(&good).await;
+    let errors = rig.server.cluster_errors();
     let der = ca.path().join("ca.der");
     std::fs::write(&der, &own.read().0[0]).unwrap();
     let mismatched = Pair {
@@ -332,13 +333,13 @@ async fn an_unusable_file_is_reported_while_the_previous_settings_serve() {
         ),
     ] {
         assert!(errors.borrow().is_empty());
-        rig.apply(&calling(&settings, &backend)).await;
+        rig.apply(&tls_cluster(&settings, &backend)).await;
         let error = errors.borrow()[0].error.to_string();
         assert!(error.contains(cause), "{error}");
         assert_eq!(rig.get("/").await.text(), "hi");
         rig.apply(&good).await;
     }
-    rig.apply(&calling(
+    rig.apply(&tls_cluster(
         &format!("trusted_ca: {}", typo.display()),
         &backend,
     ))
@@ -352,7 +353,7 @@ async fn http2_is_spoken_to_who_agrees_to_it() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
     let tls = format!("http: h2\ntls: {{ {}, sni: api.example }}", trusting(&ca));
-    let agrees = ca.server_of(&own, &["h2"]);
+    let agrees = ca.server_with_alpn(&own, &["h2"]);
     let speaking = Backend::raw(move |stream, _| {
         let accept = agrees.accept(stream);
         async move {
@@ -368,10 +369,10 @@ async fn http2_is_spoken_to_who_agrees_to_it() {
         }
     })
     .await;
-    let mut rig = Rig::start(&config("", &tls, &[speaking.address])).await;
+    let mut rig = TestProxy::start(&config("", &tls, &[speaking.address])).await;
     assert_eq!(rig.get("/").await.status, 200);
     // Whoever says nothing of HTTP/2 may not know it.
-    let silent = saying_hi(ca.server(&own, false)).await;
+    let silent = tls_upstream(ca.server(&own, false)).await;
     rig.apply(&config("", &tls, &[silent.address])).await;
     let response = rig.get("/").await;
     let why = response.header("proxy-status").concat();
@@ -385,31 +386,36 @@ async fn http2_is_spoken_to_who_agrees_to_it() {
 async fn which_http_is_spoken_can_be_agreed_on() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
-    let agrees = ca.server_of(&own, &["h2", "http/1.1"]);
+    let agrees = ca.server_with_alpn(&own, &["h2", "http/1.1"]);
     let new = Backend::raw(move |stream, number| {
         let accept = agrees.accept(stream);
         async move {
             let Ok(stream) = accept.await else { return };
             let mut connection = h2::server::handshake(stream).await.unwrap();
             while let Some(Ok((_request, mut respond))) = connection.accept().await {
-                let answer = http::Response::new(());
-                let mut body = respond.send_response(answer, false).unwrap();
+                let response = http::Response::new(());
+                let mut body = respond.send_response(response, false).unwrap();
                 body.send_data(format!("h2 {number}").into(), true).unwrap();
             }
         }
     })
     .await;
     let tls = format!("tls: {{ {}, sni: api.example }}", trusting(&ca));
-    let mut rig = Rig::start(&config("", &format!("http: auto\n{tls}"), &[new.address])).await;
+    let mut rig =
+        TestProxy::start(&config("", &format!("http: auto\n{tls}"), &[new.address])).await;
     let mut client = rig.connect().await;
     for _ in 0..3 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         assert_eq!(client.response().await.text(), "h2 0");
     }
-    rig.counts("cluster_upstream_cx_total", "", 1.0).await;
+    rig.wait_for_metric("cluster_upstream_cx_total", "", 1.0)
+        .await;
     // Who says nothing, and who says HTTP/1.1, is spoken to by that; many at once, too.
-    for acceptor in [ca.server(&own, false), ca.server_of(&own, &["http/1.1"])] {
-        let old = saying_hi(acceptor).await;
+    for acceptor in [
+        ca.server(&own, false),
+        ca.server_with_alpn(&own, &["http/1.1"]),
+    ] {
+        let old = tls_upstream(acceptor).await;
         rig.apply(&config("", &format!("http: auto\n{tls}"), &[old.address]))
             .await;
         let mut client = rig.connect().await;
@@ -419,28 +425,31 @@ async fn which_http_is_spoken_can_be_agreed_on() {
         }
         assert!(old.seen().iter().all(|seen| seen.connection == 0));
         let client = crate::http2::Client::connect(rig.address("edge")).await;
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for _ in 0..20 {
-            let ask = crate::http2::ask("GET", "/");
-            answers.push(client.begin(ask, true).await.0);
+            let request = crate::http2::ask("GET", "/");
+            responses.push(client.start(request, true).await.0);
         }
-        for answer in answers {
-            assert_eq!(crate::http2::answer(answer).await.unwrap().text(), "hi");
+        for response in responses {
+            assert_eq!(
+                crate::http2::read_response(response).await.unwrap().text(),
+                "hi"
+            );
         }
     }
 }
 
 /// Waits until the probe of a cluster with these settings comes to this verdict.
-async fn is_found(expected: Verdict, cluster: &str, backend: &Backend) {
+async fn wait_for_verdict(expected: Verdict, cluster: &str, backend: &Backend) {
     let compiled = crate::harness::compiled(&config("", cluster, &[backend.address]));
     let cluster = compiled.clusters.values().next().unwrap();
     let key = EndpointKey {
         cluster: "default/web".into(),
         address: backend.address,
     };
-    let mut prober = Prober::new();
-    prober.assign([(key, cluster.probe.clone().unwrap())].into());
-    let reports = prober.reports();
+    let mut checker = HealthChecker::new();
+    checker.assign([(key, cluster.probe.clone().unwrap())].into());
+    let reports = checker.reports();
     eventually("a verdict", || {
         let reports = reports.borrow();
         let verdicts = reports.get("default/web").map(|report| &report.verdicts);
@@ -453,23 +462,23 @@ async fn is_found(expected: Verdict, cluster: &str, backend: &Backend) {
 async fn probes_speak_tls_too() {
     let (ca, foreign) = (Authority::new(), Authority::new());
     let own = ca.issue("own", &["127.0.0.1"]);
-    let backend = saying_hi(ca.server(&own, false)).await;
+    let backend = tls_upstream(ca.server(&own, false)).await;
     for (trusted, expected) in [(&ca, Verdict::Healthy), (&foreign, Verdict::Unhealthy)] {
         let cluster = format!(
             "tls: {{ {} }}\nprobe: {{ http: /, every: 50ms, unhealthy_after: 1, healthy_after: 1 }}",
             trusting(trusted)
         );
-        is_found(expected, &cluster, &backend).await;
+        wait_for_verdict(expected, &cluster, &backend).await;
     }
 }
 
 #[tokio::test]
 async fn a_probe_of_tcp_needs_no_name_where_only_requests_have_one() {
     let ca = Authority::new();
-    let backend = saying_hi(ca.server(&ca.issue("own", &["api.example"]), false)).await;
+    let backend = tls_upstream(ca.server(&ca.issue("own", &["api.example"]), false)).await;
     let tls = format!("tls: {{ {}, auto_sni: true }}", trusting(&ca));
     let cluster = format!("{tls}\nprobe: {{ tcp: true, every: 50ms }}");
-    is_found(Verdict::Healthy, &cluster, &backend).await;
+    wait_for_verdict(Verdict::Healthy, &cluster, &backend).await;
 }
 
 #[tokio::test]
@@ -495,10 +504,10 @@ async fn an_idle_connection_that_is_given_up_ends_as_tls_does() {
     })
     .await;
     let settings = format!("{}, sni: api.example", trusting(&ca));
-    let mut rig = Rig::start(&calling(&settings, &backend)).await;
+    let mut rig = TestProxy::start(&tls_cluster(&settings, &backend)).await;
     assert_eq!(rig.get("/").await.text(), "hi");
     // The endpoint goes, and its idle connections with it.
-    let other = Backend::saying("other").await;
+    let other = Backend::with_body("other").await;
     rig.apply(&config("", "", &[other.address])).await;
     assert_eq!(ends.recv().await, Some(Ok(())));
     // One that served as often as it may.
@@ -524,20 +533,20 @@ async fn tls_on_both_sides_carries_large_bodies() {
         async move { accept.await.ok() }
     };
     let backend = Backend::http_over(open, |seen| {
-        let mut answer = format!(
+        let mut response = format!(
             "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n",
             seen.body.len()
         );
-        answer.push_str(std::str::from_utf8(&seen.body).unwrap());
-        answer.into_bytes()
+        response.push_str(std::str::from_utf8(&seen.body).unwrap());
+        response.into_bytes()
     })
     .await;
     let settings = format!("{}, sni: api.example", trusting(&ca));
     let both = |own: &Pair| {
         let tls = format!("protocol: http\ntls: {{ certificates: [{}] }}", own.yaml());
-        calling(&settings, &backend).replace("protocol: http", &tls)
+        tls_cluster(&settings, &backend).replace("protocol: http", &tls)
     };
-    let rig = Rig::start(&both(&own)).await;
+    let rig = TestProxy::start(&both(&own)).await;
     let edge = rig.address("edge");
     let mut client = crate::pki::connect(ca.client(None), edge, "edge.example").await;
     let body = "0123456789".repeat(300_000);
@@ -559,7 +568,7 @@ async fn endpoints_can_be_called_by_the_host_of_each_request() {
     let own = ca.issue("own", &["one.example", "two.example"]);
     for http in ["h1", "auto"] {
         let alpn: &[&str] = if http == "h1" { &[] } else { &["h2"] };
-        let acceptor = ca.server_of(&own, alpn);
+        let acceptor = ca.server_with_alpn(&own, alpn);
         let backend = Backend::raw(move |stream, number| {
             let accept = acceptor.accept(stream);
             async move {
@@ -569,8 +578,8 @@ async fn endpoints_can_be_called_by_the_host_of_each_request() {
                 if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
                     let mut connection = h2::server::handshake(stream).await.unwrap();
                     while let Some(Ok((_request, mut respond))) = connection.accept().await {
-                        let answer = http::Response::new(());
-                        let mut body = respond.send_response(answer, false).unwrap();
+                        let response = http::Response::new(());
+                        let mut body = respond.send_response(response, false).unwrap();
                         body.send_data(text.clone().into(), true).unwrap();
                     }
                     return;
@@ -583,9 +592,9 @@ async fn endpoints_can_be_called_by_the_host_of_each_request() {
         })
         .await;
         let cluster = format!("http: {http}\ntls: {{ {}, auto_sni: true }}", trusting(&ca));
-        let rig = Rig::start(&config("", &cluster, &[backend.address])).await;
+        let rig = TestProxy::start(&config("", &cluster, &[backend.address])).await;
         let mut client = rig.connect().await;
-        for (host, answer) in [
+        for (host, response) in [
             ("one.example", "0 one.example"),
             ("two.example:8443", "1 two.example"),
             ("ONE.example", "0 one.example"),
@@ -594,7 +603,7 @@ async fn endpoints_can_be_called_by_the_host_of_each_request() {
             client
                 .send(&format!("GET / HTTP/1.1\r\nhost: {host}\r\n\r\n"))
                 .await;
-            assert_eq!(client.response().await.text(), answer, "{http}");
+            assert_eq!(client.response().await.text(), response, "{http}");
         }
         // Who is not known by that name gets no request.
         client
@@ -610,13 +619,13 @@ async fn a_host_that_a_client_made_up_harms_no_endpoint() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
     for http in ["h1", "auto"] {
-        let backend = saying_hi(ca.server(&own, false)).await;
+        let backend = tls_upstream(ca.server(&own, false)).await;
         let cluster = format!(
             "http: {http}\ntls: {{ {}, auto_sni: true }}\n\
              outlier: {{ consecutive_5xx: 1 }}\npanic_threshold: 0",
             trusting(&ca)
         );
-        let rig = Rig::start(&config("", &cluster, &[backend.address])).await;
+        let rig = TestProxy::start(&config("", &cluster, &[backend.address])).await;
         for _ in 0..4 {
             for (host, status) in [("made-up.example", 503), ("api.example", 200)] {
                 let mut client = rig.connect().await;
@@ -632,9 +641,9 @@ async fn a_host_that_a_client_made_up_harms_no_endpoint() {
 }
 
 /// An upstream of HTTP/2 by the name `api.example`. Who calls it by another name hears nothing, and is told here.
-async fn silent_to_strangers(ca: &Authority, told: mpsc::Sender<()>) -> Backend {
+async fn silent_on_unknown_sni(ca: &Authority, told: mpsc::Sender<()>) -> Backend {
     let own = ca.issue("own", &["api.example"]);
-    let known = ca.server_of(&own, &["h2"]).config().clone();
+    let known = ca.server_with_alpn(&own, &["h2"]).config().clone();
     Backend::raw(move |stream, _| {
         let (known, told) = (known.clone(), told.clone());
         async move {
@@ -647,8 +656,8 @@ async fn silent_to_strangers(ca: &Authority, told: mpsc::Sender<()>) -> Backend 
             let stream = hello.into_stream(known).await.unwrap();
             let mut connection = h2::server::handshake(stream).await.unwrap();
             while let Some(Ok((_request, mut respond))) = connection.accept().await {
-                let answer = http::Response::new(());
-                respond.send_response(answer, true).unwrap();
+                let response = http::Response::new(());
+                respond.send_response(response, true).unwrap();
             }
         }
     })
@@ -658,14 +667,14 @@ async fn silent_to_strangers(ca: &Authority, told: mpsc::Sender<()>) -> Backend 
 #[tokio::test]
 async fn an_endpoint_that_says_nothing_to_a_made_up_host_is_not_harmed() {
     let ca = Authority::new();
-    let (told, mut asked) = mpsc::channel(64);
-    let backend = silent_to_strangers(&ca, told).await;
+    let (told, mut unknown_sni) = mpsc::channel(64);
+    let backend = silent_on_unknown_sni(&ca, told).await;
     let cluster = format!(
         "http: h2\nconnect_timeout: 100ms\ntls: {{ {}, auto_sni: true }}\n\
          outlier: {{ consecutive_5xx: 1 }}\npanic_threshold: 0",
         trusting(&ca)
     );
-    let rig = Rig::start(&config("", &cluster, &[backend.address])).await;
+    let rig = TestProxy::start(&config("", &cluster, &[backend.address])).await;
     let mut clients = Vec::new();
     for _ in 0..8 {
         let mut client = rig.connect().await;
@@ -677,25 +686,25 @@ async fn an_endpoint_that_says_nothing_to_a_made_up_host_is_not_harmed() {
     for client in &mut clients {
         assert_eq!(client.response().await.status, 503);
     }
-    asked.recv().await.unwrap();
+    unknown_sni.recv().await.unwrap();
     let ejected = "cluster_outlier_detection_ejections_enforced_total";
     assert_eq!(rig.metric(ejected, ""), 0.0);
 }
 
 #[tokio::test]
 async fn a_machine_that_is_gone_is_blamed_whatever_name_was_asked_for() {
-    let gone = Gone::new().await;
+    let gone = Blackhole::new().await;
     let ca = Authority::new();
     let cluster = format!(
         "connect_timeout: 100ms\ntls: {{ {}, auto_sni: true }}\noutlier: {{ consecutive_5xx: 1 }}",
         trusting(&ca)
     );
-    let rig = Rig::start(&config("retry: { times: 0 }", &cluster, &[gone.address])).await;
+    let rig = TestProxy::start(&config("retry: { times: 0 }", &cluster, &[gone.address])).await;
     let response = rig.get("/").await;
     assert_eq!(response.status, 503);
     assert!(response.header("proxy-status")[0].contains("error=connection_timeout"));
     let ejected = "cluster_outlier_detection_ejections_enforced_total";
-    rig.counts(ejected, "", 1.0).await;
+    rig.wait_for_metric(ejected, "", 1.0).await;
 }
 
 /// Who has a connection by another name is sound.
@@ -706,7 +715,7 @@ async fn endpoints_with_different_names_do_not_have_each_other_ejected() {
     let mut backends = Vec::new();
     for name in names {
         let own = ca.issue(name, &[name]);
-        backends.push(saying_hi(ca.server(&own, false)).await);
+        backends.push(tls_upstream(ca.server(&own, false)).await);
     }
     let cluster = format!(
         "tls: {{ {}, auto_sni: true }}\noutlier: {{ consecutive_5xx: 1 }}\npanic_threshold: 0",
@@ -717,23 +726,23 @@ async fn endpoints_with_different_names_do_not_have_each_other_ejected() {
         ..ProxyOptions::default()
     };
     let addresses = [backends[0].address, backends[1].address];
-    let rig = Rig::start_with(options, &config("", &cluster, &addresses)).await;
-    let ask = async |name: &str| {
+    let rig = TestProxy::start_with(options, &config("", &cluster, &addresses)).await;
+    let status_for = async |name: &str| {
         let mut client = rig.connect().await;
         client
             .send(&format!("GET / HTTP/1.1\r\nhost: {name}\r\n\r\n"))
             .await;
         client.response().await.status
     };
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     for name in names {
-        while ask(name).await != 200 {
+        while status_for(name).await != 200 {
             assert!(Instant::now() < deadline, "nobody answers to {name}");
         }
     }
     for _ in 0..8 {
         for name in names {
-            ask(name).await;
+            status_for(name).await;
         }
     }
     let ejected = "cluster_outlier_detection_ejections_enforced_total";
@@ -746,15 +755,15 @@ async fn an_endpoint_that_lacks_what_another_proves_is_ejected() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
     let stale = ca.issue("stale", &["old.example"]);
-    let sound = saying_hi(ca.server(&own, false)).await;
-    let broken = saying_hi(ca.server(&stale, false)).await;
+    let good = tls_upstream(ca.server(&own, false)).await;
+    let broken = tls_upstream(ca.server(&stale, false)).await;
     let cluster = format!(
         "tls: {{ {}, auto_sni: true }}\noutlier: {{ consecutive_5xx: 1 }}\npanic_threshold: 0",
         trusting(&ca)
     );
-    let rig = Rig::start(&config("", &cluster, &[sound.address, broken.address])).await;
+    let rig = TestProxy::start(&config("", &cluster, &[good.address, broken.address])).await;
     let ejected = "cluster_outlier_detection_ejections_enforced_total";
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while rig.metric(ejected, "") != 1.0 {
         assert!(Instant::now() < deadline, "nobody was ejected");
         let mut client = rig.connect().await;
@@ -768,8 +777,8 @@ async fn an_endpoint_that_lacks_what_another_proves_is_ejected() {
 #[tokio::test]
 async fn nobody_waits_for_a_connection_to_another_host() {
     let ca = Authority::new();
-    let (told, mut asked) = mpsc::channel(1);
-    let backend = silent_to_strangers(&ca, told).await;
+    let (told, mut unknown_sni) = mpsc::channel(1);
+    let backend = silent_on_unknown_sni(&ca, told).await;
     let cluster = format!(
         "http: h2\nconnect_timeout: 60s\ntls: {{ {}, auto_sni: true }}",
         trusting(&ca)
@@ -778,12 +787,12 @@ async fn nobody_waits_for_a_connection_to_another_host() {
         workers: 1,
         ..ProxyOptions::default()
     };
-    let rig = Rig::start_with(options, &config("", &cluster, &[backend.address])).await;
+    let rig = TestProxy::start_with(options, &config("", &cluster, &[backend.address])).await;
     let mut stuck = rig.connect().await;
     stuck
         .send("GET / HTTP/1.1\r\nhost: made-up.example\r\n\r\n")
         .await;
-    asked.recv().await.unwrap();
+    unknown_sni.recv().await.unwrap();
     let mut client = rig.connect().await;
     client
         .send("GET / HTTP/1.1\r\nhost: api.example\r\n\r\n")
@@ -800,7 +809,7 @@ async fn a_probe_asks_the_health_service_over_tls() {
         (2, "h2", Verdict::Unhealthy),
         (1, "http/1.1", Verdict::Unhealthy),
     ] {
-        let acceptor = ca.server_of(&own, &[alpn]);
+        let acceptor = ca.server_with_alpn(&own, &[alpn]);
         let backend = Backend::raw(move |stream, _| {
             let accept = acceptor.accept(stream);
             async move {
@@ -811,10 +820,10 @@ async fn a_probe_asks_the_health_service_over_tls() {
                 while let Some(Ok((request, mut respond))) = connection.accept().await {
                     assert_eq!(request.uri().path(), "/grpc.health.v1.Health/Check");
                     assert_eq!(request.uri().scheme_str(), Some("https"));
-                    let answer =
+                    let response =
                         http::Response::builder().header("content-type", "application/grpc");
-                    let answer = answer.body(()).unwrap();
-                    let mut body = respond.send_response(answer, false).unwrap();
+                    let response = response.body(()).unwrap();
+                    let mut body = respond.send_response(response, false).unwrap();
                     let message = vec![0, 0, 0, 0, 2, 8, status];
                     body.send_data(message.into(), false).unwrap();
                     let trailers = [("grpc-status", "0")];
@@ -828,6 +837,6 @@ async fn a_probe_asks_the_health_service_over_tls() {
              probe: {{ grpc: shop, host: api.example, every: 50ms, unhealthy_after: 1, healthy_after: 1 }}",
             trusting(&ca)
         );
-        is_found(expected, &cluster, &backend).await;
+        wait_for_verdict(expected, &cluster, &backend).await;
     }
 }

@@ -6,7 +6,7 @@
 use tokio::io::ReadBuf;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const FRAME_HEAD_BYTES: usize = 9;
+const FRAME_HEADER_BYTES: usize = 9;
 /// The largest frame that is held until it is whole: what a client may send unasked. A larger one
 /// is passed on.
 const FRAME_BYTES_MAX: usize = 16 * 1024;
@@ -22,7 +22,7 @@ const METHOD_BYTES_MAX: usize = 16;
 
 /// What a port speaks.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub enum Speaks {
+pub enum Protocols {
     /// gRPC.
     #[default]
     Http2,
@@ -32,14 +32,14 @@ pub enum Speaks {
 
 /// What has arrived and was not passed on yet.
 #[derive(Debug, Default)]
-pub(crate) struct Opening {
-    speaks: Speaks,
+pub(crate) struct Preamble {
+    protocols: Protocols,
     bytes: Vec<u8>,
     /// So many of them may be passed on.
-    done: usize,
+    inspected: usize,
     phase: Phase,
     /// It does not begin as what the port speaks.
-    foreign: bool,
+    mismatch: bool,
     /// It began with the preface of HTTP/2.
     has_preface: bool,
 }
@@ -52,85 +52,85 @@ enum Phase {
     Settings,
     Frames,
     /// Nothing more is looked at.
-    Over,
+    Done,
 }
 
-impl Opening {
-    pub(crate) fn new(speaks: Speaks) -> Self {
+impl Preamble {
+    pub(crate) fn new(protocols: Protocols) -> Self {
         Self {
-            speaks,
+            protocols,
             ..Self::default()
         }
     }
 
     /// Bytes that arrived; none means that no more will.
-    pub(crate) fn take(&mut self, arrived: &[u8]) {
-        self.bytes.extend_from_slice(arrived);
-        if arrived.is_empty() {
+    pub(crate) fn feed(&mut self, received: &[u8]) {
+        self.bytes.extend_from_slice(received);
+        if received.is_empty() {
             // Who connects and leaves without a byte only looks whether somebody is here.
-            self.foreign |= self.phase == Phase::Preface && !self.bytes.is_empty();
-            self.phase = Phase::Over;
+            self.mismatch |= self.phase == Phase::Preface && !self.bytes.is_empty();
+            self.phase = Phase::Done;
         }
-        while self.look() {}
-        if self.phase == Phase::Over {
-            self.done = self.bytes.len();
+        while self.inspect_next() {}
+        if self.phase == Phase::Done {
+            self.inspected = self.bytes.len();
         }
     }
 
     /// Passes on what it may; false if there is nothing yet and more must arrive.
-    pub(crate) fn give(&mut self, buffer: &mut ReadBuf<'_>) -> bool {
-        let count = self.done.min(buffer.remaining());
+    pub(crate) fn drain_into(&mut self, buffer: &mut ReadBuf<'_>) -> bool {
+        let count = self.inspected.min(buffer.remaining());
         buffer.put_slice(&self.bytes[..count]);
         self.bytes.drain(..count);
-        self.done -= count;
-        count > 0 || self.is_over() || buffer.remaining() == 0
+        self.inspected -= count;
+        count > 0 || self.is_done() || buffer.remaining() == 0
     }
 
     /// Whether this is another protocol than the port speaks.
-    pub(crate) fn is_foreign(&self) -> bool {
-        self.foreign
+    pub(crate) fn is_mismatch(&self) -> bool {
+        self.mismatch
     }
 
     /// Whether all was passed on, and nothing more is to be looked at.
-    pub(crate) fn is_over(&self) -> bool {
-        self.phase == Phase::Over && self.bytes.is_empty()
+    pub(crate) fn is_done(&self) -> bool {
+        self.phase == Phase::Done && self.bytes.is_empty()
     }
 
     /// Whether it is to be served as HTTP/2; `None` until enough has arrived.
     pub(crate) fn is_http2(&self) -> Option<bool> {
         let is_known = self.phase != Phase::Preface;
-        is_known.then_some(self.has_preface || self.speaks == Speaks::Http2)
+        is_known.then_some(self.has_preface || self.protocols == Protocols::Http2)
     }
 
     /// Whether it has shown what it speaks.
-    pub(crate) fn has_begun(&self) -> bool {
+    pub(crate) fn is_protocol_known(&self) -> bool {
         !matches!(self.phase, Phase::Preface | Phase::Settings)
     }
 
     /// No more is waited for. Whoever said nothing at all only looked.
     pub(crate) fn expire(&mut self) {
-        self.foreign |= self.phase != Phase::Preface || !self.bytes.is_empty();
+        self.mismatch |= self.phase != Phase::Preface || !self.bytes.is_empty();
     }
 
-    fn give_up_on_stranger(&mut self) {
-        self.foreign = true;
-        self.phase = Phase::Over;
+    fn mark_mismatch(&mut self) {
+        self.mismatch = true;
+        self.phase = Phase::Done;
     }
 
     /// Looks at the next part, if it is whole.
-    fn look(&mut self) -> bool {
-        let rest = &mut self.bytes[self.done..];
-        let whole = match self.phase {
-            Phase::Over => return false,
+    fn inspect_next(&mut self) -> bool {
+        let rest = &mut self.bytes[self.inspected..];
+        let consumed = match self.phase {
+            Phase::Done => return false,
             Phase::Preface if PREFACE.starts_with(rest) && rest.len() < PREFACE.len() => {
                 return false;
             }
             Phase::Preface if !rest.starts_with(PREFACE) => {
-                match self.speaks {
-                    Speaks::Http2 => self.give_up_on_stranger(),
-                    Speaks::Http1Or2 => match begins_http1(rest) {
-                        Some(true) => self.phase = Phase::Over,
-                        Some(false) => self.give_up_on_stranger(),
+                match self.protocols {
+                    Protocols::Http2 => self.mark_mismatch(),
+                    Protocols::Http1Or2 => match starts_like_http1(rest) {
+                        Some(true) => self.phase = Phase::Done,
+                        Some(false) => self.mark_mismatch(),
                         None => {}
                     },
                 }
@@ -142,18 +142,19 @@ impl Opening {
                 PREFACE.len()
             }
             Phase::Settings | Phase::Frames => {
-                let Some((head, payload)) = rest.split_first_chunk_mut::<FRAME_HEAD_BYTES>() else {
+                let Some((head, payload)) = rest.split_first_chunk_mut::<FRAME_HEADER_BYTES>()
+                else {
                     return false;
                 };
                 let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
                 let (kind, flags) = (head[3], head[4]);
                 if self.phase == Phase::Settings && kind != SETTINGS {
-                    self.give_up_on_stranger();
+                    self.mark_mismatch();
                     return false;
                 }
                 self.phase = Phase::Frames;
                 if length > FRAME_BYTES_MAX {
-                    self.phase = Phase::Over;
+                    self.phase = Phase::Done;
                     return false;
                 }
                 let Some(payload) = payload.get_mut(..length) else {
@@ -161,19 +162,19 @@ impl Opening {
                 };
                 if kind == HEADERS {
                     // `None`: it ends too early, which is for HTTP/2 to say.
-                    let _ = mend(payload, flags);
-                    self.phase = Phase::Over;
+                    let _ = fix_authority(payload, flags);
+                    self.phase = Phase::Done;
                 }
-                FRAME_HEAD_BYTES + length
+                FRAME_HEADER_BYTES + length
             }
         };
-        self.done += whole;
+        self.inspected += consumed;
         true
     }
 }
 
 /// Whether a request of HTTP/1.1 begins so; `None` while that cannot be told.
-fn begins_http1(bytes: &[u8]) -> Option<bool> {
+fn starts_like_http1(bytes: &[u8]) -> Option<bool> {
     let capital = |byte: &&u8| byte.is_ascii_uppercase();
     let length = bytes.iter().take_while(capital).count();
     match bytes.get(length) {
@@ -185,7 +186,7 @@ fn begins_http1(bytes: &[u8]) -> Option<bool> {
 }
 
 /// Mends the authority in the payload of a HEADERS frame.
-fn mend(payload: &mut [u8], flags: u8) -> Option<()> {
+fn fix_authority(payload: &mut [u8], flags: u8) -> Option<()> {
     let mut at = 0;
     if flags & PADDED != 0 {
         at += 1;
@@ -215,7 +216,7 @@ fn mend(payload: &mut [u8], flags: u8) -> Option<()> {
         if name == AUTHORITY {
             let is_huffman = *payload.get(at)? & 0x80 != 0;
             let value = skip_string(payload, &mut at)?;
-            mend_value(payload.get_mut(value)?, is_huffman);
+            replace_scheme(payload.get_mut(value)?, is_huffman);
             return Some(());
         }
         skip_string(payload, &mut at)?;
@@ -223,7 +224,7 @@ fn mend(payload: &mut [u8], flags: u8) -> Option<()> {
 }
 
 /// Makes a host name of `http://`. In HPACK's Huffman code `x` is as long as `:`, and `-` as `/`.
-fn mend_value(value: &mut [u8], is_huffman: bool) {
+fn replace_scheme(value: &mut [u8], is_huffman: bool) {
     let (from, to): (&[u8], &[u8]) = if is_huffman {
         (
             &[0x9d, 0x29, 0xae, 0xe3, 0x0c],
@@ -276,7 +277,7 @@ mod tests {
     const CODED: &[u8] = &[
         0x9d, 0x29, 0xae, 0xe3, 0x0c, 0x04, 0x4e, 0xae, 0x05, 0xc0, 0xb8, 0x6e, 0x07,
     ];
-    const MENDED: &[u8] = &[
+    const FIXED: &[u8] = &[
         0x9d, 0x29, 0xaf, 0xca, 0xcb, 0x04, 0x4e, 0xae, 0x05, 0xc0, 0xb8, 0x6e, 0x07,
     ];
 
@@ -303,21 +304,21 @@ mod tests {
     }
 
     /// What comes out when bytes go in by pieces of this size.
-    fn through(bytes: &[u8], piece: usize) -> Vec<u8> {
-        let (mut opening, mut all) = (Opening::default(), Vec::new());
-        for piece in bytes.chunks(piece).chain([&[][..]]) {
-            opening.take(piece);
+    fn through(bytes: &[u8], chunk: usize) -> Vec<u8> {
+        let (mut preamble, mut all) = (Preamble::default(), Vec::new());
+        for chunk in bytes.chunks(chunk).chain([&[][..]]) {
+            preamble.feed(chunk);
             let mut space = [0; 7];
             loop {
                 let mut buffer = ReadBuf::new(&mut space);
-                opening.give(&mut buffer);
+                preamble.drain_into(&mut buffer);
                 if buffer.filled().is_empty() {
                     break;
                 }
                 all.extend_from_slice(buffer.filled());
             }
         }
-        assert!(opening.is_over());
+        assert!(preamble.is_done());
         all
     }
 
@@ -325,7 +326,7 @@ mod tests {
     fn a_url_as_authority_becomes_a_host_however_it_is_cut() {
         let later = frame(1, 4, &headers(false, b"http://later:1"));
         let cases = [
-            (true, CODED, MENDED),
+            (true, CODED, FIXED),
             (false, &b"http://a:1"[..], &b"httpx--a:1"[..]),
             (false, b"a:1", b"a:1"),
             (false, b"http:/", b"http:/"),
@@ -334,8 +335,8 @@ mod tests {
             let whole = |authority| opened(&frame(1, 4, &headers(huffman, authority)));
             let sent = [whole(sent), later.clone()].concat();
             let seen = [whole(seen), later.clone()].concat();
-            for piece in [1, 5, 64, 4096] {
-                assert_eq!(through(&sent, piece), seen, "by {piece}");
+            for chunk in [1, 5, 64, 4096] {
+                assert_eq!(through(&sent, chunk), seen, "by {chunk}");
             }
         }
     }
@@ -352,19 +353,19 @@ mod tests {
 
     #[test]
     fn what_waits_for_the_server_is_passed_on_before_the_first_request() {
-        let mut opening = Opening::default();
+        let mut preamble = Preamble::default();
         let greeting = opened(&[]);
-        opening.take(&greeting);
+        preamble.feed(&greeting);
         let mut space = [0; 256];
         let mut buffer = ReadBuf::new(&mut space);
-        assert!(opening.give(&mut buffer));
+        assert!(preamble.drain_into(&mut buffer));
         assert_eq!(buffer.filled(), greeting);
-        assert!(!opening.give(&mut buffer), "more must arrive");
+        assert!(!preamble.drain_into(&mut buffer), "more must arrive");
     }
 
     #[test]
     fn strangers_are_told_from_whoever_speaks_http2() {
-        let hasty = [PREFACE, &frame(HEADERS, 4, &headers(false, b"a:1"))].concat();
+        let without_settings = [PREFACE, &frame(HEADERS, 4, &headers(false, b"a:1"))].concat();
         let cases: [(&[u8], bool); 9] = [
             (b"", false),
             (PREFACE, false),
@@ -375,17 +376,17 @@ mod tests {
             (b"PR", true),
             (b"GET / HTTP/1.1\r\n\r\n", true),
             (&[PREFACE, &[0xff; 30]].concat(), true),
-            (&hasty, true),
+            (&without_settings, true),
         ];
-        for (bytes, foreign) in cases {
-            for piece in [1, 4096] {
-                let mut opening = Opening::default();
-                for piece in bytes.chunks(piece).chain([&[][..]]) {
-                    if opening.phase != Phase::Over {
-                        opening.take(piece);
+        for (bytes, mismatch) in cases {
+            for chunk in [1, 4096] {
+                let mut preamble = Preamble::default();
+                for chunk in bytes.chunks(chunk).chain([&[][..]]) {
+                    if preamble.phase != Phase::Done {
+                        preamble.feed(chunk);
                     }
                 }
-                assert_eq!(opening.is_foreign(), foreign, "{bytes:?} by {piece}");
+                assert_eq!(preamble.is_mismatch(), mismatch, "{bytes:?} by {chunk}");
             }
         }
     }
@@ -402,19 +403,19 @@ mod tests {
             (b"PRI * HTTP/2.0\r\n\r\nXX\r\n\r\n", true),
             (b"ABCDEFGHIJKLMNOPQRSTUVWXYZ", true),
         ];
-        for (bytes, foreign) in cases {
-            for piece in [1, 4096] {
-                let mut opening = Opening::new(Speaks::Http1Or2);
+        for (bytes, mismatch) in cases {
+            for chunk in [1, 4096] {
+                let mut preamble = Preamble::new(Protocols::Http1Or2);
                 let mut all = Vec::new();
-                for piece in bytes.chunks(piece).chain([&[][..]]) {
-                    opening.take(piece);
+                for chunk in bytes.chunks(chunk).chain([&[][..]]) {
+                    preamble.feed(chunk);
                     let mut space = [0; 64];
                     let mut buffer = ReadBuf::new(&mut space);
-                    opening.give(&mut buffer);
+                    preamble.drain_into(&mut buffer);
                     all.extend_from_slice(buffer.filled());
                 }
-                assert_eq!(opening.is_foreign(), foreign, "{bytes:?} by {piece}");
-                assert_eq!(all, bytes, "by {piece}");
+                assert_eq!(preamble.is_mismatch(), mismatch, "{bytes:?} by {chunk}");
+                assert_eq!(all, bytes, "by {chunk}");
             }
         }
     }
@@ -430,8 +431,8 @@ mod tests {
             &opened(&[0, 0, 9, 1]),
         ];
         for bytes in garbage {
-            for piece in [1, 4096] {
-                assert_eq!(through(bytes, piece), bytes);
+            for chunk in [1, 4096] {
+                assert_eq!(through(bytes, chunk), bytes);
             }
         }
     }

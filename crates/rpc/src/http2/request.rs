@@ -20,7 +20,7 @@ use http_body_util::Full;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::memory::backlog::{Arriving, Waiting};
+use crate::memory::backlog::{BacklogGuard, TrackedRequestBody};
 
 /// Larger buffers count towards the port's memory limit.
 const COUNTED_BYTES: usize = 4 << 10;
@@ -57,7 +57,7 @@ impl Receivers {
             inbox.lock().poll_receive(&mut stream, context)
         });
         self.running.push(receiving.boxed());
-        Body::new(Arriving::new(body))
+        Body::new(TrackedRequestBody::new(body))
     }
 
     /// Moves every frame that has arrived into its call's buffer.
@@ -74,9 +74,9 @@ impl Receivers {
 #[derive(Default)]
 struct Inbox {
     unread: Vec<u8>,
-    counted: Option<Waiting>,
+    counted: Option<BacklogGuard>,
     /// How the body ended.
-    end: Option<Result<(), Status>>,
+    outcome: Option<Result<(), Status>>,
     /// The call, while it waits for data.
     reader: Option<Waker>,
     /// The receiver, which must release the stream when the call drops its body.
@@ -91,11 +91,11 @@ impl Inbox {
                 self.unread.extend_from_slice(&data);
                 let capacity = self.unread.capacity();
                 if capacity > before.max(COUNTED_BYTES) {
-                    self.counted = Waiting::begin(capacity);
+                    self.counted = BacklogGuard::charge(capacity);
                 }
             }
-            Some(Err(error)) => self.end = Some(Err(status_of(&error))),
-            None => self.end = Some(Ok(())),
+            Some(Err(error)) => self.outcome = Some(Err(status_of(&error))),
+            None => self.outcome = Some(Ok(())),
         }
         if let Some(reader) = self.reader.take() {
             reader.wake();
@@ -103,7 +103,7 @@ impl Inbox {
     }
 
     fn poll_receive(&mut self, stream: &mut RecvStream, context: &mut Context<'_>) -> Poll<()> {
-        while self.end.is_none() {
+        while self.outcome.is_none() {
             let Poll::Ready(received) = stream.poll_data(context) else {
                 // A member of `FuturesUnordered` keeps its waker for life.
                 self.receiver.get_or_insert_with(|| context.waker().clone());
@@ -154,7 +154,7 @@ impl http_body::Body for RequestBody {
             let _ = this.window.release_capacity(data.len());
             return Poll::Ready(Some(Ok(Frame::data(data.into()))));
         }
-        match &mut inbox.end {
+        match &mut inbox.outcome {
             Some(end) => Poll::Ready(std::mem::replace(end, Ok(())).err().map(Err)),
             None => {
                 inbox.reader = Some(context.waker().clone());
@@ -170,7 +170,7 @@ impl Drop for RequestBody {
         let _ = self.window.release_capacity(inbox.unread.len());
         let receiver = inbox.receiver.take();
         *inbox = Inbox {
-            end: Some(Ok(())),
+            outcome: Some(Ok(())),
             ..Inbox::default()
         };
         if let Some(receiver) = receiver {

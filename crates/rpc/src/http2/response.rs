@@ -14,8 +14,8 @@ use http_body::Body as _;
 use tonic::body::Body;
 use tonic::codegen::http::{self, HeaderMap, header};
 
-use crate::memory::backlog::Waiting;
-use crate::service::{Answer, Call};
+use crate::memory::backlog::BacklogGuard;
+use crate::service::{Call, Handler};
 
 /// What a stream may queue before it checks that its client keeps up. Not checking for each frame
 /// matters: h2 wakes a stream that reserves capacity, even if it is granted at once.
@@ -36,21 +36,21 @@ pub(super) enum Outcome {
 
 /// Runs `call` until its response is sent or its stream is reset.
 pub(super) async fn respond(
-    answers: Arc<dyn Answer>,
+    handler: Arc<dyn Handler>,
     call: Call,
     mut reply: SendResponse<Bytes>,
 ) -> Outcome {
     let _metadata = count_metadata(call.headers());
-    let mut answering = answers.answer(call);
-    let response = poll_fn(|context| match answering.as_mut().poll(context) {
+    let mut responding = handler.handle(call);
+    let response = poll_fn(|context| match responding.as_mut().poll(context) {
         Poll::Ready(response) => Poll::Ready(Some(response)),
         Poll::Pending => reply.poll_reset(context).map(|_| None),
     });
     let Some(response) = response.await else {
         return Outcome::Cancelled;
     };
-    drop(answering);
-    match Sending::begin(response, &mut reply) {
+    drop(responding);
+    match ResponseSender::start(response, &mut reply) {
         Ok(Some(mut sending)) => {
             if poll_fn(|context| sending.poll(context)).await.is_err() {
                 sending.stream.send_reset(Reason::INTERNAL_ERROR);
@@ -65,15 +65,15 @@ pub(super) async fn respond(
     Outcome::Responded
 }
 
-fn count_metadata(headers: &HeaderMap) -> Option<Waiting> {
+fn count_metadata(headers: &HeaderMap) -> Option<BacklogGuard> {
     let sizes = headers.iter();
     let sizes = sizes.map(|(name, value)| name.as_str().len() + value.len() + ENTRY_BYTES);
     let bytes = sizes.sum();
-    (bytes > COUNTED_METADATA_BYTES).then(|| Waiting::begin(bytes))?
+    (bytes > COUNTED_METADATA_BYTES).then(|| BacklogGuard::charge(bytes))?
 }
 
 /// A response body on its way.
-struct Sending {
+struct ResponseSender {
     body: Body,
     stream: SendStream<Bytes>,
     /// Data that waits for the client to read.
@@ -82,9 +82,9 @@ struct Sending {
     unchecked_bytes: usize,
 }
 
-impl Sending {
+impl ResponseSender {
     /// Sends the head; `None` if that is the whole response.
-    fn begin(
+    fn start(
         response: http::Response<Body>,
         reply: &mut SendResponse<Bytes>,
     ) -> Result<Option<Self>, h2::Error> {

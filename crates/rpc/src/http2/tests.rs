@@ -18,7 +18,7 @@ use tonic::body::Body;
 use super::*;
 use crate::memory::budget::CONNECTION;
 use crate::service::{Answering, Call};
-use crate::{Port, Speaks};
+use crate::{Port, Protocols};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -38,8 +38,8 @@ struct Methods {
     polls: Arc<AtomicUsize>,
 }
 
-impl Answer for Methods {
-    fn answer(&self, call: Call) -> Answering {
+impl Handler for Methods {
+    fn handle(&self, call: Call) -> Answering {
         self.started.fetch_add(1, Ordering::Relaxed);
         let (mut signal, polls) = (self.signal.subscribe(), Arc::clone(&self.polls));
         let frame = || Ok::<_, Status>(Frame::data(Bytes::from_static(&[0; 2000])));
@@ -107,25 +107,25 @@ impl AsyncWrite for CountedWrites {
 /// One served connection.
 struct Served {
     methods: Methods,
-    unread: Unread,
+    budget: ConnectionBudget,
     writes: Arc<AtomicUsize>,
 }
 
 fn served(calls_max: u32) -> (Served, DuplexStream) {
     let (client, server) = duplex(4 << 20);
-    let (methods, unread) = (Methods::default(), Unread::new(&Arc::default()));
+    let (methods, budget) = (Methods::default(), ConnectionBudget::new(&Arc::default()));
     let writes = Arc::<AtomicUsize>::default();
     let serving = serve(
         CountedWrites(server, Arc::clone(&writes)),
         calls_max,
         Arc::new(methods.clone()),
-        unread.clone(),
+        budget.clone(),
         std::future::pending(),
     );
-    tokio::spawn(CONNECTION.scope(unread.clone(), serving));
+    tokio::spawn(CONNECTION.scope(budget.clone(), serving));
     let served = Served {
         methods,
-        unread,
+        budget,
         writes,
     };
     (served, client)
@@ -154,9 +154,9 @@ async fn call(client: &mut SendRequest<Bytes>, path: &str) -> Result<String, h2:
     text(client.send_request(request(path), true)?.0).await
 }
 
-async fn until(mut holds: impl FnMut() -> bool) {
+async fn until(mut condition: impl FnMut() -> bool) {
     let waiting = async {
-        while !holds() {
+        while !condition() {
             tokio::task::yield_now().await;
         }
     };
@@ -214,7 +214,7 @@ async fn short_frames_that_a_call_does_not_read_yet_cost_only_their_bytes() {
     ];
     client.write_all(&sent.concat()).await.unwrap();
     assert_eq!(next_data(&mut client).await.unwrap(), b"hello");
-    let held = served.unread.waiting();
+    let held = served.budget.backlog();
     assert!((5 * FRAMES..=10 * FRAMES).contains(&held), "{held}");
     served.methods.signal.send_replace(1);
     assert_eq!(next_data(&mut client).await.unwrap(), b"300000");
@@ -227,13 +227,13 @@ async fn a_call_that_does_not_read_holds_back_its_own_stream_only() {
     let (counted, mut body) = client.send_request(request("/count"), false).unwrap();
     let window = STREAM_WINDOW as usize;
     body.send_data(vec![0; 3 * window].into(), true).unwrap();
-    until(|| served.unread.waiting() >= window).await;
+    until(|| served.budget.backlog() >= window).await;
     for _ in 0..20 {
         let (response, mut body) = client.send_request(request("/hello"), false).unwrap();
         body.send_data(vec![0; 100].into(), true).unwrap();
         assert_eq!(text(response).await.unwrap(), "hello");
     }
-    assert!(served.unread.waiting() < 2 * window);
+    assert!(served.budget.backlog() < 2 * window);
     served.methods.signal.send_replace(1);
     assert_eq!(text(counted).await.unwrap(), (3 * window).to_string());
 }
@@ -246,9 +246,9 @@ async fn cancelled_calls_give_back_the_window_and_the_memory_of_their_bodies() {
     for _ in 0..2 * CONNECTION_WINDOW / STREAM_WINDOW {
         let (_response, mut body) = client.send_request(request("/count"), false).unwrap();
         body.send_data(vec![0; window].into(), false).unwrap();
-        until(|| served.unread.waiting() >= window).await;
+        until(|| served.budget.backlog() >= window).await;
         body.send_reset(Reason::CANCEL);
-        until(|| served.unread.waiting() == 0).await;
+        until(|| served.budget.backlog() == 0).await;
     }
 }
 
@@ -285,9 +285,9 @@ async fn floods_end_the_connection_and_are_counted() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (_stop, shutdown) = ShutdownTrigger::new();
-    let port = Port::plain(Speaks::Http2);
-    let answers = Arc::new(Methods::default());
-    tokio::spawn(crate::serve(listener, port.clone(), answers, shutdown));
+    let port = Port::plain(Protocols::Http2);
+    let responses = Arc::new(Methods::default());
+    tokio::spawn(crate::serve(listener, port.clone(), responses, shutdown));
     let resets = (1..400_000).step_by(2).flat_map(cancelled_call).collect();
     let empty = [headers(1, 0, "/count"), frame(DATA, 0, 1, &[]).repeat(200)].concat();
     for (before, flood) in [(0, resets), (1, empty)] {
@@ -301,7 +301,7 @@ async fn floods_end_the_connection_and_are_counted() {
         writing.await.unwrap();
         until(|| port.abusive.get() == before + 1).await;
     }
-    assert_eq!(port.strangers.get(), 0);
+    assert_eq!(port.mismatches.get(), 0);
 }
 
 #[tokio::test]

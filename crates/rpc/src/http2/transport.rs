@@ -22,7 +22,7 @@ struct State<S> {
     stream: S,
     /// What may still be read in this poll.
     read_allowance: usize,
-    gathered: Vec<u8>,
+    buffer: Vec<u8>,
     /// How much of `gathered` the stream has taken.
     written: usize,
 }
@@ -38,7 +38,7 @@ impl<S> Transport<S> {
         Self(Arc::new(Mutex::new(State {
             stream,
             read_allowance: READ_BYTES_MAX,
-            gathered: Vec::new(),
+            buffer: Vec::new(),
             written: 0,
         })))
     }
@@ -58,26 +58,26 @@ impl<S: AsyncWrite + Unpin> Transport<S> {
     /// Writes what was gathered. Must follow every poll of h2, whose own flushes do nothing.
     pub(super) fn poll_send(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.state();
-        if state.gathered.capacity() > 0 {
-            ready!(state.poll_write_gathered(context))?;
+        if state.buffer.capacity() > 0 {
+            ready!(state.poll_write_buffer(context))?;
             ready!(Pin::new(&mut state.stream).poll_flush(context))?;
             // An idle connection holds no buffer.
-            state.gathered = Vec::new();
+            state.buffer = Vec::new();
         }
         Poll::Ready(Ok(()))
     }
 }
 
 impl<S: AsyncWrite + Unpin> State<S> {
-    fn poll_write_gathered(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.written < self.gathered.len() {
-            let rest = &self.gathered[self.written..];
+    fn poll_write_buffer(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.written < self.buffer.len() {
+            let rest = &self.buffer[self.written..];
             match ready!(Pin::new(&mut self.stream).poll_write(context, rest))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 count => self.written += count,
             }
         }
-        self.gathered.clear();
+        self.buffer.clear();
         self.written = 0;
         Poll::Ready(Ok(()))
     }
@@ -109,11 +109,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Transport<S> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.state();
-        if state.gathered.len() >= WRITE_BYTES_MAX {
-            ready!(state.poll_write_gathered(context))?;
+        if state.buffer.len() >= WRITE_BYTES_MAX {
+            ready!(state.poll_write_buffer(context))?;
         }
-        let count = bytes.len().min(WRITE_BYTES_MAX - state.gathered.len());
-        state.gathered.extend_from_slice(&bytes[..count]);
+        let count = bytes.len().min(WRITE_BYTES_MAX - state.buffer.len());
+        state.buffer.extend_from_slice(&bytes[..count]);
         Poll::Ready(Ok(count))
     }
 

@@ -23,318 +23,326 @@ use tokio::time::{Instant, sleep};
 const UNREAD_BYTES_MAX: u32 = 64 << 20;
 
 /// The same for all clients of a port together.
-const ALL_UNREAD_BYTES_MAX: u32 = 8 * UNREAD_BYTES_MAX;
+const PORT_UNREAD_BYTES_MAX: u32 = 8 * UNREAD_BYTES_MAX;
 
 /// Smaller answers than this do not count here.
-const COUNTED_BYTES: usize = 16 << 10;
+const RESERVED_BYTES_MIN: usize = 16 << 10;
 
 /// Bytes that may wait for all clients of a port where nothing holds them back. From then on those that do not go on
 /// are ended, …
-const WAITING_BYTES_MAX: usize = 256 << 20;
+const BACKLOG_SOFT_LIMIT: usize = 256 << 20;
 /// … and from here on the client with the most, at once: one value may be on its way to many hundreds that watch it.
-const WAITING_BYTES_CEILING: usize = 3 * WAITING_BYTES_MAX;
+const BACKLOG_HARD_LIMIT: usize = 3 * BACKLOG_SOFT_LIMIT;
 
 /// Calls that all clients of a port may have open together. An idle watch takes 9 KiB.
-const ALL_CALLS_MAX: usize = 1 << 17;
+const PORT_CALLS_MAX: usize = 1 << 17;
 
 /// Between two looks at who goes on, while others need room.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Who has read or sent less than this since the last look did not go on, …
-const READ_BYTES: u64 = 16 << 10;
+const PROGRESS_BYTES_MIN: u64 = 16 << 10;
 /// … nor who has read less than such a part of what waits for it.
-const READ_PART: u64 = 256;
+const PROGRESS_DIVISOR: u64 = 256;
 /// After so many looks at which it did not, it is ended.
-const LOOKS: u32 = 3;
+const STALLED_SWEEPS_MAX: u32 = 3;
 
 tokio::task_local! {
     /// Of the connection whose call is polled: a connection and its calls are one task.
-    pub(crate) static CONNECTION: Unread;
+    pub(crate) static CONNECTION: ConnectionBudget;
 }
 
 /// The room of one connection. A clone is the same.
 #[derive(Debug, Clone)]
-pub(crate) struct Unread(Arc<OneUnread>);
+pub(crate) struct ConnectionBudget(Arc<ConnectionState>);
 
 #[derive(Debug)]
-struct OneUnread {
-    number: u64,
-    room: Arc<Semaphore>,
-    all: Arc<AllUnread>,
+struct ConnectionState {
+    id: u64,
+    capacity: Arc<Semaphore>,
+    port: Arc<PortBudget>,
     /// Bytes of answers that were made for the client and are not read, or wait for the room of all.
-    held: AtomicUsize,
+    claimed: AtomicUsize,
     /// Some of them were read.
     freed: Notify,
     /// Bytes of answers that were made for the client and are not read, without those that wait.
     unread: AtomicUsize,
     /// Bytes that wait for it where nothing holds them back.
-    waiting: AtomicUsize,
+    backlog: AtomicUsize,
     /// Bytes that the client took, or sent though it was late, since the last look.
-    gone: AtomicU64,
+    progress: AtomicU64,
     /// How many looks ago it went on.
-    still: AtomicU32,
+    stalled_sweeps: AtomicU32,
     /// Calls that it has open.
     calls: AtomicUsize,
     /// It is to end, and what waits for it is as good as free.
-    is_ending: AtomicBool,
-    end: Notify,
+    is_evicted: AtomicBool,
+    eviction: Notify,
 }
 
 /// The room of all connections of a port.
 #[derive(Debug)]
-pub(crate) struct AllUnread {
-    room: Arc<Semaphore>,
-    looks: Mutex<Looks>,
+pub(crate) struct PortBudget {
+    capacity: Arc<Semaphore>,
+    registry: Mutex<Registry>,
     calls: AtomicUsize,
-    waiting: AtomicUsize,
+    backlog: AtomicUsize,
     /// One client is ended at a time: that may be enough.
-    ending: Mutex<()>,
+    eviction_lock: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
-struct Looks {
-    last: Option<Instant>,
+struct Registry {
+    last_sweep: Option<Instant>,
     /// Somebody waits for the room of all.
-    wants_room: bool,
+    is_contended: bool,
     /// When the log was told of a client that was ended.
-    told: Option<Instant>,
+    last_logged: Option<Instant>,
     /// How many connections there were.
-    count: u64,
-    connections: BTreeMap<u64, Weak<OneUnread>>,
+    last_id: u64,
+    connections: BTreeMap<u64, Weak<ConnectionState>>,
 }
 
 /// Room that an answer takes until it was read. It is given back with the last clone, and is among the
 /// extensions of the response for whoever gives the answer another form.
 #[derive(Debug, Clone)]
-pub struct Room(Arc<Taken>);
+pub struct Reservation(Arc<Permits>);
 
 #[derive(Debug)]
-struct Taken {
-    _room: [OwnedSemaphorePermit; 2],
-    share: Share,
+struct Permits {
+    _permits: [OwnedSemaphorePermit; 2],
+    claim: Claim,
 }
 
 /// What a client has of the room of all, or waits for.
 #[derive(Debug)]
-struct Share {
+struct Claim {
     bytes: usize,
-    connection: Unread,
+    connection: ConnectionBudget,
 }
 
-impl Share {
-    fn new(bytes: u32, connection: Unread) -> Self {
+impl Claim {
+    fn new(bytes: u32, connection: ConnectionBudget) -> Self {
         let bytes = bytes as usize;
-        connection.0.held.fetch_add(bytes, Ordering::Relaxed);
+        connection.0.claimed.fetch_add(bytes, Ordering::Relaxed);
         Self { bytes, connection }
     }
 }
 
-impl Drop for Share {
+impl Drop for Claim {
     fn drop(&mut self) {
         let connection = &self.connection.0;
-        connection.held.fetch_sub(self.bytes, Ordering::Relaxed);
+        connection.claimed.fetch_sub(self.bytes, Ordering::Relaxed);
         connection.freed.notify_one();
     }
 }
 
 /// Bytes with the room that they take, which wait for their client.
-struct Held<T> {
+struct ReservedBytes<T> {
     bytes: T,
-    room: Room,
+    reservation: Reservation,
 }
 
-impl<T> Drop for Held<T> {
+impl<T> Drop for ReservedBytes<T> {
     fn drop(&mut self) {
-        let share = &self.room.0.share;
-        let connection = &share.connection.0;
-        connection.unread.fetch_sub(share.bytes, Ordering::Relaxed);
+        let claim = &self.reservation.0.claim;
+        let connection = &claim.connection.0;
+        connection.unread.fetch_sub(claim.bytes, Ordering::Relaxed);
     }
 }
 
-impl<T: AsRef<[u8]>> AsRef<[u8]> for Held<T> {
+impl<T: AsRef<[u8]>> AsRef<[u8]> for ReservedBytes<T> {
     fn as_ref(&self) -> &[u8] {
         self.bytes.as_ref()
     }
 }
 
-impl Room {
+impl Reservation {
     /// The same bytes, which take this room while they exist: HTTP/2 has them in its buffers, long after
     /// it asked a body for them, until they are written or nobody wants them.
-    pub fn held_by(self, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
-        let share = &self.0.share;
-        share
+    pub fn attach(self, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
+        let claim = &self.0.claim;
+        claim
             .connection
             .0
-            .begins_to_wait(|one| &one.unread, share.bytes);
-        Bytes::from_owner(Held { bytes, room: self })
+            .add_pending(|state| &state.unread, claim.bytes);
+        Bytes::from_owner(ReservedBytes {
+            bytes,
+            reservation: self,
+        })
     }
 }
 
-impl Default for AllUnread {
+impl Default for PortBudget {
     fn default() -> Self {
         Self {
-            room: Arc::new(Semaphore::new(ALL_UNREAD_BYTES_MAX as usize)),
-            looks: Mutex::default(),
+            capacity: Arc::new(Semaphore::new(PORT_UNREAD_BYTES_MAX as usize)),
+            registry: Mutex::default(),
             calls: AtomicUsize::default(),
-            waiting: AtomicUsize::default(),
-            ending: Mutex::default(),
+            backlog: AtomicUsize::default(),
+            eviction_lock: Mutex::default(),
         }
     }
 }
 
-impl AllUnread {
-    fn looks(&self) -> MutexGuard<'_, Looks> {
-        self.looks.lock().unwrap_or_else(PoisonError::into_inner)
+impl PortBudget {
+    fn registry(&self) -> MutexGuard<'_, Registry> {
+        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Takes room, and meanwhile ends those who keep it from others.
-    async fn take(&self, bytes: u32) -> Option<OwnedSemaphorePermit> {
-        if let Ok(taken) = Arc::clone(&self.room).try_acquire_many_owned(bytes) {
-            return Some(taken);
+    async fn acquire(&self, bytes: u32) -> Option<OwnedSemaphorePermit> {
+        if let Ok(permit) = Arc::clone(&self.capacity).try_acquire_many_owned(bytes) {
+            return Some(permit);
         }
-        let mut taking = pin!(Arc::clone(&self.room).acquire_many_owned(bytes));
+        let mut acquiring = pin!(Arc::clone(&self.capacity).acquire_many_owned(bytes));
         loop {
             tokio::select! {
                 biased;
-                taken = &mut taking => return taken.ok(),
-                () = sleep(LOOK_EVERY) => self.look(true),
+                permit = &mut acquiring => return permit.ok(),
+                () = sleep(SWEEP_INTERVAL) => self.sweep(true),
             }
         }
     }
 
     /// Ends those who did not go on for several looks, and keep from others what these need. However many do, one
     /// of them looks at a time.
-    fn look(&self, wants_room: bool) {
-        let mut looks = self.looks();
-        looks.wants_room |= wants_room;
+    fn sweep(&self, is_contended: bool) {
+        let mut registry = self.registry();
+        registry.is_contended |= is_contended;
         let now = Instant::now();
-        if looks
-            .last
-            .is_some_and(|last| now - last < LOOK_EVERY * 9 / 10)
+        if registry
+            .last_sweep
+            .is_some_and(|last| now - last < SWEEP_INTERVAL * 9 / 10)
         {
             return;
         }
-        looks.last = Some(now);
-        let wants_room = std::mem::take(&mut looks.wants_room);
-        drop(looks);
-        let mut still = self.known();
-        still.retain(|one| one.is_still());
-        still.sort_by_key(|one| Reverse(one.waiting.load(Ordering::Relaxed)));
-        let mut over = self
-            .waiting
+        registry.last_sweep = Some(now);
+        let is_contended = std::mem::take(&mut registry.is_contended);
+        drop(registry);
+        let mut stalled = self.live_connections();
+        stalled.retain(|state| state.check_stalled());
+        stalled.sort_by_key(|state| Reverse(state.backlog.load(Ordering::Relaxed)));
+        let mut excess = self
+            .backlog
             .load(Ordering::Relaxed)
-            .saturating_sub(WAITING_BYTES_MAX);
-        for one in still {
-            let waiting = one.waiting.load(Ordering::Relaxed);
-            let keeps_room = wants_room && one.unread.load(Ordering::Relaxed) > 0;
-            if keeps_room || (over > 0 && waiting > 0) {
-                one.end();
-                over = over.saturating_sub(waiting);
+            .saturating_sub(BACKLOG_SOFT_LIMIT);
+        for state in stalled {
+            let backlog = state.backlog.load(Ordering::Relaxed);
+            let blocks_others = is_contended && state.unread.load(Ordering::Relaxed) > 0;
+            if blocks_others || (excess > 0 && backlog > 0) {
+                state.evict();
+                excess = excess.saturating_sub(backlog);
             }
         }
     }
 
     /// All connections that go on. The last handle of one takes the lock, so none is dropped under it.
-    fn known(&self) -> Vec<Arc<OneUnread>> {
-        let upgraded = |looks: &Looks| {
-            let known = looks.connections.values();
-            known.filter_map(Weak::upgrade).collect()
+    fn live_connections(&self) -> Vec<Arc<ConnectionState>> {
+        let upgraded = |registry: &Registry| {
+            let connections = registry.connections.values();
+            connections.filter_map(Weak::upgrade).collect()
         };
-        let mut known: Vec<Arc<OneUnread>> = upgraded(&self.looks());
-        known.retain(|one| !one.is_ending.load(Ordering::Relaxed));
-        known
+        let mut live: Vec<Arc<ConnectionState>> = upgraded(&self.registry());
+        live.retain(|state| !state.is_evicted.load(Ordering::Relaxed));
+        live
     }
 
     /// Ends the client that ranks highest, if all together have more than that: of equals the one that came first.
-    fn end_greatest(
+    fn evict_largest(
         &self,
         limit: usize,
-        count: impl Fn(&OneUnread) -> usize,
-        rank: impl Fn(&OneUnread) -> usize,
+        count: impl Fn(&ConnectionState) -> usize,
+        rank: impl Fn(&ConnectionState) -> usize,
     ) {
-        let _turn = self.ending.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = self.known();
-        if known.iter().map(|one| count(one)).sum::<usize>() > limit
-            && let Some(greatest) = known.iter().rev().max_by_key(|one| rank(one))
+        let _guard = self
+            .eviction_lock
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let live = self.live_connections();
+        if live.iter().map(|state| count(state)).sum::<usize>() > limit
+            && let Some(largest) = live.iter().rev().max_by_key(|state| rank(state))
         {
-            greatest.end();
+            largest.evict();
         }
     }
 }
 
-impl OneUnread {
+impl ConnectionState {
     /// Waits while this client has more than is left for all. So those who read slowly, and ask for ever more, leave
     /// room to others; who has read everything never waits here.
-    async fn leave_room(&self) {
-        while self.held.load(Ordering::Relaxed) > self.all.room.available_permits() {
+    async fn wait_for_fair_share(&self) {
+        while self.claimed.load(Ordering::Relaxed) > self.port.capacity.available_permits() {
             tokio::select! {
                 () = self.freed.notified() => {}
-                () = sleep(LOOK_EVERY) => self.all.look(true),
+                () = sleep(SWEEP_INTERVAL) => self.port.sweep(true),
             }
         }
     }
 
     /// So many bytes more are there for it.
-    fn begins_to_wait(&self, which: impl Fn(&Self) -> &AtomicUsize, bytes: usize) {
-        let left = self.unread.load(Ordering::Relaxed) + self.waiting.load(Ordering::Relaxed);
-        if left == 0 {
-            self.still.store(0, Ordering::Relaxed);
+    fn add_pending(&self, counter: impl Fn(&Self) -> &AtomicUsize, bytes: usize) {
+        let pending = self.unread.load(Ordering::Relaxed) + self.backlog.load(Ordering::Relaxed);
+        if pending == 0 {
+            self.stalled_sweeps.store(0, Ordering::Relaxed);
         }
-        which(self).fetch_add(bytes, Ordering::Relaxed);
+        counter(self).fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Whether something waits for it, and it did not go on for several looks.
-    fn is_still(&self) -> bool {
-        let left = self.unread.load(Ordering::Relaxed) + self.waiting.load(Ordering::Relaxed);
-        let gone = self.gone.swap(0, Ordering::Relaxed);
-        if left == 0 || gone >= READ_BYTES.max(left as u64 / READ_PART) {
-            self.still.store(0, Ordering::Relaxed);
+    fn check_stalled(&self) -> bool {
+        let pending = self.unread.load(Ordering::Relaxed) + self.backlog.load(Ordering::Relaxed);
+        let progress = self.progress.swap(0, Ordering::Relaxed);
+        if pending == 0 || progress >= PROGRESS_BYTES_MIN.max(pending as u64 / PROGRESS_DIVISOR) {
+            self.stalled_sweeps.store(0, Ordering::Relaxed);
             return false;
         }
-        self.still.fetch_add(1, Ordering::Relaxed) + 1 >= LOOKS
+        self.stalled_sweeps.fetch_add(1, Ordering::Relaxed) + 1 >= STALLED_SWEEPS_MAX
     }
 
-    fn end(&self) {
-        self.is_ending.store(true, Ordering::Relaxed);
-        self.end.notify_one();
+    fn evict(&self) {
+        self.is_evicted.store(true, Ordering::Relaxed);
+        self.eviction.notify_one();
     }
 
     /// Answers with how many calls there are now on the whole port.
-    fn has_calls(&self, count: usize) -> usize {
+    fn set_open_calls(&self, count: usize) -> usize {
         let before = self.calls.swap(count, Ordering::Relaxed);
         let change = count.wrapping_sub(before);
-        let all = self.all.calls.fetch_add(change, Ordering::Relaxed);
-        all.wrapping_add(change)
+        let total = self.port.calls.fetch_add(change, Ordering::Relaxed);
+        total.wrapping_add(change)
     }
 }
 
-impl Drop for OneUnread {
+impl Drop for ConnectionState {
     fn drop(&mut self) {
-        self.has_calls(0);
-        self.all.looks().connections.remove(&self.number);
+        self.set_open_calls(0);
+        self.port.registry().connections.remove(&self.id);
     }
 }
 
-impl Unread {
+impl ConnectionBudget {
     /// Of a new connection.
-    pub(crate) fn new(all: &Arc<AllUnread>) -> Self {
-        let mut looks = all.looks();
-        looks.count += 1;
-        let one = Arc::new(OneUnread {
-            number: looks.count,
-            room: Arc::new(Semaphore::new(UNREAD_BYTES_MAX as usize)),
-            all: Arc::clone(all),
-            held: AtomicUsize::default(),
+    pub(crate) fn new(port: &Arc<PortBudget>) -> Self {
+        let mut registry = port.registry();
+        registry.last_id += 1;
+        let state = Arc::new(ConnectionState {
+            id: registry.last_id,
+            capacity: Arc::new(Semaphore::new(UNREAD_BYTES_MAX as usize)),
+            port: Arc::clone(port),
+            claimed: AtomicUsize::default(),
             freed: Notify::new(),
             unread: AtomicUsize::default(),
-            waiting: AtomicUsize::default(),
-            gone: AtomicU64::default(),
-            still: AtomicU32::default(),
+            backlog: AtomicUsize::default(),
+            progress: AtomicU64::default(),
+            stalled_sweeps: AtomicU32::default(),
             calls: AtomicUsize::default(),
-            is_ending: AtomicBool::default(),
-            end: Notify::new(),
+            is_evicted: AtomicBool::default(),
+            eviction: Notify::new(),
         });
-        looks.connections.insert(one.number, Arc::downgrade(&one));
-        Self(one)
+        registry
+            .connections
+            .insert(state.id, Arc::downgrade(&state));
+        Self(state)
     }
 
     /// Polls calls of this connection.
@@ -344,51 +352,51 @@ impl Unread {
     }
 
     /// The client took so many bytes, or sent them though it was late.
-    pub(crate) fn went_on(&self, bytes: usize) {
-        self.0.gone.fetch_add(bytes as u64, Ordering::Relaxed);
+    pub(crate) fn record_progress(&self, bytes: usize) {
+        self.0.progress.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// So many bytes more wait for the client, whatever becomes of them.
-    pub(crate) fn waits_for(&self, bytes: usize) {
-        self.0.begins_to_wait(|one| &one.waiting, bytes);
-        let all = &self.0.all;
-        let waiting = all.waiting.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        if waiting > WAITING_BYTES_MAX {
-            all.look(false);
+    pub(crate) fn add_backlog(&self, bytes: usize) {
+        self.0.add_pending(|state| &state.backlog, bytes);
+        let port = &self.0.port;
+        let backlog = port.backlog.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if backlog > BACKLOG_SOFT_LIMIT {
+            port.sweep(false);
         }
-        if waiting > WAITING_BYTES_CEILING {
-            let waiting = |one: &OneUnread| one.waiting.load(Ordering::Relaxed);
-            let rank = |one: &OneUnread| {
-                let looks = one.still.load(Ordering::Relaxed) as usize;
-                waiting(one).saturating_mul(1 + looks)
+        if backlog > BACKLOG_HARD_LIMIT {
+            let backlog_of = |state: &ConnectionState| state.backlog.load(Ordering::Relaxed);
+            let rank = |state: &ConnectionState| {
+                let sweeps = state.stalled_sweeps.load(Ordering::Relaxed) as usize;
+                backlog_of(state).saturating_mul(1 + sweeps)
             };
-            all.end_greatest(WAITING_BYTES_CEILING, waiting, rank);
+            port.evict_largest(BACKLOG_HARD_LIMIT, backlog_of, rank);
         }
     }
 
     /// They do not wait any more.
-    pub(crate) fn waited_for(&self, bytes: usize) {
-        self.0.waiting.fetch_sub(bytes, Ordering::Relaxed);
-        self.0.all.waiting.fetch_sub(bytes, Ordering::Relaxed);
+    pub(crate) fn remove_backlog(&self, bytes: usize) {
+        self.0.backlog.fetch_sub(bytes, Ordering::Relaxed);
+        self.0.port.backlog.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     #[cfg(test)]
-    pub(crate) fn waiting(&self) -> usize {
-        self.0.waiting.load(Ordering::Relaxed)
+    pub(crate) fn backlog(&self) -> usize {
+        self.0.backlog.load(Ordering::Relaxed)
     }
 
     /// Looks whether the client goes on.
     #[cfg(test)]
-    pub(crate) fn is_still(&self) -> bool {
-        self.0.is_still()
+    pub(crate) fn check_stalled(&self) -> bool {
+        self.0.check_stalled()
     }
 
     /// So many calls are open.
-    pub(crate) fn has_calls(&self, count: usize) {
+    pub(crate) fn set_open_calls(&self, count: usize) {
         let before = self.0.calls.load(Ordering::Relaxed);
-        if count != before && self.0.has_calls(count) > ALL_CALLS_MAX && count > before {
-            let calls = |one: &OneUnread| one.calls.load(Ordering::Relaxed);
-            self.0.all.end_greatest(ALL_CALLS_MAX, calls, calls);
+        if count != before && self.0.set_open_calls(count) > PORT_CALLS_MAX && count > before {
+            let calls = |state: &ConnectionState| state.calls.load(Ordering::Relaxed);
+            self.0.port.evict_largest(PORT_CALLS_MAX, calls, calls);
         }
     }
 
@@ -396,37 +404,39 @@ impl Unread {
     /// clients may come back at once.
     pub(crate) fn may_log(&self) -> bool {
         let now = Instant::now();
-        let mut looks = self.0.all.looks();
-        let is_due = looks.told.is_none_or(|told| now - told >= LOOK_EVERY);
+        let mut registry = self.0.port.registry();
+        let is_due = registry
+            .last_logged
+            .is_none_or(|last| now - last >= SWEEP_INTERVAL);
         if is_due {
-            looks.told = Some(now);
+            registry.last_logged = Some(now);
         }
         is_due
     }
 
     /// Returns when this connection is to end, for the sake of others.
-    pub(crate) async fn ended(&self) {
-        self.0.end.notified().await;
+    pub(crate) async fn evicted(&self) {
+        self.0.eviction.notified().await;
     }
 }
 
 /// Waits until there is room for an answer of so many bytes. `None`: it needs none.
-pub(crate) async fn room_for(bytes: usize) -> Option<Room> {
-    if bytes < COUNTED_BYTES {
+pub(crate) async fn reserve(bytes: usize) -> Option<Reservation> {
+    if bytes < RESERVED_BYTES_MIN {
         return None;
     }
     // What this process asks of itself has no connection.
-    let connection = CONNECTION.try_with(Unread::clone).ok()?;
+    let connection = CONNECTION.try_with(ConnectionBudget::clone).ok()?;
     let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
     let bytes = bytes.min(UNREAD_BYTES_MAX);
-    let own = Arc::clone(&connection.0.room).acquire_many_owned(bytes);
-    let own = own.await.ok()?;
-    connection.0.leave_room().await;
-    let share = Share::new(bytes, connection);
-    let all = share.connection.0.all.take(bytes).await?;
-    Some(Room(Arc::new(Taken {
-        _room: [own, all],
-        share,
+    let connection_permit = Arc::clone(&connection.0.capacity).acquire_many_owned(bytes);
+    let connection_permit = connection_permit.await.ok()?;
+    connection.0.wait_for_fair_share().await;
+    let claim = Claim::new(bytes, connection);
+    let port_permit = claim.connection.0.port.acquire(bytes).await?;
+    Some(Reservation(Arc::new(Permits {
+        _permits: [connection_permit, port_permit],
+        claim,
     })))
 }
 

@@ -8,7 +8,7 @@ use http_body_util::StreamBody;
 use tonic::Code;
 
 use super::*;
-use crate::memory::budget::Unread;
+use crate::memory::budget::ConnectionBudget;
 
 #[derive(Clone, PartialEq, Message)]
 struct Text {
@@ -31,9 +31,9 @@ fn framed_bytes(flag: u8, message: &Text) -> Vec<u8> {
 }
 
 /// A call whose body arrives in these pieces.
-fn call(pieces: Vec<Vec<u8>>) -> Call {
-    let frames = pieces.into_iter().map(|piece| {
-        let frame = Frame::data(Bytes::from(piece));
+fn call(chunks: Vec<Vec<u8>>) -> Call {
+    let frames = chunks.into_iter().map(|chunk| {
+        let frame = Frame::data(Bytes::from(chunk));
         Ok::<_, Status>(frame)
     });
     http::Request::new(Body::new(StreamBody::new(stream::iter(frames))))
@@ -42,11 +42,11 @@ fn call(pieces: Vec<Vec<u8>>) -> Call {
 /// Says back what it is told, and what came of that.
 async fn echo(call: Call, limits: MessageLimits) -> Result<Text, Status> {
     let echo = |request: Request<Text>| async { Ok(Response::new(request.into_inner())) };
-    told(unary(call, limits, echo)).await
+    decode_response(unary(call, limits, echo)).await
 }
 
-async fn told(answering: Answering) -> Result<Text, Status> {
-    let (head, body) = answering.await.into_parts();
+async fn decode_response(responding: Answering) -> Result<Text, Status> {
+    let (head, body) = responding.await.into_parts();
     assert_eq!(head.headers["content-type"], "application/grpc");
     if let Some(status) = Status::from_header_map(&head.headers) {
         return Err(status);
@@ -54,9 +54,9 @@ async fn told(answering: Answering) -> Result<Text, Status> {
     let body = body.collect().await.unwrap();
     assert_eq!(body.trailers().unwrap()["grpc-status"], "0");
     let bytes = body.to_bytes();
-    let length = u32::from_be_bytes(bytes[1..HEAD_BYTES].try_into().unwrap());
-    assert_eq!(bytes.len(), HEAD_BYTES + length as usize);
-    Ok(Text::decode(&bytes[HEAD_BYTES..]).unwrap())
+    let length = u32::from_be_bytes(bytes[1..PREFIX_BYTES].try_into().unwrap());
+    assert_eq!(bytes.len(), PREFIX_BYTES + length as usize);
+    Ok(Text::decode(&bytes[PREFIX_BYTES..]).unwrap())
 }
 
 #[tokio::test]
@@ -65,26 +65,30 @@ async fn a_message_is_read_in_whatever_pieces_it_comes() {
     let bytes = framed_bytes(0, &message);
     for at in 0..=bytes.len() {
         for then in at..=bytes.len() {
-            let pieces = vec![
+            let chunks = vec![
                 bytes[..at].to_vec(),
                 bytes[at..then].to_vec(),
                 bytes[then..].to_vec(),
             ];
-            let answer = echo(call(pieces), MessageLimits::default()).await;
-            assert_eq!(answer.unwrap(), message, "in pieces up to {at} and {then}");
+            let response = echo(call(chunks), MessageLimits::default()).await;
+            assert_eq!(
+                response.unwrap(),
+                message,
+                "in pieces up to {at} and {then}"
+            );
         }
     }
 }
 
 #[tokio::test]
 async fn what_is_no_message_is_refused_and_the_reason_told() {
-    let whole = framed_bytes(0, &text("abc"));
-    let cut = whole[..whole.len() - 1].to_vec();
-    let twice = [whole.clone(), whole.clone()];
-    let faults = [
+    let complete = framed_bytes(0, &text("abc"));
+    let truncated = complete[..complete.len() - 1].to_vec();
+    let twice = [complete.clone(), complete.clone()];
+    let cases = [
         (vec![], Code::Internal, "Missing request message."),
         (vec![vec![0, 0]], Code::Internal, "Unexpected EOF"),
-        (vec![cut], Code::Internal, "Unexpected EOF"),
+        (vec![truncated], Code::Internal, "Unexpected EOF"),
         (twice.to_vec(), Code::Internal, "more than one message"),
         (
             vec![twice.concat()],
@@ -103,32 +107,35 @@ async fn what_is_no_message_is_refused_and_the_reason_told() {
             "failed to decode",
         ),
     ];
-    for (pieces, code, reason) in faults {
-        let refused = echo(call(pieces.clone()), MessageLimits::default())
+    for (chunks, code, reason) in cases {
+        let refused = echo(call(chunks.clone()), MessageLimits::default())
             .await
             .unwrap_err();
-        assert_eq!(refused.code(), code, "{pieces:?}: {refused}");
-        assert!(refused.message().contains(reason), "{pieces:?}: {refused}");
+        assert_eq!(refused.code(), code, "{chunks:?}: {refused}");
+        assert!(refused.message().contains(reason), "{chunks:?}: {refused}");
     }
 }
 
 #[tokio::test]
 async fn messages_above_the_limits_are_refused_a_request_by_its_head() {
     let message = text(&"x".repeat(100));
-    let limits = |request, answer| MessageLimits { request, answer };
+    let limits = |request, response| MessageLimits {
+        request,
+        answer: response,
+    };
     let length = message.encoded_len();
     let bytes = framed_bytes(0, &message);
-    let answer = echo(call(vec![bytes.clone()]), limits(length, length)).await;
-    assert_eq!(answer.unwrap(), message);
-    for (pieces, limits) in [
+    let response = echo(call(vec![bytes.clone()]), limits(length, length)).await;
+    assert_eq!(response.unwrap(), message);
+    for (chunks, limits) in [
         // Nothing but the head has arrived yet.
         (vec![bytes[..5].to_vec()], limits(length - 1, length)),
         (vec![bytes], limits(length, length - 1)),
     ] {
-        let refused = echo(call(pieces), limits).await.unwrap_err();
+        let refused = echo(call(chunks), limits).await.unwrap_err();
         assert_eq!(refused.code(), Code::ResourceExhausted);
-        let told = format!("message larger than max ({length} vs. {})", length - 1);
-        assert!(refused.message().contains(&told), "{refused}");
+        let expected = format!("message larger than max ({length} vs. {})", length - 1);
+        assert!(refused.message().contains(&expected), "{refused}");
     }
 }
 
@@ -142,14 +149,14 @@ async fn a_call_ends_at_its_callers_deadline() {
     }
     let mut call = call(vec![framed_bytes(0, &text(""))]);
     let soon = HeaderValue::from_static("1m");
-    call.headers_mut().insert(TIMEOUT, soon);
+    call.headers_mut().insert(TIMEOUT_HEADER, soon);
     let ended = Arc::<AtomicBool>::default();
-    let held = Dropped(Arc::clone(&ended));
-    let answering = unary(call, MessageLimits::default(), |_: Request<Text>| async {
-        let _held = held;
-        std::future::pending::<Given<Text>>().await
+    let guard = Dropped(Arc::clone(&ended));
+    let responding = unary(call, MessageLimits::default(), |_: Request<Text>| async {
+        let _held = guard;
+        std::future::pending::<MethodResult<Text>>().await
     });
-    let late = told(answering).await.unwrap_err();
+    let late = decode_response(responding).await.unwrap_err();
     assert_eq!(late.code(), Code::DeadlineExceeded);
     assert!(ended.load(Ordering::Relaxed), "the work goes on");
 }
@@ -157,13 +164,13 @@ async fn a_call_ends_at_its_callers_deadline() {
 #[tokio::test]
 async fn an_answer_takes_room_until_its_bytes_are_gone_and_waits_for_it_no_longer_than_the_caller()
 {
-    let connection = Unread::new(&Arc::default());
-    let all = || connection.polling(|| room_for(usize::MAX).now_or_never());
+    let connection = ConnectionBudget::new(&Arc::default());
+    let all = || connection.polling(|| reserve(usize::MAX).now_or_never());
     let large = framed_bytes(0, &text(&"x".repeat(100_000)));
     let echo = |request: Request<Text>| async { Ok(Response::new(request.into_inner())) };
-    let mut answering = unary(call(vec![large.clone()]), MessageLimits::default(), echo);
-    let answer = connection.polling(|| answering.as_mut().now_or_never());
-    let (head, mut body) = answer.expect("there is room").into_parts();
+    let mut responding = unary(call(vec![large.clone()]), MessageLimits::default(), echo);
+    let response = connection.polling(|| responding.as_mut().now_or_never());
+    let (head, mut body) = response.expect("there is room").into_parts();
     let data = body.frame().await.unwrap().unwrap().into_data().unwrap();
     // hyper has let go of the answer, and HTTP/2 has not written it.
     drop((head, body));
@@ -173,10 +180,10 @@ async fn an_answer_takes_room_until_its_bytes_are_gone_and_waits_for_it_no_longe
 
     let mut call = call(vec![large]);
     let soon = HeaderValue::from_static("1m");
-    call.headers_mut().insert(TIMEOUT, soon);
-    let mut answering = unary(call, MessageLimits::default(), echo);
+    call.headers_mut().insert(TIMEOUT_HEADER, soon);
+    let mut responding = unary(call, MessageLimits::default(), echo);
     let late =
-        std::future::poll_fn(|context| connection.polling(|| answering.as_mut().poll(context)));
+        std::future::poll_fn(|context| connection.polling(|| responding.as_mut().poll(context)));
     let late = tokio::time::timeout(Duration::from_secs(60), late).await;
     let late = Status::from_header_map(late.expect("in time").headers()).unwrap();
     assert_eq!(late.code(), Code::DeadlineExceeded);
@@ -188,7 +195,7 @@ async fn metadata_goes_both_ways_and_a_refusal_keeps_its_own() {
     let mut call = call(vec![framed_bytes(0, &text("hi"))]);
     let name = HeaderValue::from_static("ann");
     call.headers_mut().insert("name", name);
-    let answering = unary(
+    let responding = unary(
         call,
         MessageLimits::default(),
         |request: Request<Text>| async move {
@@ -198,7 +205,7 @@ async fn metadata_goes_both_ways_and_a_refusal_keeps_its_own() {
             Ok(response)
         },
     );
-    assert_eq!(answering.await.headers()["greets"], "ann");
+    assert_eq!(responding.await.headers()["greets"], "ann");
 
     let refusing = unary(
         self::call(vec![framed_bytes(0, &text("hi"))]),
@@ -211,7 +218,7 @@ async fn metadata_goes_both_ways_and_a_refusal_keeps_its_own() {
             Err::<Response<Text>, _>(refused)
         },
     );
-    let refused = told(refusing).await.unwrap_err();
+    let refused = decode_response(refusing).await.unwrap_err();
     assert_eq!(refused.code(), Code::NotFound);
     assert_eq!(refused.message(), "nobody: \u{e4}");
     assert_eq!(refused.metadata().get("why").unwrap(), "gone");

@@ -13,23 +13,23 @@ use tonic::codegen::http::{HeaderMap, Response};
 use tonic::{Code, Status};
 
 use super::{Method, Traffic};
-use crate::memory::backlog::Message;
+use crate::memory::backlog::MessageScanner;
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
 
 /// A call in flight. It is counted as handled when this is dropped.
 pub(super) struct Handling {
     method: Arc<Method>,
-    began: Instant,
+    started: Instant,
     code: Code,
 }
 
 impl Handling {
-    pub(super) fn begin(method: Arc<Method>) -> Self {
+    pub(super) fn start(method: Arc<Method>) -> Self {
         method.started.fetch_add(1, Ordering::Relaxed);
         Self {
             method,
-            began: Instant::now(),
+            started: Instant::now(),
             // Unless a status is sent, the client has gone.
             code: Code::Cancelled,
         }
@@ -38,7 +38,7 @@ impl Handling {
 
 impl Drop for Handling {
     fn drop(&mut self) {
-        self.method.finish(self.code, self.began.elapsed());
+        self.method.finish(self.code, self.started.elapsed());
     }
 }
 
@@ -48,8 +48,8 @@ fn code_in(headers: &HeaderMap) -> Option<Code> {
 }
 
 impl Traffic {
-    fn count(&self, message: &mut Message, data: &[u8]) {
-        let completed = message.take(data);
+    fn count(&self, message: &mut MessageScanner, data: &[u8]) {
+        let completed = message.feed(data);
         self.messages
             .fetch_add(completed.messages, Ordering::Relaxed);
         self.bytes.fetch_add(completed.bytes, Ordering::Relaxed);
@@ -58,7 +58,7 @@ impl Traffic {
 
 pub(super) struct CountedRequest {
     body: Body,
-    message: Message,
+    message: MessageScanner,
     method: Arc<Method>,
 }
 
@@ -66,7 +66,7 @@ impl CountedRequest {
     pub(super) fn wrap(body: Body, method: Arc<Method>) -> Body {
         Body::new(Self {
             body,
-            message: Message::default(),
+            message: MessageScanner::default(),
             method,
         })
     }
@@ -98,7 +98,7 @@ impl http_body::Body for CountedRequest {
 
 pub(super) struct CountedResponse {
     body: Body,
-    message: Message,
+    message: MessageScanner,
     handling: Handling,
 }
 
@@ -111,7 +111,7 @@ impl CountedResponse {
         response.map(|body| {
             Body::new(Self {
                 body,
-                message: Message::default(),
+                message: MessageScanner::default(),
                 handling,
             })
         })

@@ -6,7 +6,7 @@ use clap::CommandFactory;
 use clap_complete::Shell;
 
 use crate::cli::Cli;
-use crate::error::Failure;
+use crate::error::CommandError;
 use crate::output::Output;
 
 /// The options of `skein completions`.
@@ -18,7 +18,7 @@ pub(crate) struct Completions {
 
 impl Completions {
     /// Writes the script.
-    pub(crate) fn run(&self, output: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) fn run(&self, output: &mut Output<'_>) -> Result<(), CommandError> {
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut Cli::command(), "skein", &mut script);
         output.raw(&script)

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::CommandFactory;
 
 use crate::cli::Cli;
-use crate::error::Failure;
+use crate::error::CommandError;
 
 /// The options of `skein man`.
 #[derive(Debug, clap::Args)]
@@ -20,11 +20,11 @@ pub(crate) struct Man {
 
 impl Man {
     /// Writes the pages.
-    pub(crate) fn run(&self) -> Result<(), Failure> {
+    pub(crate) fn run(&self) -> Result<(), CommandError> {
         let mut command = Cli::command().disable_help_subcommand(true);
         command.build();
         let written = std::fs::create_dir_all(&self.dir).and_then(|()| write(&command, &self.dir));
-        written.map_err(|error| Failure::failed(format!("{}: {error}", self.dir.display())))
+        written.map_err(|error| CommandError::failed(format!("{}: {error}", self.dir.display())))
     }
 }
 

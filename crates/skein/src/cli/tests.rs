@@ -36,7 +36,7 @@ fn every_command_has_an_example() {
 #[test]
 fn the_format_of_usage_errors_is_found_in_every_spelling() {
     let format =
-        |line: &str| asked_format(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
+        |line: &str| requested_format(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
     for json in [
         "skein get -o json",
         "skein get -ojson",
@@ -54,10 +54,10 @@ fn the_format_of_usage_errors_is_found_in_every_spelling() {
 fn a_usage_error_names_the_fault_only() {
     let error = Cli::try_parse_from(["skein", "get", "a", "--limit", "0"]).unwrap_err();
     assert_eq!(error.exit_code(), 2);
-    let fault = first_paragraph(&error);
+    let message = first_paragraph(&error);
     assert!(
-        fault.contains("--limit") && !fault.contains("Usage"),
-        "{fault}"
+        message.contains("--limit") && !message.contains("Usage"),
+        "{message}"
     );
 }
 

@@ -7,11 +7,11 @@ use std::io::BufRead;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use proxy_config::{UnitFault, parse_duration};
+use proxy_config::{UnitError, parse_duration};
 use store_client::Credentials;
-use tls::{Dialer, Files, Named};
+use tls::{Dialer, PemSource, TlsFiles};
 
-use crate::error::Failure;
+use crate::error::CommandError;
 use crate::output::Format;
 
 /// How to reach the mesh, and how to answer.
@@ -108,35 +108,36 @@ pub(crate) struct Options {
 
 impl Options {
     /// Who calls, if anybody is named.
-    pub(crate) fn credentials(&self) -> Result<Option<Credentials>, Failure> {
+    pub(crate) fn credentials(&self) -> Result<Option<Credentials>, CommandError> {
         let Some(named) = self.user.as_deref().filter(|named| !named.is_empty()) else {
             return Ok(None);
         };
         let (user, password) = match named.split_once(':') {
             Some((user, password)) => (user, password.to_owned()),
-            None => (named, self.password_of(named)?),
+            None => (named, self.password_for(named)?),
         };
         let user = user.to_owned();
         Ok(Some(Credentials { user, password }))
     }
 
     /// What the command line says comes before the environment, which may be of another user.
-    fn password_of(&self, user: &str) -> Result<String, Failure> {
+    fn password_for(&self, user: &str) -> Result<String, CommandError> {
         let set = |name| std::env::var_os(name).filter(|value| !value.is_empty());
         if let Some(password) = &self.password {
             return Ok(password.clone());
         }
         if let Some(file) = &self.password_file {
-            return password_in(file);
+            return read_password(file);
         }
         if let Some(password) = set("SKEIN_PASSWORD") {
             let password = password.into_string();
-            return password.map_err(|_| Failure::usage("SKEIN_PASSWORD is not text in UTF-8"));
+            return password
+                .map_err(|_| CommandError::usage("SKEIN_PASSWORD is not text in UTF-8"));
         }
         if let Some(file) = set("SKEIN_PASSWORD_FILE") {
-            return password_in(Path::new(&file));
+            return read_password(Path::new(&file));
         }
-        Err(Failure::usage(format!(
+        Err(CommandError::usage(format!(
             "the password of `{user}` is missing; set SKEIN_PASSWORD, or name a file with \
              --password-file"
         )))
@@ -144,7 +145,7 @@ impl Options {
 }
 
 /// The first line of a file, or of standard input (`-`), of which the rest is left to others.
-pub(crate) fn password_in(file: &Path) -> Result<String, Failure> {
+pub(crate) fn read_password(file: &Path) -> Result<String, CommandError> {
     let text = if file == Path::new("-") {
         let mut line = String::new();
         let read = std::io::stdin().lock().read_line(&mut line);
@@ -154,11 +155,11 @@ pub(crate) fn password_in(file: &Path) -> Result<String, Failure> {
     };
     let text = text.map_err(|error| {
         let file = file.display();
-        Failure::failed(format!("cannot read the password in {file}: {error}"))
+        CommandError::failed(format!("cannot read the password in {file}: {error}"))
     })?;
     match text.lines().next() {
         Some(line) if !line.is_empty() => Ok(line.to_owned()),
-        _ => Err(Failure::failed(format!(
+        _ => Err(CommandError::failed(format!(
             "{} has no password in its first line; write it there",
             file.display()
         ))),
@@ -167,24 +168,24 @@ pub(crate) fn password_in(file: &Path) -> Result<String, Failure> {
 
 impl Options {
     /// How TLS is spoken, if one of its settings or an endpoint asks for it.
-    pub(crate) fn tls(&self) -> Result<Option<Dialer>, Failure> {
+    pub(crate) fn tls(&self) -> Result<Option<Dialer>, CommandError> {
         let is_https = |endpoint: &String| endpoint.trim().starts_with("https://");
-        let is_asked = self.cacert.is_some() || self.cert.is_some();
-        if !is_asked && !self.endpoints.iter().any(is_https) {
+        let is_requested = self.cacert.is_some() || self.cert.is_some();
+        if !is_requested && !self.endpoints.iter().any(is_https) {
             return Ok(None);
         }
         let named = |setting, path: &Option<PathBuf>| {
             let path = path.as_ref()?;
-            Some(Named::new(setting, path))
+            Some(PemSource::new(setting, path))
         };
-        let files = Files {
-            own: named("--cert", &self.cert).zip(named("--key", &self.key)),
+        let files = TlsFiles {
+            identity: named("--cert", &self.cert).zip(named("--key", &self.key)),
             trusted_ca: named("--cacert", &self.cacert),
         };
         let dialer = Dialer::tls(files);
-        Ok(Some(
-            dialer.map_err(|fault| Failure::failed(fault.to_string()))?,
-        ))
+        Ok(Some(dialer.map_err(|error| {
+            CommandError::failed(error.to_string())
+        })?))
     }
 }
 
@@ -194,7 +195,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
         Ok(Duration::ZERO) => Err("expected a duration above zero, such as 500ms".to_owned()),
         Ok(duration) => Ok(duration),
         // Flags have no limit of 365 days, only that of the type.
-        Err(UnitFault::TimeTooLong(_)) => Err("the duration is too long".to_owned()),
+        Err(UnitError::TimeTooLong(_)) => Err("the duration is too long".to_owned()),
         Err(error) => Err(error.to_string()),
     }
 }
@@ -209,7 +210,7 @@ mod tests {
         options: Options,
     }
 
-    fn credentials(arguments: &[&str]) -> Result<Option<Credentials>, Failure> {
+    fn credentials(arguments: &[&str]) -> Result<Option<Credentials>, CommandError> {
         let line = [&["skein"], arguments].concat();
         let line = <Line as clap::Parser>::try_parse_from(line).expect("parses");
         line.options.credentials()

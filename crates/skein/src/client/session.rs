@@ -14,7 +14,7 @@ use store_client::{CallChannel, Client, ClientOptions, Credentials};
 use tls::Dialer;
 
 use crate::client::options::Options;
-use crate::error::Failure;
+use crate::error::CommandError;
 use crate::output::Output;
 
 /// How long one of several endpoints may take to accept a connection, unless the whole deadline is shorter.
@@ -23,7 +23,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A command that talks to the mesh.
 pub(crate) trait MeshCommand {
     /// Does its work and shows the result.
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure>;
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError>;
 }
 
 /// What a command needs to talk to the mesh.
@@ -37,21 +37,21 @@ pub(crate) struct Session {
 }
 
 /// How long work aside may take to end after a command.
-const END_WAIT: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs `command` with a session of its own, to its end.
 pub(crate) fn run(
     command: impl MeshCommand,
     options: &Options,
     output: &mut Output<'_>,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     // Everything waits for one connection: a second thread would have nothing to do.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
+        .map_err(|error| CommandError::failed(format!("cannot start: {error}")))?;
     // One type for all commands: each would be built with a runtime of its own otherwise.
-    let work: Pin<Box<dyn Future<Output = Result<(), Failure>> + '_>> = Box::pin(async {
+    let work: Pin<Box<dyn Future<Output = Result<(), CommandError>> + '_>> = Box::pin(async {
         let session = Session::open(options)?;
         let result = command.run(&session, output).await;
         session.report_failover(output);
@@ -59,13 +59,13 @@ pub(crate) fn run(
     });
     let done = runtime.block_on(work);
     // Who gives up does not wait for a file that is still read.
-    runtime.shutdown_timeout(END_WAIT);
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     done
 }
 
 impl Session {
     /// A session with the options' endpoints; connects when first used.
-    pub(crate) fn open(options: &Options) -> Result<Self, Failure> {
+    pub(crate) fn open(options: &Options) -> Result<Self, CommandError> {
         let (tls, credentials) = (options.tls()?, options.credentials()?);
         let endpoints = &options.endpoints;
         let client = connect(endpoints, options.timeout, tls.clone(), credentials.clone())?;
@@ -100,7 +100,7 @@ impl Session {
     }
 
     /// A client of one node only, for what only that node can do.
-    pub(crate) fn at(&self, endpoint: &str) -> Result<Client, Failure> {
+    pub(crate) fn client_for(&self, endpoint: &str) -> Result<Client, CommandError> {
         let (tls, credentials) = (self.tls.clone(), self.credentials.clone());
         connect(&[endpoint.to_owned()], self.timeout, tls, credentials)
     }
@@ -119,7 +119,7 @@ impl Session {
     pub(crate) async fn apply(
         &self,
         request: v1::ApplyRequest,
-    ) -> Result<v1::ApplyResponse, Failure> {
+    ) -> Result<v1::ApplyResponse, CommandError> {
         let call = |channel: CallChannel| {
             let request = request.clone();
             async move {
@@ -130,26 +130,26 @@ impl Session {
             }
         };
         // A dry run changes nothing, so that another endpoint may always be asked.
-        let answer = if request.dry_run {
+        let response = if request.dry_run {
             self.client.read(call).await
         } else {
             self.client.write(call).await
         };
-        Ok(answer?)
+        Ok(response?)
     }
 
     /// Makes another data key.
-    pub(crate) async fn rotate_data_key(&self) -> Result<v1::RotateDataKeyResponse, Failure> {
+    pub(crate) async fn rotate_data_key(&self) -> Result<v1::RotateDataKeyResponse, CommandError> {
         let call = |channel| async move {
             let request = v1::RotateDataKeyRequest {};
-            let answer = ConfigClient::new(channel).rotate_data_key(request).await?;
-            Ok(answer.into_inner())
+            let response = ConfigClient::new(channel).rotate_data_key(request).await?;
+            Ok(response.into_inner())
         };
         Ok(self.client.write(call).await?)
     }
 
     /// Every node, as the node that answers sees it.
-    pub(crate) async fn status(&self) -> Result<v1::StatusResponse, Failure> {
+    pub(crate) async fn status(&self) -> Result<v1::StatusResponse, CommandError> {
         let call = |channel| async move {
             Ok(mesh(channel)
                 .status(v1::StatusRequest {})
@@ -160,7 +160,7 @@ impl Session {
     }
 
     /// Everyone that gossip knows.
-    pub(crate) async fn peers(&self) -> Result<v1::PeersResponse, Failure> {
+    pub(crate) async fn peers(&self) -> Result<v1::PeersResponse, CommandError> {
         let call = |channel| async move {
             Ok(mesh(channel).peers(v1::PeersRequest {}).await?.into_inner())
         };
@@ -172,41 +172,41 @@ impl Session {
         &self,
         node: Option<&str>,
         request: v1::ExplainRequest,
-    ) -> Result<v1::ExplainResponse, Failure> {
+    ) -> Result<v1::ExplainResponse, CommandError> {
         let call = |channel| {
             let request = request.clone();
             async move { Ok(mesh(channel).explain(request).await?.into_inner()) }
         };
-        let answer = match node {
+        let response = match node {
             None => self.client.read(call).await,
             Some(name) => {
                 let address = self.client_address(name).await?;
-                self.at(&address)?.read(call).await
+                self.client_for(&address)?.read(call).await
             }
         };
-        Ok(answer?)
+        Ok(response?)
     }
 
     /// The compiled config of the node that answers.
-    pub(crate) async fn graph(&self) -> Result<v1::GraphResponse, Failure> {
+    pub(crate) async fn graph(&self) -> Result<v1::GraphResponse, CommandError> {
         let call = |channel| async move {
             Ok(mesh(channel).graph(v1::GraphRequest {}).await?.into_inner())
         };
         Ok(self.client.read(call).await?)
     }
 
-    async fn client_address(&self, name: &str) -> Result<String, Failure> {
+    async fn client_address(&self, name: &str) -> Result<String, CommandError> {
         let nodes = self.status().await?.nodes;
         let Some(node) = nodes.iter().find(|node| node.name == name) else {
             let names: Vec<_> = nodes.iter().map(|node| &*node.name).collect();
             let known = names.join(", ");
-            return Err(Failure::not_found(format!(
+            return Err(CommandError::not_found(format!(
                 "no node is called `{name}`; there are: {known}"
             )));
         };
         match node.addresses.as_ref().map(|addresses| &addresses.client) {
             Some(address) if !address.is_empty() => Ok(address.clone()),
-            _ => Err(Failure::failed(format!(
+            _ => Err(CommandError::failed(format!(
                 "the client address of node `{name}` is not known; name it with --endpoints"
             ))),
         }
@@ -218,7 +218,7 @@ fn connect(
     timeout: Duration,
     tls: Option<Dialer>,
     credentials: Option<Credentials>,
-) -> Result<Client, Failure> {
+) -> Result<Client, CommandError> {
     let connect_timeout = match endpoints {
         // There is no other to try. Ending early shows that nothing was sent.
         [_] => timeout - timeout / 10,

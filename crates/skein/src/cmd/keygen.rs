@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use rand::TryRng;
 use rand::rngs::SysRng;
 
-use crate::error::Failure;
+use crate::error::CommandError;
 use crate::output::Output;
 use crate::output::escape;
 
@@ -28,7 +28,7 @@ pub(crate) struct Keygen {
 
 impl Keygen {
     /// Makes a key and writes it where it was asked for.
-    pub(crate) fn run(&self, output: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) fn run(&self, output: &mut Output<'_>) -> Result<(), CommandError> {
         let line = new_key()?;
         match &self.output {
             None => output.raw(line.as_bytes()),
@@ -38,7 +38,7 @@ impl Keygen {
                     .any(|format| file == Path::new(format)) =>
             {
                 let name = file.display();
-                Err(Failure::usage(format!(
+                Err(CommandError::usage(format!(
                     "keygen has no output formats: -o names the file; \
                      for a file called `{name}` write ./{name}"
                 )))
@@ -49,20 +49,20 @@ impl Keygen {
 }
 
 /// A new key, as a line of a key file.
-fn new_key() -> Result<String, Failure> {
+fn new_key() -> Result<String, CommandError> {
     let mut key = [0; KEY_BYTES];
-    SysRng
-        .try_fill_bytes(&mut key)
-        .map_err(|error| Failure::failed(format!("the system gives no random bytes: {error}")))?;
+    SysRng.try_fill_bytes(&mut key).map_err(|error| {
+        CommandError::failed(format!("the system gives no random bytes: {error}"))
+    })?;
     Ok(escape::base64(&key) + "\n")
 }
 
 /// Makes a key and writes it to a new file that only its owner can read.
-pub(crate) fn write_new_key(path: &Path) -> Result<(), Failure> {
+pub(crate) fn write_new_key(path: &Path) -> Result<(), CommandError> {
     write_key(path, &new_key()?)
 }
 
-fn write_key(path: &Path, line: &str) -> Result<(), Failure> {
+fn write_key(path: &Path, line: &str) -> Result<(), CommandError> {
     let write = || {
         let mut file = OpenOptions::new()
             .write(true)
@@ -79,7 +79,7 @@ fn write_key(path: &Path, line: &str) -> Result<(), Failure> {
             }
             _ => "",
         };
-        Failure::failed(format!(
+        CommandError::failed(format!(
             "cannot write the key to {}: {error}{remedy}",
             path.display()
         ))
@@ -93,10 +93,10 @@ mod tests {
     use base64::Engine;
 
     use super::*;
-    use crate::error::Kind;
+    use crate::error::ErrorKind;
     use crate::output::Format;
 
-    fn keygen(file: Option<&Path>) -> (Result<(), Failure>, Vec<u8>) {
+    fn keygen(file: Option<&Path>) -> (Result<(), CommandError>, Vec<u8>) {
         let mut out = Vec::new();
         let mut output = Output::new(Format::Text, &mut out, std::io::sink());
         let result = Keygen {
@@ -133,7 +133,7 @@ mod tests {
         );
 
         let again = keygen(Some(&path)).0.unwrap_err();
-        assert_eq!(again.kind, Kind::Failed);
+        assert_eq!(again.kind, ErrorKind::Failed);
         assert!(again.message.contains("gossip.key"), "{}", again.message);
         assert_eq!(std::fs::read(&path).unwrap(), written);
     }
@@ -142,7 +142,7 @@ mod tests {
     fn a_format_in_place_of_a_file_is_a_usage_error() {
         assert_eq!(
             keygen(Some(Path::new("json"))).0.unwrap_err().kind,
-            Kind::Usage
+            ErrorKind::Usage
         );
     }
 }

@@ -21,25 +21,25 @@ use telemetry::LogFormat;
 pub(crate) use self::flags::Node;
 use crate::allocator;
 use crate::client::options::duration;
-use crate::error::Failure;
+use crate::error::CommandError;
 use crate::output::Output;
 
 /// The default time between two scheduled snapshots, and how many are kept.
-const SNAPSHOT_EVERY: Duration = Duration::from_secs(3_600);
+const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(3_600);
 const SNAPSHOT_KEEP: usize = 24;
 
 /// A time; `None` stands for never.
-fn or_never(
+fn duration_or_never(
     flag: &str,
     text: Option<&str>,
     default: Option<Duration>,
-) -> Result<Option<Duration>, Failure> {
+) -> Result<Option<Duration>, CommandError> {
     match text {
         None => Ok(default),
         Some(text) if text.trim().eq_ignore_ascii_case("never") => Ok(None),
         Some(text) => match duration(text) {
             Ok(time) => Ok(Some(time)),
-            Err(error) => Err(Failure::usage(format!(
+            Err(error) => Err(CommandError::usage(format!(
                 "{flag} {text}: {error}, or `never`"
             ))),
         },
@@ -60,10 +60,12 @@ fn default_limits(timings: &Timings) -> Limits {
 }
 
 /// A duration; a bare number counts milliseconds.
-fn millis(flag: &str, text: Option<&str>) -> Result<Option<Duration>, Failure> {
+fn millis(flag: &str, text: Option<&str>) -> Result<Option<Duration>, CommandError> {
     let parse = |text: &str| match text.parse() {
         Ok(millis) => Ok(Duration::from_millis(millis)),
-        Err(_) => duration(text).map_err(|error| Failure::usage(format!("{flag} {text}: {error}"))),
+        Err(_) => {
+            duration(text).map_err(|error| CommandError::usage(format!("{flag} {text}: {error}")))
+        }
     };
     text.map(parse).transpose()
 }
@@ -71,13 +73,13 @@ fn millis(flag: &str, text: Option<&str>) -> Result<Option<Duration>, Failure> {
 impl Node {
     /// Runs the node until it is told to stop.
     pub(crate) fn run(self, output: &mut Output<'_>) -> ExitCode {
-        crate::demo::process::end_with_parent();
-        allocator::without_huge_pages();
-        allocator::give_back();
+        crate::demo::process::exit_with_parent();
+        allocator::disable_huge_pages();
+        allocator::spawn_purge_thread();
         let result = self.resolve().and_then(|(options, log_format)| {
             telemetry::init_logging(log_format)
-                .map_err(|error| Failure::usage(error.to_string()))?;
-            node::run(options).map_err(|error| Failure::failed(error.to_string()))
+                .map_err(|error| CommandError::usage(error.to_string()))?;
+            node::run(options).map_err(|error| CommandError::failed(error.to_string()))
         });
         if !telemetry::flush_log() {
             // Writing the error would block, too.
@@ -86,14 +88,14 @@ impl Node {
         output.finish(result)
     }
 
-    fn resolve(self) -> Result<(NodeOptions, LogFormat), Failure> {
+    fn resolve(self) -> Result<(NodeOptions, LogFormat), CommandError> {
         let file = self
             .config
             .as_deref()
             .map(read)
             .transpose()?
             .unwrap_or_default();
-        let merged = self.over(file);
+        let merged = self.merged_with(file);
         let (addresses, timings) = (merged.addresses(), merged.timings()?);
         let limits = merged.limits(default_limits(&timings))?;
         let snapshots = merged.schedule()?;
@@ -105,10 +107,14 @@ impl Node {
         let format = format
             .to_ascii_lowercase()
             .parse()
-            .map_err(|error: telemetry::LoggingError| Failure::usage(error.to_string()))?;
+            .map_err(|error: telemetry::LoggingError| CommandError::usage(error.to_string()))?;
         let default = NodeOptions::new(name);
         let compare_every = merged.compare_every.as_deref();
-        let compare_every = or_never("--compare-every", compare_every, default.compare_every)?;
+        let compare_every = duration_or_never(
+            "--compare-every",
+            compare_every,
+            default.corruption_check_interval,
+        )?;
         let options = NodeOptions {
             data_dir: merged.data_dir.unwrap_or(default.data_dir),
             addresses,
@@ -124,12 +130,12 @@ impl Node {
             control_threads: merged.control_threads.unwrap_or(default.control_threads),
             proxy_ip: merged.proxy_ip.unwrap_or(default.proxy_ip),
             dns_servers: merged.dns_servers,
-            compare_every,
+            corruption_check_interval: compare_every,
             drain_delay: merged
                 .drain_delay
                 .map_or(default.drain_delay, |time| time.0),
             drain_time: merged.drain_time.map_or(default.drain_time, |time| time.0),
-            log_file_bytes: merged.log_file.map(|size| size.0),
+            wal_segment_bytes: merged.log_file.map(|size| size.0),
             limits,
             client_tls: TlsFiles {
                 cert: merged.client_cert_file,
@@ -150,8 +156,8 @@ impl Node {
             name: default.name,
         };
         options
-            .check()
-            .map_err(|error| Failure::usage(error.to_string()))?;
+            .validate()
+            .map_err(|error| CommandError::usage(error.to_string()))?;
         Ok((options, format))
     }
 
@@ -173,7 +179,7 @@ impl Node {
         flags.complete(node::default_route_ip)
     }
 
-    fn timings(&self) -> Result<Timings, Failure> {
+    fn timings(&self) -> Result<Timings, CommandError> {
         let heartbeat = millis("--heartbeat-interval", self.heartbeat_interval.as_deref())?;
         let election = millis("--election-timeout", self.election_timeout.as_deref())?;
         let timings = Timings::new(
@@ -181,31 +187,31 @@ impl Node {
             election.unwrap_or(Timings::ELECTION_TIMEOUT),
         );
         timings.map_err(|error| {
-            Failure::usage(format!("--heartbeat-interval, --election-timeout: {error}"))
+            CommandError::usage(format!("--heartbeat-interval, --election-timeout: {error}"))
         })
     }
 
-    fn schedule(&self) -> Result<Option<SnapshotSchedule>, Failure> {
+    fn schedule(&self) -> Result<Option<SnapshotSchedule>, CommandError> {
         let Some(dir) = self.snapshot_dir.clone() else {
             if self.snapshot_every.is_some() || self.snapshot_keep.is_some() {
                 let text = "--snapshot-every and --snapshot-keep need --snapshot-dir";
-                return Err(Failure::usage(text));
+                return Err(CommandError::usage(text));
             }
             return Ok(None);
         };
         Ok(Some(SnapshotSchedule {
             dir,
-            every: self.snapshot_every.map_or(SNAPSHOT_EVERY, |time| time.0),
+            interval: self.snapshot_every.map_or(SNAPSHOT_INTERVAL, |time| time.0),
             keep: self.snapshot_keep.unwrap_or(SNAPSHOT_KEEP),
         }))
     }
 
-    fn limits(&self, default: Limits) -> Result<Limits, Failure> {
+    fn limits(&self, default: Limits) -> Result<Limits, CommandError> {
         let bytes = |size: Size| usize::try_from(size.0).unwrap_or(usize::MAX);
         let history = default.history;
         let remove_dead_after = self.remove_dead_after.as_deref();
         let (flag, default_after) = ("--remove-dead-after", default.remove_dead_after);
-        let remove_dead_after = or_never(flag, remove_dead_after, default_after)?;
+        let remove_dead_after = duration_or_never(flag, remove_dead_after, default_after)?;
         Ok(Limits {
             request_bytes: self.max_request_bytes.map_or(default.request_bytes, bytes),
             txn_ops: self.max_txn_ops.unwrap_or(default.txn_ops),
@@ -220,36 +226,36 @@ impl Node {
                 Some(Size(bytes)) => bytes,
             },
             history: HistoryLimits {
-                keep: self.history_keep.map_or(history.keep, |time| time.0),
+                retention: self.history_keep.map_or(history.retention, |time| time.0),
                 min_revisions: self.history_min_revisions.unwrap_or(history.min_revisions),
                 max_bytes: self.history_max_bytes.map_or(history.max_bytes, |it| it.0),
             },
             remove_dead_after,
-            watch_progress_every: self
+            watch_progress_interval: self
                 .watch_progress_notify_interval
-                .map_or(default.watch_progress_every, |time| time.0),
+                .map_or(default.watch_progress_interval, |time| time.0),
             ..default
         })
     }
 }
 
-fn read(path: &Path) -> Result<Node, Failure> {
+fn read(path: &Path) -> Result<Node, CommandError> {
     let shown = path.display().to_string();
     let bytes = std::fs::read(path)
-        .map_err(|error| Failure::usage(format!("--config {shown}: {error}")))?;
+        .map_err(|error| CommandError::usage(format!("--config {shown}: {error}")))?;
     let text = proxy_config::decode_text(&shown, &bytes);
     let settings = text.and_then(|text| proxy_config::parse_settings(&shown, &text));
     settings.map_err(|errors| {
         let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        Failure::usage(format!("--config {}", errors.join(" | ")))
+        CommandError::usage(format!("--config {}", errors.join(" | ")))
     })
 }
 
-fn host_name() -> Result<NodeName, Failure> {
+fn host_name() -> Result<NodeName, CommandError> {
     let system = rustix::system::uname();
     let host = system.nodename().to_string_lossy().into_owned();
     host.parse().map_err(|error| {
-        Failure::usage(format!(
+        CommandError::usage(format!(
             "the host name does not serve as a node's name: {error}; give --name"
         ))
     })

@@ -15,7 +15,7 @@ use store_client::ClientError;
 
 use crate::client::options::duration;
 use crate::client::session::{MeshCommand, Session};
-use crate::error::{Failure, FaultLine, Kind};
+use crate::error::{CommandError, DiagnosticLine, ErrorKind};
 use crate::output::{Output, Report};
 
 /// The options of `skein register`.
@@ -93,7 +93,7 @@ fn is_zero(number: &u32) -> bool {
 
 impl Register {
     /// The key and its value, as a mesh takes them.
-    fn written(&self, namespace: Option<&str>) -> Result<(String, String), Failure> {
+    fn key_and_value(&self, namespace: Option<&str>) -> Result<(String, String), CommandError> {
         let namespace = namespace.unwrap_or(proxy_config::DEFAULT_NAMESPACE);
         let id = self.id.as_deref().unwrap_or(&self.address);
         let key = format!(
@@ -111,22 +111,25 @@ impl Register {
             hostname: self.hostname.as_deref(),
         };
         let value = serde_json::to_string(&value)
-            .map_err(|error| Failure::failed(format!("cannot write the value: {error}")))?;
+            .map_err(|error| CommandError::failed(format!("cannot write the value: {error}")))?;
         match check_registration(key.as_bytes(), value.as_bytes()) {
             None => Ok((key, value)),
-            Some(fault) => Err(Failure {
-                faults: vec![FaultLine::from(&fault)],
-                ..Failure::new(Kind::Refused, "this is no endpoint; nothing was changed")
+            Some(diagnostic) => Err(CommandError {
+                diagnostics: vec![DiagnosticLine::from(&diagnostic)],
+                ..CommandError::new(
+                    ErrorKind::Refused,
+                    "this is no endpoint; nothing was changed",
+                )
             }),
         }
     }
 }
 
 impl MeshCommand for Register {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
-        let (key, value) = self.written(session.namespace())?;
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        let (key, value) = self.key_and_value(session.namespace())?;
         let store = session.store();
-        let mut told_to_stop = pin!(lifecycle::terminate_signal());
+        let mut terminated = pin!(lifecycle::terminate_signal());
         loop {
             let request = LeaseGrantRequest {
                 ttl: i64::try_from(self.ttl.as_secs()).unwrap_or(i64::MAX),
@@ -152,9 +155,9 @@ impl MeshCommand for Register {
             })?;
             let lost = tokio::select! {
                 lost = store.keep_lease(lease.id) => lost,
-                signal = &mut told_to_stop => {
+                signal = &mut terminated => {
                     let signal = signal
-                        .map_err(|error| Failure::failed(format!("cannot hear signals: {error}")))?;
+                        .map_err(|error| CommandError::failed(format!("cannot hear signals: {error}")))?;
                     // With the lease the key goes, at once.
                     store.lease_revoke(lease.id).await?;
                     output.note(&format!("{signal}: no longer registered"));
@@ -208,7 +211,7 @@ mod tests {
     #[test]
     fn the_key_names_the_service_and_the_address_unless_there_is_an_id() {
         let plain = register("web", "10.0.0.7:8000");
-        let (key, value) = plain.written(None).unwrap();
+        let (key, value) = plain.key_and_value(None).unwrap();
         assert_eq!(key, "/skein/endpoints/default/web/10.0.0.7:8000");
         assert_eq!(value, r#"{"address":"10.0.0.7:8000"}"#);
         let full = Register {
@@ -220,7 +223,7 @@ mod tests {
             hostname: Some("web-1.test".to_owned()),
             ..plain
         };
-        let (key, value) = full.written(Some("team-a")).unwrap();
+        let (key, value) = full.key_and_value(Some("team-a")).unwrap();
         assert_eq!(key, "/skein/endpoints/team-a/web/web-1");
         let expected = r#"{"address":"10.0.0.7:8000","weight":2,"zone":"b","priority":1,"labels":{"version":"v2"},"hostname":"web-1.test"}"#;
         assert_eq!(value, expected);
@@ -240,8 +243,11 @@ mod tests {
                 ..register("web", "10.0.0.7:8000")
             },
         ] {
-            let refused = bad.written(None).unwrap_err();
-            assert_eq!((refused.kind, refused.faults.len()), (Kind::Refused, 1));
+            let refused = bad.key_and_value(None).unwrap_err();
+            assert_eq!(
+                (refused.kind, refused.diagnostics.len()),
+                (ErrorKind::Refused, 1)
+            );
         }
     }
 

@@ -19,13 +19,13 @@ use store_client::prefix_end;
 
 use crate::cli::Remote;
 use crate::client::session::{MeshCommand, Session};
-use crate::error::Failure;
+use crate::error::CommandError;
 use crate::output::{Output, Report};
 
 /// How often the Secrets are looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// A mesh that seals no Secret for so long cannot.
-const PATIENCE: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Every command about what Secrets are sealed under. They are written as all config, by `skein apply`.
 #[derive(Debug, Subcommand)]
@@ -55,7 +55,7 @@ impl SecretCommand {
 }
 
 impl MeshCommand for RotateKey {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let config = async || {
             let request = RangeRequest {
                 key: CONFIG_PREFIX.into(),
@@ -65,51 +65,55 @@ impl MeshCommand for RotateKey {
             session.store().range(request).await
         };
         // Not all need to come to the new key: somebody else may make another one meanwhile.
-        let before = sealed(&config().await?);
+        let before = sealed_secrets(&config().await?);
         let old: BTreeSet<String> = before.into_iter().map(|(_, under)| under).collect();
         let v1::RotateDataKeyResponse { key_id } = session.rotate_data_key().await?;
-        let (mut last, mut moved) = (usize::MAX, Instant::now());
+        let (mut last, mut last_progress) = (usize::MAX, Instant::now());
         loop {
-            let (left, done): (Vec<_>, Vec<_>) = sealed(&config().await?)
+            let (remaining, done): (Vec<_>, Vec<_>) = sealed_secrets(&config().await?)
                 .into_iter()
-                .partition(|(_, under)| old.contains(under));
-            if left.is_empty() {
+                .partition(|(_, sealed_by)| old.contains(sealed_by));
+            if remaining.is_empty() {
                 output.progress("");
-                let secrets = done.iter().filter(|(_, under)| *under == key_id).count();
+                let secrets = done
+                    .iter()
+                    .filter(|(_, sealed_by)| *sealed_by == key_id)
+                    .count();
                 return output.show(&RotatedReport { key_id, secrets });
             }
-            if left.len() != last {
-                (last, moved) = (left.len(), Instant::now());
-            } else if moved.elapsed() > PATIENCE {
+            if remaining.len() != last {
+                (last, last_progress) = (remaining.len(), Instant::now());
+            } else if last_progress.elapsed() > STALL_TIMEOUT {
                 output.progress("");
-                let left: Vec<String> = left.into_iter().map(|(secret, _)| secret).collect();
-                return Err(Failure::failed(format!(
+                let remaining: Vec<String> =
+                    remaining.into_iter().map(|(secret, _)| secret).collect();
+                return Err(CommandError::failed(format!(
                     "data key {key_id} was made, but these are not sealed under it yet: {}; the mesh goes on \
                      with it, and the leader's log says what is in the way. One whose key is lost has to be \
                      applied again, with its private key",
-                    left.join(", ")
+                    remaining.join(", ")
                 )));
             }
             output.progress(&format!(
                 "{} Secrets are left to be sealed anew",
-                left.len()
+                remaining.len()
             ));
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// The Secrets with a sealed private key, and the id of the data key that each is sealed under.
-fn sealed(config: &RangeResponse) -> Vec<(String, String)> {
-    let found = config.kvs.iter().filter_map(|row| {
-        let key = String::from_utf8_lossy(&row.key);
+fn sealed_secrets(config: &RangeResponse) -> Vec<(String, String)> {
+    let found = config.kvs.iter().filter_map(|entry| {
+        let key = String::from_utf8_lossy(&entry.key);
         let id = ResourceId::from_key(&key).filter(|id| id.kind == Kind::Secret)?;
-        let secret = parse_value(&key, &row.value).ok()?;
+        let secret = parse_value(&key, &entry.value).ok()?;
         let Spec::Secret(spec) = &secret.spec else {
             return None;
         };
-        let (under, _) = spec.private_key.as_ref()?.sealed()?;
-        Some((id.to_string(), under.to_owned()))
+        let (key_id, _) = spec.private_key.as_ref()?.sealed()?;
+        Some((id.to_string(), key_id.to_owned()))
     });
     found.collect()
 }
@@ -141,7 +145,7 @@ mod tests {
 
     #[test]
     fn secrets_are_found_with_their_data_key() {
-        let row = |kind: &str, name: &str, rest: &str| KeyValue {
+        let entry = |kind: &str, name: &str, rest: &str| KeyValue {
             key: format!("{CONFIG_PREFIX}default/{kind}/{name}").into(),
             value: format!(
                 r#"{{"schema":1,"kind":"{kind}","namespace":"default","name":"{name}",{rest}}}"#
@@ -155,16 +159,16 @@ mod tests {
         let (new, old) = ("0123456789abcdef", "00000000000000ff");
         let config = RangeResponse {
             kvs: vec![
-                row("Cluster", "web", r#""endpoints":["10.0.0.1:80"]"#),
-                row("Secret", "ca", &format!(r#""trusted_ca":"{pem}""#)),
-                row("Secret", "new", &sealed_under(new)),
-                row("Secret", "old", &sealed_under(old)),
+                entry("Cluster", "web", r#""endpoints":["10.0.0.1:80"]"#),
+                entry("Secret", "ca", &format!(r#""trusted_ca":"{pem}""#)),
+                entry("Secret", "new", &sealed_under(new)),
+                entry("Secret", "old", &sealed_under(old)),
             ],
             ..Default::default()
         };
         let found = [("Secret/new", new), ("Secret/old", old)];
         let found = found.map(|(secret, id)| (secret.to_owned(), id.to_owned()));
-        assert_eq!(sealed(&config), found);
+        assert_eq!(sealed_secrets(&config), found);
     }
 
     #[test]

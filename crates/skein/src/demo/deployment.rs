@@ -16,14 +16,14 @@ use super::process::{self, Process};
 use super::writer;
 use crate::client::options::Options;
 use crate::client::session::Session;
-use crate::error::{Failure, FaultLine};
+use crate::error::{CommandError, DiagnosticLine};
 use crate::output::Format;
 
 /// How long one question to the mesh may take; a fail-over fits in.
-const ASK_TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Everything that runs, and how to reach it.
-pub(crate) struct Stage {
+pub(crate) struct Deployment {
     layout: Layout,
     exe: PathBuf,
     nodes: Vec<Option<Process>>,
@@ -31,16 +31,16 @@ pub(crate) struct Stage {
     /// To all nodes, with fail-over.
     mesh: Session,
     /// To each node alone.
-    each: Vec<Session>,
+    per_node: Vec<Session>,
 }
 
-impl Stage {
+impl Deployment {
     /// A stage on which nothing runs yet. Writes the bootstrap files, the gossip key and the config.
-    pub(crate) fn set(layout: Layout) -> Result<Self, Failure> {
-        let exe = process::own_program()?;
+    pub(crate) fn prepare(layout: Layout) -> Result<Self, CommandError> {
+        let exe = process::current_binary()?;
         for node in &layout.nodes {
-            let folder = node.bootstrap.parent().unwrap_or(&layout.dir);
-            std::fs::create_dir_all(folder).map_err(|fault| cannot_write(folder, &fault))?;
+            let directory = node.bootstrap.parent().unwrap_or(&layout.dir);
+            std::fs::create_dir_all(directory).map_err(|error| write_error(directory, &error))?;
             write(&node.bootstrap, &layout.bootstrap(node))?;
         }
         if !layout.gossip_key().exists() {
@@ -48,7 +48,10 @@ impl Stage {
         }
         write(&layout.config, &layout.quickstart())?;
         let mesh = session(layout.endpoints())?;
-        let each = layout.endpoints().into_iter().map(|one| session(vec![one]));
+        let each = layout
+            .endpoints()
+            .into_iter()
+            .map(|endpoint| session(vec![endpoint]));
         let each = each.collect::<Result<_, _>>()?;
         let nodes = layout.nodes.iter().map(|_| None).collect();
         let upstreams = layout.upstreams.iter().map(|_| None).collect();
@@ -58,7 +61,7 @@ impl Stage {
             nodes,
             upstreams,
             mesh,
-            each,
+            per_node: each,
         })
     }
 
@@ -68,7 +71,7 @@ impl Stage {
     }
 
     /// Starts the upstreams and the nodes, and writes `demo.json`.
-    pub(crate) fn start_all(&mut self) -> Result<(), Failure> {
+    pub(crate) fn start_all(&mut self) -> Result<(), CommandError> {
         for upstream in 0..self.upstreams.len() {
             self.start_upstream(upstream)?;
         }
@@ -79,38 +82,38 @@ impl Stage {
     }
 
     /// Starts one node.
-    pub(crate) fn start_node(&mut self, node: usize) -> Result<(), Failure> {
+    pub(crate) fn start_node(&mut self, node: usize) -> Result<(), CommandError> {
         self.nodes[node] = Some(process::start_node(&self.exe, &self.layout.nodes[node])?);
-        self.describe()
+        self.write_manifest()
     }
 
     /// Starts one upstream.
-    pub(crate) fn start_upstream(&mut self, upstream: usize) -> Result<(), Failure> {
+    pub(crate) fn start_upstream(&mut self, upstream: usize) -> Result<(), CommandError> {
         let layout = &self.layout.upstreams[upstream];
         self.upstreams[upstream] = Some(process::start_upstream(&self.exe, layout)?);
-        self.describe()
+        self.write_manifest()
     }
 
     /// `kill -9` of one node.
-    pub(crate) async fn kill_node(&mut self, node: usize) -> Result<(), Failure> {
+    pub(crate) async fn kill_node(&mut self, node: usize) -> Result<(), CommandError> {
         if let Some(process) = &mut self.nodes[node] {
             process.kill().await?;
         }
         self.nodes[node] = None;
-        self.describe()
+        self.write_manifest()
     }
 
     /// `kill -9` of one upstream.
-    pub(crate) async fn kill_upstream(&mut self, upstream: usize) -> Result<(), Failure> {
+    pub(crate) async fn kill_upstream(&mut self, upstream: usize) -> Result<(), CommandError> {
         if let Some(process) = &mut self.upstreams[upstream] {
             process.kill().await?;
         }
         self.upstreams[upstream] = None;
-        self.describe()
+        self.write_manifest()
     }
 
     /// Ends everything that still runs, nodes first.
-    pub(crate) async fn stop(self) -> Result<(), Failure> {
+    pub(crate) async fn stop(self) -> Result<(), CommandError> {
         let nodes = self.nodes.into_iter().flatten().map(Process::stop);
         for stopped in futures_util::future::join_all(nodes).await {
             stopped?;
@@ -130,12 +133,12 @@ impl Stage {
     }
 
     /// The name and log of a node that ended by itself, if one did.
-    pub(crate) fn fallen(&mut self) -> Option<Failure> {
+    pub(crate) fn crashed_node(&mut self) -> Option<CommandError> {
         self.nodes
             .iter_mut()
             .zip(&self.layout.nodes)
             .find_map(|(process, node)| {
-                let status = process.as_mut()?.ended()?;
+                let status = process.as_mut()?.exit_status()?;
                 let log = std::fs::read_to_string(&node.log).unwrap_or_default();
                 let last: Vec<&str> = log.lines().rev().take(3).collect();
                 let message = format!(
@@ -143,36 +146,40 @@ impl Stage {
                     node.name,
                     node.log.display(),
                 );
-                Some(Failure {
-                    faults: last.into_iter().rev().map(FaultLine::of).collect(),
-                    ..Failure::failed(message)
+                Some(CommandError {
+                    diagnostics: last
+                        .into_iter()
+                        .rev()
+                        .map(DiagnosticLine::from_text)
+                        .collect(),
+                    ..CommandError::failed(message)
                 })
             })
     }
 
     /// `demo.json`: every address and process id.
-    fn describe(&self) -> Result<(), Failure> {
+    fn write_manifest(&self) -> Result<(), CommandError> {
         let pid = |process: &Option<Process>| process.as_ref().map(Process::pid);
         let mut all = json!(self.layout);
         all["pid"] = json!(std::process::id());
         all["endpoints"] = json!(self.layout.endpoints());
-        for (at, process) in self.nodes.iter().enumerate() {
-            all["nodes"][at]["pid"] = json!(pid(process));
-            all["nodes"][at]["web"] = json!(self.layout.web(at));
+        for (index, process) in self.nodes.iter().enumerate() {
+            all["nodes"][index]["pid"] = json!(pid(process));
+            all["nodes"][index]["web"] = json!(self.layout.web(index));
         }
-        for (at, process) in self.upstreams.iter().enumerate() {
-            all["upstreams"][at]["pid"] = json!(pid(process));
+        for (index, process) in self.upstreams.iter().enumerate() {
+            all["upstreams"][index]["pid"] = json!(pid(process));
         }
         // Whoever reads it while it changes must find one of the two, whole.
         let next = self.layout.dir.join("demo.json.next");
         write(&next, &format!("{all:#}\n"))?;
-        std::fs::rename(&next, self.layout.record())?;
+        std::fs::rename(&next, self.layout.manifest_path())?;
         Ok(())
     }
 }
 
 /// What is asked of the mesh.
-impl Stage {
+impl Deployment {
     /// The http listener of every node.
     pub(crate) fn web_addresses(&self) -> Vec<SocketAddr> {
         (0..self.layout.nodes.len())
@@ -181,18 +188,18 @@ impl Stage {
     }
 
     /// A client of the whole mesh.
-    pub(crate) fn client(&self) -> Result<Client, Failure> {
+    pub(crate) fn client(&self) -> Result<Client, CommandError> {
         let options = ClientOptions {
-            deadline: ASK_TIMEOUT,
+            deadline: REQUEST_TIMEOUT,
             ..ClientOptions::default()
         };
         Ok(Client::new(self.layout.endpoints(), options)?)
     }
 
     /// Whether all nodes are members of one mesh that can write.
-    pub(crate) async fn formed(&self) -> bool {
+    pub(crate) async fn is_formed(&self) -> bool {
         let mut meshes = Vec::new();
-        for session in &self.each {
+        for session in &self.per_node {
             match session.status().await {
                 Ok(status) if status.has_quorum && status.nodes.len() == self.nodes.len() => {
                     meshes.push(status.mesh_id);
@@ -206,10 +213,10 @@ impl Stage {
 
     /// Whether `count` nodes live and all of them are SYNCED at one config revision, as each of the
     /// living sees it.
-    pub(crate) async fn synced(&self, count: usize) -> bool {
+    pub(crate) async fn is_synced(&self, count: usize) -> bool {
         let mut seen = 0;
         for (session, _) in self
-            .each
+            .per_node
             .iter()
             .zip(&self.nodes)
             .filter(|(_, node)| node.is_some())
@@ -217,14 +224,14 @@ impl Stage {
             let Ok(status) = session.status().await else {
                 return false;
             };
-            let living: Vec<_> = (status.nodes.iter())
+            let live: Vec<_> = (status.nodes.iter())
                 .filter(|node| node.state() != v1::ConfigState::Down)
                 .collect();
-            let together = living.iter().all(|node| {
+            let all_synced = live.iter().all(|node| {
                 node.state() == v1::ConfigState::Synced
                     && node.config_revision == status.config_revision
             });
-            if living.len() != count || !together || status.config_revision == 0 {
+            if live.len() != count || !all_synced || status.config_revision == 0 {
                 return false;
             }
             seen += 1;
@@ -233,9 +240,9 @@ impl Stage {
     }
 
     /// Whether every living node sees the node called `name` as DOWN.
-    pub(crate) async fn down(&self, name: &str) -> bool {
+    pub(crate) async fn is_down(&self, name: &str) -> bool {
         for (session, _) in self
-            .each
+            .per_node
             .iter()
             .zip(&self.nodes)
             .filter(|(_, node)| node.is_some())
@@ -252,29 +259,29 @@ impl Stage {
     }
 
     /// The leader's place among the nodes.
-    pub(crate) async fn leader(&self) -> Result<usize, Failure> {
+    pub(crate) async fn leader(&self) -> Result<usize, CommandError> {
         let status = self.mesh.status().await?;
-        let place = self
+        let index = self
             .layout
             .nodes
             .iter()
             .position(|node| node.name == status.leader);
-        place.ok_or_else(|| Failure::failed("the mesh has no leader"))
+        index.ok_or_else(|| CommandError::failed("the mesh has no leader"))
     }
 
     /// Whether every node's balancers leave this upstream out.
     pub(crate) async fn unhealthy_everywhere(&self, upstream: usize) -> bool {
         let address = self.layout.upstreams[upstream].address.to_string();
-        for session in &self.each {
+        for session in &self.per_node {
             let request = v1::ExplainRequest {
                 url: "/".to_owned(),
                 host: "demo.local".to_owned(),
                 ..v1::ExplainRequest::default()
             };
-            let Ok(answer) = session.explain(None, request).await else {
+            let Ok(response) = session.explain(None, request).await else {
                 return false;
             };
-            let Ok(explanation) = serde_json::from_slice(&answer.json) else {
+            let Ok(explanation) = serde_json::from_slice(&response.json) else {
                 return false;
             };
             if !is_unhealthy(&explanation, &address) {
@@ -286,7 +293,7 @@ impl Stage {
 
     /// Deletes what an earlier run in the same folder wrote: it must not stand in for a write that
     /// is lost in this one.
-    pub(crate) async fn forget_writes(&self) -> Result<(), Failure> {
+    pub(crate) async fn delete_writes(&self) -> Result<(), CommandError> {
         let request = DeleteRangeRequest {
             key: writer::PREFIX.into(),
             range_end: prefix_end(writer::PREFIX),
@@ -297,9 +304,12 @@ impl Stage {
     }
 
     /// The acknowledged keys that some node does not have.
-    pub(crate) async fn missing_writes(&self, keys: &[String]) -> Result<Vec<String>, Failure> {
+    pub(crate) async fn missing_writes(
+        &self,
+        keys: &[String],
+    ) -> Result<Vec<String>, CommandError> {
         let mut missing = Vec::new();
-        for session in &self.each {
+        for session in &self.per_node {
             let request = RangeRequest {
                 key: writer::PREFIX.into(),
                 range_end: prefix_end(writer::PREFIX),
@@ -320,12 +330,12 @@ impl Stage {
     }
 
     /// Applies the quickstart example.
-    pub(crate) async fn apply_quickstart(&self) -> Result<(), Failure> {
+    pub(crate) async fn apply_quickstart(&self) -> Result<(), CommandError> {
         self.apply(&self.layout.quickstart()).await
     }
 
     /// Splits the traffic between the two upstreams' clusters.
-    pub(crate) async fn apply_split(&self, blue: u32, green: u32) -> Result<(), Failure> {
+    pub(crate) async fn apply_split(&self, blue: u32, green: u32) -> Result<(), CommandError> {
         self.apply(&format!(
             "{HOST}  - to: {{ blue: {blue}, green: {green} }}\n{RETRY}"
         ))
@@ -333,8 +343,8 @@ impl Stage {
     }
 
     /// Sends all traffic to one cluster that has both upstreams.
-    pub(crate) async fn apply_one_cluster(&self) -> Result<(), Failure> {
-        let [blue, green] = [0, 1].map(|at: usize| self.layout.upstreams[at].address);
+    pub(crate) async fn apply_one_cluster(&self) -> Result<(), CommandError> {
+        let [blue, green] = [0, 1].map(|index: usize| self.layout.upstreams[index].address);
         self.apply(&format!(
             "kind: Cluster\nname: both\nendpoints: [\"{blue}\", \"{green}\"]\n\
              probe: {{ http: /healthz, every: 500ms }}\n---\n{HOST}  - to: both\n{RETRY}"
@@ -342,9 +352,10 @@ impl Stage {
         .await
     }
 
-    async fn apply(&self, text: &str) -> Result<(), Failure> {
-        let resources = proxy_config::parse_documents("demo", text)
-            .map_err(|faults| Failure::refused(faults.iter().map(FaultLine::from).collect()))?;
+    async fn apply(&self, text: &str) -> Result<(), CommandError> {
+        let resources = proxy_config::parse_documents("demo", text).map_err(|diagnostics| {
+            CommandError::refused(diagnostics.iter().map(DiagnosticLine::from).collect())
+        })?;
         let documents = resources.iter().map(|resource| v1::Document {
             source: "demo".to_owned(),
             json: resource.canonical_json().into(),
@@ -362,7 +373,7 @@ const HOST: &str = "kind: VirtualHost\nname: shop\nlisteners: [web]\ndomains: [\
 /// How every route of the story is retried.
 const RETRY: &str = "    retry: { when: [connect-failure, reset], times: 2 }\n";
 
-fn session(endpoints: Vec<String>) -> Result<Session, Failure> {
+fn session(endpoints: Vec<String>) -> Result<Session, CommandError> {
     Session::open(&Options {
         cacert: None,
         cert: None,
@@ -370,7 +381,7 @@ fn session(endpoints: Vec<String>) -> Result<Session, Failure> {
         endpoints,
         namespace: None,
         output: Format::Text,
-        timeout: ASK_TIMEOUT,
+        timeout: REQUEST_TIMEOUT,
         user: None,
         password: None,
         password_file: None,
@@ -400,13 +411,13 @@ fn prefix_end(prefix: &str) -> bytes::Bytes {
     end.into()
 }
 
-fn write(path: &Path, text: &str) -> Result<(), Failure> {
-    std::fs::write(path, text).map_err(|fault| cannot_write(path, &fault))
+fn write(path: &Path, text: &str) -> Result<(), CommandError> {
+    std::fs::write(path, text).map_err(|error| write_error(path, &error))
 }
 
-fn cannot_write(path: &Path, fault: &std::io::Error) -> Failure {
-    Failure::failed(format!(
-        "cannot write {}: {fault}; give another --dir",
+fn write_error(path: &Path, error: &std::io::Error) -> CommandError {
+    CommandError::failed(format!(
+        "cannot write {}: {error}; give another --dir",
         path.display()
     ))
 }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::ports::{FreePorts, Ports};
-use crate::error::Failure;
+use crate::error::CommandError;
 
 /// Nodes of the demo.
 pub(crate) const NODES: u8 = 3;
@@ -66,45 +66,45 @@ pub(crate) struct Layout {
 impl Layout {
     /// The layout of a run in `dir`, which must exist. Members know each other by the addresses of
     /// the first run there, so a later one has the same or none.
-    pub(crate) fn in_folder(dir: &Path, ports: Ports) -> Result<Self, Failure> {
-        let record = record(dir);
-        match std::fs::read_to_string(&record) {
+    pub(crate) fn for_dir(dir: &Path, ports: Ports) -> Result<Self, CommandError> {
+        let manifest = manifest_path(dir);
+        match std::fs::read_to_string(&manifest) {
             Ok(text) => {
-                let layout = Self::recorded(dir, &text)?;
+                let layout = Self::from_manifest(dir, &text)?;
                 layout.check_free()?;
                 Ok(layout)
             }
-            Err(fault) if fault.kind() == io::ErrorKind::NotFound => Self::choose(dir, ports)
-                .map_err(|fault| {
-                    Failure::failed(format!(
-                        "no ports for the demo: {fault}; \
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Self::choose(dir, ports)
+                .map_err(|error| {
+                    CommandError::failed(format!(
+                        "no ports for the demo: {error}; \
                          it needs 127.0.0.1 and 127.0.0.11 to 127.0.0.13"
                     ))
                 }),
-            Err(fault) => Err(Failure::failed(format!(
-                "cannot read {}: {fault}; give another --dir",
-                record.display()
+            Err(error) => Err(CommandError::failed(format!(
+                "cannot read {}: {error}; give another --dir",
+                manifest.display()
             ))),
         }
     }
 
     /// What `demo.json` says of an earlier run in `dir`.
-    fn recorded(dir: &Path, text: &str) -> Result<Self, Failure> {
-        let foreign = |fault: &dyn std::fmt::Display| {
-            Failure::failed(format!(
-                "{} does not describe a demo of this release: {fault}; give another --dir",
-                record(dir).display()
+    fn from_manifest(dir: &Path, text: &str) -> Result<Self, CommandError> {
+        let invalid = |error: &dyn std::fmt::Display| {
+            CommandError::failed(format!(
+                "{} does not describe a demo of this release: {error}; give another --dir",
+                manifest_path(dir).display()
             ))
         };
-        let layout: Self = serde_json::from_str(text).map_err(|fault| foreign(&fault))?;
+        let layout: Self = serde_json::from_str(text).map_err(|error| invalid(&error))?;
         let names = layout.upstreams.iter().map(|upstream| &*upstream.name);
         if !names.eq(UPSTREAMS.map(|(name, _)| name)) {
-            return Err(foreign(&"its upstreams are not blue and green"));
+            return Err(invalid(&"its upstreams are not blue and green"));
         }
         if !(layout.nodes.iter().map(|node| &node.name)).eq(&node_names()) {
-            return Err(foreign(&"its nodes are not n1, n2 and n3"));
+            return Err(invalid(&"its nodes are not n1, n2 and n3"));
         }
-        Ok(layout.placed_in(dir))
+        Ok(layout.rooted_at(dir))
     }
 
     /// Chooses addresses for a first run in `dir`.
@@ -147,15 +147,15 @@ impl Layout {
             upstreams,
             config: PathBuf::new(),
         };
-        Ok(layout.placed_in(dir))
+        Ok(layout.rooted_at(dir))
     }
 
     /// Puts all files below `dir`.
-    fn placed_in(mut self, dir: &Path) -> Self {
+    fn rooted_at(mut self, dir: &Path) -> Self {
         for node in &mut self.nodes {
-            let folder = dir.join(&node.name);
-            node.bootstrap = folder.join("node.yaml");
-            node.log = folder.join("node.log");
+            let directory = dir.join(&node.name);
+            node.bootstrap = directory.join("node.yaml");
+            node.log = directory.join("node.log");
         }
         self.config = dir.join("quickstart.yaml");
         self.dir = dir.to_owned();
@@ -163,20 +163,20 @@ impl Layout {
     }
 
     /// Names the first address that something else uses, if one is.
-    fn check_free(&self) -> Result<(), Failure> {
+    fn check_free(&self) -> Result<(), CommandError> {
         let tcp = |address: SocketAddr| TcpListener::bind(address).map(drop);
         let udp = |address: SocketAddr| UdpSocket::bind(address).map(drop);
-        let check = |owner: &str, purpose: &str, address, tried: io::Result<()>| {
-            tried.map_err(|fault| {
-                Failure::failed(format!(
-                    "{address}, the {purpose} address of {owner} in {}, cannot be used: {fault}; \
+        let check = |owner: &str, purpose: &str, address, bound: io::Result<()>| {
+            bound.map_err(|error| {
+                CommandError::failed(format!(
+                    "{address}, the {purpose} address of {owner} in {}, cannot be used: {error}; \
                      stop what uses it, perhaps a demo that still runs there, or give another --dir",
-                    self.record().display()
+                    self.manifest_path().display()
                 ))
             })
         };
-        for (at, node) in self.nodes.iter().enumerate() {
-            let (web, raw) = (self.web(at), self.raw(at));
+        for (index, node) in self.nodes.iter().enumerate() {
+            let (web, raw) = (self.web(index), self.raw(index));
             check(&node.name, "client", node.client, tcp(node.client))?;
             check(&node.name, "peer", node.peer, tcp(node.peer))?;
             check(&node.name, "gossip", node.gossip, udp(node.gossip))?;
@@ -191,8 +191,8 @@ impl Layout {
     }
 
     /// The file that tells people, and the next run in the same folder, where everything is.
-    pub(crate) fn record(&self) -> PathBuf {
-        record(&self.dir)
+    pub(crate) fn manifest_path(&self) -> PathBuf {
+        manifest_path(&self.dir)
     }
 
     /// The http listener's address on `node`.
@@ -256,7 +256,7 @@ impl Layout {
     }
 }
 
-fn record(dir: &Path) -> PathBuf {
+fn manifest_path(dir: &Path) -> PathBuf {
     dir.join("demo.json")
 }
 
@@ -290,8 +290,12 @@ mod tests {
 
     /// What the first run in `dir` leaves there.
     fn first_run(dir: &Path) -> Layout {
-        let layout = Layout::in_folder(dir, Ports::Any).unwrap();
-        std::fs::write(layout.record(), serde_json::to_string(&layout).unwrap()).unwrap();
+        let layout = Layout::for_dir(dir, Ports::Any).unwrap();
+        std::fs::write(
+            layout.manifest_path(),
+            serde_json::to_string(&layout).unwrap(),
+        )
+        .unwrap();
         layout
     }
 
@@ -300,10 +304,10 @@ mod tests {
         let (dir, moved) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let first = first_run(dir.path());
         // Other tests may take a port meanwhile, so this leaves out whether they are free.
-        let text = std::fs::read_to_string(first.record()).unwrap();
-        assert_eq!(Layout::recorded(dir.path(), &text).unwrap(), first);
+        let text = std::fs::read_to_string(first.manifest_path()).unwrap();
+        assert_eq!(Layout::from_manifest(dir.path(), &text).unwrap(), first);
 
-        let elsewhere = Layout::recorded(moved.path(), &text).unwrap();
+        let elsewhere = Layout::from_manifest(moved.path(), &text).unwrap();
         assert_eq!(elsewhere.endpoints(), first.endpoints());
         assert!(elsewhere.nodes[2].log.starts_with(moved.path()));
         assert!(elsewhere.config.starts_with(moved.path()));
@@ -316,11 +320,11 @@ mod tests {
         // The first that is looked at, so that no port which another test took comes before it.
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         layout.nodes[0].client = taken.local_addr().unwrap();
-        let failure = layout.check_free().unwrap_err().message;
+        let message = layout.check_free().unwrap_err().message;
         let named = format!("{}, the client address of n1 in", layout.nodes[0].client);
-        assert!(failure.starts_with(&named), "{failure}");
-        assert!(failure.contains("stop what uses it"), "{failure}");
-        assert!(failure.contains("another --dir"), "{failure}");
+        assert!(message.starts_with(&named), "{message}");
+        assert!(message.contains("stop what uses it"), "{message}");
+        assert!(message.contains("another --dir"), "{message}");
     }
 
     #[test]
@@ -329,11 +333,11 @@ mod tests {
         let mut layout = first_run(dir.path());
         layout.nodes.pop();
         for text in ["{}".to_owned(), serde_json::to_string(&layout).unwrap()] {
-            std::fs::write(layout.record(), text).unwrap();
-            let failure = Layout::in_folder(dir.path(), Ports::Any).unwrap_err();
+            std::fs::write(layout.manifest_path(), text).unwrap();
+            let error = Layout::for_dir(dir.path(), Ports::Any).unwrap_err();
             assert!(
-                failure.message.contains("demo.json does not describe"),
-                "{failure}"
+                error.message.contains("demo.json does not describe"),
+                "{error}"
             );
         }
     }

@@ -9,9 +9,9 @@ use std::net::{IpAddr, TcpListener, UdpSocket};
 use std::ops::Range;
 
 /// Below the ports that Linux gives to connections (`net.ipv4.ip_local_port_range`, from 32768).
-const CHOICE: Range<u16> = 10_000..32_768;
+const PORT_RANGE: Range<u16> = 10_000..32_768;
 /// Tries before it is said that no port is free.
-const TRIES: usize = 100;
+const ATTEMPTS: usize = 100;
 
 /// Whether well-known ports are tried first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,13 +26,16 @@ pub(crate) enum Ports {
 pub(super) struct FreePorts {
     ports: Ports,
     /// Given already, on whatever address.
-    given: BTreeSet<u16>,
+    assigned: BTreeSet<u16>,
 }
 
 impl FreePorts {
     pub(super) fn new(ports: Ports) -> Self {
         let given = BTreeSet::new();
-        Self { ports, given }
+        Self {
+            ports,
+            assigned: given,
+        }
     }
 
     /// A port that is free on each of `ips`, for TCP and for UDP: the documented one if this run
@@ -41,10 +44,10 @@ impl FreePorts {
         if self.ports == Ports::Documented && is_free(ips, documented) {
             return Ok(documented);
         }
-        let mut choice = (0..TRIES).map(|_| rand::random_range(CHOICE));
-        choice
-            .find(|&port| is_free(ips, port) && self.given.insert(port))
-            .ok_or_else(|| io::Error::other(format!("none of {TRIES} was free on {ips:?}")))
+        let mut candidates = (0..ATTEMPTS).map(|_| rand::random_range(PORT_RANGE));
+        candidates
+            .find(|&port| is_free(ips, port) && self.assigned.insert(port))
+            .ok_or_else(|| io::Error::other(format!("none of {ATTEMPTS} was free on {ips:?}")))
     }
 }
 
@@ -68,7 +71,10 @@ mod tests {
             .map(|_| free.port(&[LOCAL], 80).unwrap())
             .collect();
         assert_eq!(BTreeSet::from_iter(&ports).len(), ports.len());
-        assert!(ports.iter().all(|port| CHOICE.contains(port)), "{ports:?}");
+        assert!(
+            ports.iter().all(|port| PORT_RANGE.contains(port)),
+            "{ports:?}"
+        );
     }
 
     #[test]

@@ -15,7 +15,7 @@ use super::layout::{NodeLayout, UpstreamLayout};
 const PARENT_VARIABLE: &str = "SKEIN_PARENT_PID";
 /// How long a child may take to end before it is killed. A node's own limits, of handing over (1 s),
 /// draining (8 s) and closing what is left, add up to less.
-const STOP_MAX: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One running child.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(crate) struct Process {
 
 /// Makes this process end when the demo that started it ends, even by `kill -9`. Without a demo
 /// above it, nothing changes.
-pub(crate) fn end_with_parent() {
+pub(crate) fn exit_with_parent() {
     let Some(parent) = std::env::var(PARENT_VARIABLE)
         .ok()
         .and_then(|pid| pid.parse().ok())
@@ -83,7 +83,7 @@ impl Process {
     }
 
     /// How it ended, if it did.
-    pub(crate) fn ended(&mut self) -> Option<std::process::ExitStatus> {
+    pub(crate) fn exit_status(&mut self) -> Option<std::process::ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
@@ -92,20 +92,20 @@ impl Process {
         self.child.kill().await
     }
 
-    /// Asks it to end, and kills it if it does not within [`STOP_MAX`].
+    /// Asks it to end, and kills it if it does not within [`STOP_TIMEOUT`].
     pub(crate) async fn stop(mut self) -> std::io::Result<()> {
         let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
-        if let Some(pid) = pid.filter(|_| self.ended().is_none()) {
+        if let Some(pid) = pid.filter(|_| self.exit_status().is_none()) {
             kill_process(pid, Signal::TERM)?;
         }
-        match tokio::time::timeout(STOP_MAX, self.child.wait()).await {
-            Ok(ended) => ended.map(|_| ()),
+        match tokio::time::timeout(STOP_TIMEOUT, self.child.wait()).await {
+            Ok(status) => status.map(|_| ()),
             Err(_) => self.kill().await,
         }
     }
 }
 
 /// This very program, for starting children.
-pub(crate) fn own_program() -> std::io::Result<PathBuf> {
+pub(crate) fn current_binary() -> std::io::Result<PathBuf> {
     std::env::current_exe()
 }

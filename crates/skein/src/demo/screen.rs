@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::layout::Layout;
 
 /// The welcome screen.
-pub(crate) fn welcome(layout: &Layout, pids: &[Option<u32>], took: Duration) -> String {
+pub(crate) fn welcome(layout: &Layout, pids: &[Option<u32>], elapsed: Duration) -> String {
     let skein = std::env::current_exe()
         .map_or_else(|_| "skein".to_owned(), |path| path.display().to_string());
     let endpoints = layout.endpoints().join(",");
@@ -16,7 +16,7 @@ pub(crate) fn welcome(layout: &Layout, pids: &[Option<u32>], took: Duration) -> 
     let web = layout.web(0);
     let mut text = format!(
         "\nA mesh of three nodes is ready after {:.1} s.\n\n",
-        took.as_secs_f64()
+        elapsed.as_secs_f64()
     );
     let mut line = |args: std::fmt::Arguments<'_>| {
         // Writing to a String cannot fail.
@@ -26,8 +26,8 @@ pub(crate) fn welcome(layout: &Layout, pids: &[Option<u32>], took: Duration) -> 
     line(format_args!(
         "  node  traffic                  admin                          store"
     ));
-    for (at, node) in layout.nodes.iter().enumerate() {
-        let traffic = format!("http://{}", layout.web(at));
+    for (index, node) in layout.nodes.iter().enumerate() {
+        let traffic = format!("http://{}", layout.web(index));
         let admin = format!("http://{}", node.admin);
         line(format_args!(
             "  {:<5} {traffic:<24} {admin:<30} {}",

@@ -5,79 +5,84 @@
 
 use std::time::{Duration, Instant};
 
-use super::deployment::Stage;
+use super::deployment::Deployment;
 use super::traffic::Traffic;
-use super::writer::Writes;
-use crate::error::Failure;
+use super::writer::Writer;
+use crate::error::CommandError;
 use crate::output::Output;
 
 /// How long any one step may take. A loaded machine is slow, a broken mesh never gets there.
-const STEP_MAX: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Requests that must agree before a split counts as being in force.
-const AGREEING_ANSWERS: u64 = 40;
+const RESPONSES_MIN: u64 = 40;
 
 /// Plays the story on a stage where nothing runs yet.
-pub(crate) async fn play(stage: &mut Stage, output: &mut Output<'_>) -> Result<(), Failure> {
-    let mut story = Story {
-        begun: Instant::now(),
-        step: Instant::now(),
+pub(crate) async fn run(
+    deployment: &mut Deployment,
+    output: &mut Output<'_>,
+) -> Result<(), CommandError> {
+    let mut steps = Steps {
+        started: Instant::now(),
+        step_started: Instant::now(),
         output,
     };
-    stage.start_all()?;
-    story
-        .until("three nodes form one mesh", async || stage.formed().await)
+    deployment.start_all()?;
+    steps
+        .until("three nodes form one mesh", async || {
+            deployment.is_formed().await
+        })
         .await?;
-    stage.apply_quickstart().await?;
-    story
+    deployment.apply_quickstart().await?;
+    steps
         .until(
             "the quickstart config is in force on all three",
-            async || stage.synced(3).await,
+            async || deployment.is_synced(3).await,
         )
         .await?;
 
-    let traffic = Traffic::start(&stage.web_addresses());
-    stage.forget_writes().await?;
-    let writes = Writes::start(stage.client()?);
-    story
+    let traffic = Traffic::start(&deployment.web_addresses());
+    deployment.delete_writes().await?;
+    let writes = Writer::start(deployment.client()?);
+    steps
         .until("traffic flows through all three nodes", async || {
-            (0..3).all(|node| traffic.tally(node).answered >= AGREEING_ANSWERS)
+            (0..3).all(|node| traffic.tally(node).succeeded >= RESPONSES_MIN)
         })
         .await?;
 
-    change_split(stage, &traffic, &mut story).await?;
-    lose_upstream(stage, &traffic, &mut story).await?;
-    lose_leader(stage, &traffic, &writes, &mut story).await?;
-    settle(stage, &traffic, writes, &mut story).await
+    change_split(deployment, &traffic, &mut steps).await?;
+    lose_upstream(deployment, &traffic, &mut steps).await?;
+    lose_leader(deployment, &traffic, &writes, &mut steps).await?;
+    check_totals(deployment, &traffic, writes, &mut steps).await
 }
 
 /// A live change of the split reaches all three nodes.
 async fn change_split(
-    stage: &Stage,
+    deployment: &Deployment,
     traffic: &Traffic,
-    story: &mut Story<'_, '_>,
-) -> Result<(), Failure> {
-    stage.apply_split(0, 100).await?;
-    story
+    steps: &mut Steps<'_, '_>,
+) -> Result<(), CommandError> {
+    deployment.apply_split(0, 100).await?;
+    steps
         .until("a live split change is in force on all three", async || {
-            stage.synced(3).await
+            deployment.is_synced(3).await
         })
         .await?;
-    answered_only_by(
+    wait_served_only_by(
         "green",
-        stage,
+        deployment,
         traffic,
-        story,
+        steps,
         "all three send everything to green",
     )
     .await?;
-    stage.apply_split(50, 50).await?;
-    story
+    deployment.apply_split(50, 50).await?;
+    steps
         .until("the split is half and half again", async || {
-            stage.synced(3).await
+            deployment.is_synced(3).await
         })
         .await?;
-    traffic.forget_upstreams();
-    story
+    traffic.reset_upstream_counts();
+    steps
         .until("both upstreams answer through all three", async || {
             (0..3).all(|node| traffic.tally(node).by_upstream.len() == 2)
         })
@@ -86,35 +91,35 @@ async fn change_split(
 
 /// An upstream dies, leaves rotation on all three nodes, and returns.
 async fn lose_upstream(
-    stage: &mut Stage,
+    deployment: &mut Deployment,
     traffic: &Traffic,
-    story: &mut Story<'_, '_>,
-) -> Result<(), Failure> {
-    stage.apply_one_cluster().await?;
-    story
+    steps: &mut Steps<'_, '_>,
+) -> Result<(), CommandError> {
+    deployment.apply_one_cluster().await?;
+    steps
         .until(
             "one cluster of both upstreams serves everything",
-            async || stage.synced(3).await,
+            async || deployment.is_synced(3).await,
         )
         .await?;
-    stage.kill_upstream(0).await?;
-    story
+    deployment.kill_upstream(0).await?;
+    steps
         .until(
             "a killed upstream leaves rotation on all three",
-            async || stage.unhealthy_everywhere(0).await,
+            async || deployment.unhealthy_everywhere(0).await,
         )
         .await?;
-    answered_only_by(
+    wait_served_only_by(
         "green",
-        stage,
+        deployment,
         traffic,
-        story,
+        steps,
         "only the living upstream answers",
     )
     .await?;
-    stage.start_upstream(0)?;
-    traffic.forget_upstreams();
-    story
+    deployment.start_upstream(0)?;
+    traffic.reset_upstream_counts();
+    steps
         .until("it comes back and answers through all three", async || {
             (0..3).all(|node| traffic.tally(node).by_upstream.contains_key("blue"))
         })
@@ -123,57 +128,57 @@ async fn lose_upstream(
 
 /// The leader dies under traffic; the others go on, take a config write, and take it back.
 async fn lose_leader(
-    stage: &mut Stage,
+    deployment: &mut Deployment,
     traffic: &Traffic,
-    writes: &Writes,
-    story: &mut Story<'_, '_>,
-) -> Result<(), Failure> {
-    let leader = stage.leader().await?;
-    let name = stage.layout().nodes[leader].name.clone();
+    writes: &Writer,
+    steps: &mut Steps<'_, '_>,
+) -> Result<(), CommandError> {
+    let leader = deployment.leader().await?;
+    let name = deployment.layout().nodes[leader].name.clone();
     traffic.expect(leader, false);
-    stage.kill_node(leader).await?;
+    deployment.kill_node(leader).await?;
     let acknowledged = writes.acknowledged();
-    story.note(&format!("kill -9 of the leader, {name}"));
-    story
+    steps.note(&format!("kill -9 of the leader, {name}"));
+    steps
         .until("the first write after the leader's death", async || {
             // The dead leader may have answered the one that was under way.
             writes.acknowledged() >= acknowledged + 2
         })
         .await?;
-    stage.apply_split(50, 50).await?;
-    story
+    deployment.apply_split(50, 50).await?;
+    steps
         .until(
             "a config write is in force on the two survivors",
-            async || stage.synced(2).await,
+            async || deployment.is_synced(2).await,
         )
         .await?;
-    story
+    steps
         .until("the dead node is seen as DOWN", async || {
-            stage.down(&name).await
+            deployment.is_down(&name).await
         })
         .await?;
-    stage.start_node(leader)?;
-    story
+    deployment.start_node(leader)?;
+    steps
         .until("the dead node is back and caught up", async || {
-            stage.synced(3).await
+            deployment.is_synced(3).await
         })
         .await?;
     traffic.expect(leader, true);
-    let before = traffic.tally(leader).answered;
-    story
+    let before = traffic.tally(leader).succeeded;
+    steps
         .until("it serves again", async || {
-            traffic.tally(leader).answered >= before + AGREEING_ANSWERS
+            traffic.tally(leader).succeeded >= before + RESPONSES_MIN
         })
         .await
 }
 
 /// The balance: no failed request, no lost write, one config revision.
-async fn settle(
-    stage: &Stage,
+async fn check_totals(
+    deployment: &Deployment,
     traffic: &Traffic,
-    writes: Writes,
-    story: &mut Story<'_, '_>,
-) -> Result<(), Failure> {
+    writes: Writer,
+    steps: &mut Steps<'_, '_>,
+) -> Result<(), CommandError> {
     let failed: Vec<String> = (0..3)
         .map(|node| traffic.tally(node))
         .filter(|tally| tally.failed > 0)
@@ -186,22 +191,22 @@ async fn settle(
         })
         .collect();
     if !failed.is_empty() {
-        return Err(Failure::failed(format!(
+        return Err(CommandError::failed(format!(
             "requests failed: {}",
             failed.join("; ")
         )));
     }
-    story.done(&format!(
+    steps.done(&format!(
         "{} requests answered, none failed",
-        traffic.answered()
+        traffic.succeeded()
     ));
     let acknowledged = writes.stop().await;
     let last = acknowledged.len();
     let mut missing = Vec::new();
-    story
+    steps
         .until(
             "every node has every acknowledged write",
-            async || match stage.missing_writes(&acknowledged).await {
+            async || match deployment.missing_writes(&acknowledged).await {
                 Ok(found) => {
                     missing = found;
                     missing.is_empty()
@@ -210,26 +215,26 @@ async fn settle(
             },
         )
         .await
-        .map_err(|failure| Failure::failed(format!("{failure}; missing: {missing:?}")))?;
-    story.done(&format!("{last} acknowledged writes, none missing"));
-    story
+        .map_err(|error| CommandError::failed(format!("{error}; missing: {missing:?}")))?;
+    steps.done(&format!("{last} acknowledged writes, none missing"));
+    steps
         .until(
             "all nodes end SYNCED at the same config revision",
-            async || stage.synced(3).await,
+            async || deployment.is_synced(3).await,
         )
         .await
 }
 
-async fn answered_only_by(
+async fn wait_served_only_by(
     upstream: &str,
-    stage: &Stage,
+    deployment: &Deployment,
     traffic: &Traffic,
-    story: &mut Story<'_, '_>,
+    steps: &mut Steps<'_, '_>,
     step: &str,
-) -> Result<(), Failure> {
-    let nodes = stage.layout().nodes.len();
-    traffic.forget_upstreams();
-    story
+) -> Result<(), CommandError> {
+    let nodes = deployment.layout().nodes.len();
+    traffic.reset_upstream_counts();
+    steps
         .until(step, async || {
             let tallies: Vec<_> = (0..nodes).map(|node| traffic.tally(node)).collect();
             if tallies
@@ -237,38 +242,38 @@ async fn answered_only_by(
                 .any(|tally| tally.by_upstream.keys().any(|name| name != upstream))
             {
                 // A request that was under way when the count began anew: count again.
-                traffic.forget_upstreams();
+                traffic.reset_upstream_counts();
                 return false;
             }
             tallies.iter().all(|tally| {
                 tally
                     .by_upstream
                     .get(upstream)
-                    .is_some_and(|&n| n >= AGREEING_ANSWERS)
+                    .is_some_and(|&n| n >= RESPONSES_MIN)
             })
         })
         .await
 }
 
-struct Story<'a, 'o> {
-    begun: Instant,
-    step: Instant,
+struct Steps<'a, 'o> {
+    started: Instant,
+    step_started: Instant,
     output: &'a mut Output<'o>,
 }
 
-impl Story<'_, '_> {
+impl Steps<'_, '_> {
     /// Waits until `condition` holds, then tells the step with its time.
     async fn until(
         &mut self,
         step: &str,
         mut condition: impl AsyncFnMut() -> bool,
-    ) -> Result<(), Failure> {
-        let deadline = Instant::now() + STEP_MAX;
+    ) -> Result<(), CommandError> {
+        let deadline = Instant::now() + STEP_TIMEOUT;
         while !condition().await {
             if Instant::now() > deadline {
-                return Err(Failure::failed(format!(
+                return Err(CommandError::failed(format!(
                     "not so after {} s: {step}",
-                    STEP_MAX.as_secs()
+                    STEP_TIMEOUT.as_secs()
                 )));
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -280,15 +285,15 @@ impl Story<'_, '_> {
     fn done(&mut self, step: &str) {
         self.note(&format!(
             "{step}  (+{:.2} s)",
-            self.step.elapsed().as_secs_f64()
+            self.step_started.elapsed().as_secs_f64()
         ));
-        self.step = Instant::now();
+        self.step_started = Instant::now();
     }
 
     fn note(&mut self, line: &str) {
         self.output.note(&format!(
             "{:7.2} s  {line}",
-            self.begun.elapsed().as_secs_f64()
+            self.started.elapsed().as_secs_f64()
         ));
     }
 }

@@ -27,12 +27,12 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Tally {
     /// Answers 200.
-    pub(crate) answered: u64,
+    pub(crate) succeeded: u64,
     /// Requests that failed while the node was expected to live.
     pub(crate) failed: u64,
     /// The first failure, in words.
     pub(crate) first_failure: Option<String>,
-    /// Answers by the upstream that named itself, since the last [`Traffic::forget_upstreams`].
+    /// Answers by the upstream that named itself, since the last [`Traffic::reset_upstream_counts`].
     pub(crate) by_upstream: BTreeMap<String, u64>,
     /// Whether failures count.
     expected: bool,
@@ -41,16 +41,16 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    fn answered_by(&mut self, upstream: String) {
-        self.answered += 1;
+    fn record_success(&mut self, upstream: String) {
+        self.succeeded += 1;
         *self.by_upstream.entry(upstream).or_default() += 1;
     }
 
     /// A request failed that began in `epoch`. It counts if the node was expected to live all along.
-    fn failed_in(&mut self, epoch: u64, expected: bool, words: String) {
+    fn record_failure(&mut self, epoch: u64, expected: bool, description: String) {
         if expected && self.expected && self.epoch == epoch {
             self.failed += 1;
-            self.first_failure.get_or_insert(words);
+            self.first_failure.get_or_insert(description);
         }
     }
 }
@@ -97,15 +97,15 @@ impl Traffic {
     }
 
     /// Begins anew to count who answers.
-    pub(crate) fn forget_upstreams(&self) {
+    pub(crate) fn reset_upstream_counts(&self) {
         for tally in &self.tallies {
             lock(tally).by_upstream.clear();
         }
     }
 
     /// Requests answered by all nodes.
-    pub(crate) fn answered(&self) -> u64 {
-        self.tallies.iter().map(|tally| lock(tally).answered).sum()
+    pub(crate) fn succeeded(&self) -> u64 {
+        self.tallies.iter().map(|tally| lock(tally).succeeded).sum()
     }
 }
 
@@ -120,15 +120,15 @@ async fn send_forever(address: SocketAddr, tally: Arc<Mutex<Tally>>) {
             let tally = lock(&tally);
             (tally.expected, tally.epoch)
         };
-        let begun = Instant::now();
+        let started = Instant::now();
         let result = tokio::time::timeout(TIMEOUT, request(address, &mut connection)).await;
         let result = result.unwrap_or_else(|_| Err(format!("no answer within {TIMEOUT:?}")));
         match result {
-            Ok(upstream) => lock(&tally).answered_by(upstream),
-            Err(fault) => {
+            Ok(upstream) => lock(&tally).record_success(upstream),
+            Err(error) => {
                 connection = None;
-                let words = format!("{address}: {fault} after {:?}", begun.elapsed());
-                lock(&tally).failed_in(epoch, expected, words);
+                let description = format!("{address}: {error} after {:?}", started.elapsed());
+                lock(&tally).record_failure(epoch, expected, description);
             }
         }
         tokio::time::sleep(PAUSE).await;
@@ -138,19 +138,19 @@ async fn send_forever(address: SocketAddr, tally: Arc<Mutex<Tally>>) {
 type Sender = SendRequest<Empty<Bytes>>;
 
 /// One GET; the answer is the name of the upstream that gave it.
-async fn request(address: SocketAddr, kept: &mut Option<Sender>) -> Result<String, String> {
-    let mut sender = match kept.take().filter(|sender| !sender.is_closed()) {
+async fn request(address: SocketAddr, pooled: &mut Option<Sender>) -> Result<String, String> {
+    let mut sender = match pooled.take().filter(|sender| !sender.is_closed()) {
         Some(sender) => sender,
         None => connect(address).await?,
     };
     let request = Request::get("/")
         .header("host", "demo.local")
         .body(Empty::new())
-        .map_err(|fault| fault.to_string())?;
+        .map_err(|error| error.to_string())?;
     let response = sender
         .send_request(request)
         .await
-        .map_err(|fault| format!("{fault:?}"))?;
+        .map_err(|error| format!("{error:?}"))?;
     let status = response.status();
     let closes = response
         .headers()
@@ -160,13 +160,13 @@ async fn request(address: SocketAddr, kept: &mut Option<Sender>) -> Result<Strin
         .into_body()
         .collect()
         .await
-        .map_err(|fault| format!("{fault:?}"))?;
+        .map_err(|error| format!("{error:?}"))?;
     let text = String::from_utf8_lossy(&body.to_bytes()).trim().to_owned();
     if status != 200 {
         return Err(format!("{status} {text}"));
     }
     if !closes {
-        *kept = Some(sender);
+        *pooled = Some(sender);
     }
     Ok(text.rsplit(' ').next().unwrap_or_default().to_owned())
 }
@@ -174,10 +174,10 @@ async fn request(address: SocketAddr, kept: &mut Option<Sender>) -> Result<Strin
 async fn connect(address: SocketAddr) -> Result<Sender, String> {
     let stream = TcpStream::connect(address)
         .await
-        .map_err(|fault| fault.to_string())?;
+        .map_err(|error| error.to_string())?;
     let (sender, connection) = handshake(TokioIo::new(stream))
         .await
-        .map_err(|fault| fault.to_string())?;
+        .map_err(|error| error.to_string())?;
     // Its errors reach whoever sends on it.
     tokio::spawn(connection);
     Ok(sender)

@@ -26,7 +26,7 @@ pub(crate) struct Upstream {
 impl Upstream {
     /// Serves until the process ends.
     pub(crate) fn run(self) -> std::io::Result<()> {
-        super::process::end_with_parent();
+        super::process::exit_with_parent();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
@@ -41,7 +41,7 @@ impl Upstream {
             let hello = hello.clone();
             tokio::spawn(async move {
                 let service = service_fn(|request: Request<_>| {
-                    let body = answer(request.uri().path(), &hello);
+                    let body = response_body(request.uri().path(), &hello);
                     async { Ok::<_, Infallible>(Response::new(Full::new(body))) }
                 });
                 let connection = hyper::server::conn::http1::Builder::new()
@@ -53,7 +53,7 @@ impl Upstream {
     }
 }
 
-fn answer(path: &str, hello: &Bytes) -> Bytes {
+fn response_body(path: &str, hello: &Bytes) -> Bytes {
     if path == "/healthz" {
         Bytes::from_static(b"ok\n")
     } else {

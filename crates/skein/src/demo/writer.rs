@@ -16,14 +16,14 @@ pub(crate) const PREFIX: &str = "demo/writes/";
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// The running writer.
-pub(crate) struct Writes {
+pub(crate) struct Writer {
     acknowledged: Arc<Mutex<Vec<String>>>,
     count: Arc<AtomicUsize>,
     stopping: Arc<AtomicBool>,
     task: JoinHandle<()>,
 }
 
-impl Writes {
+impl Writer {
     /// Begins to write through `client`.
     pub(crate) fn start(client: Client) -> Self {
         let acknowledged = Arc::new(Mutex::new(Vec::new()));

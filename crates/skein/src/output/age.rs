@@ -13,11 +13,11 @@ pub(crate) fn unix_seconds(time: SystemTime) -> u64 {
 
 /// The time from `began` to `now` (seconds since the Unix epoch) in its largest whole unit: `3s`,
 /// `2m`, `5h`, `9d`. Empty when it is not known; `0s` when the clocks disagree.
-pub(crate) fn since(began: Option<u64>, now: u64) -> String {
-    let Some(began) = began else {
+pub(crate) fn since(started: Option<u64>, now: u64) -> String {
+    let Some(started) = started else {
         return String::new();
     };
-    let seconds = now.saturating_sub(began);
+    let seconds = now.saturating_sub(started);
     match seconds {
         0..60 => format!("{seconds}s"),
         60..3_600 => format!("{}m", seconds / 60),

@@ -32,8 +32,9 @@ pub(crate) fn multiline(text: &str) -> Cow<'_, str> {
 
 /// Serialized JSON with its remaining unprintable characters, which are all in strings, as `\uNNNN`.
 pub(crate) fn json(json: &str) -> Cow<'_, str> {
-    let push = |shown: &mut String, character| {
-        write!(shown, "\\u{:04x}", u32::from(character)).expect("writing to a String cannot fail");
+    let push = |escaped: &mut String, character| {
+        write!(escaped, "\\u{:04x}", u32::from(character))
+            .expect("writing to a String cannot fail");
     };
     replace(json, |c| is_unprintable(c) && c != '\n', push)
 }
@@ -42,41 +43,41 @@ fn replace(text: &str, is_escaped: fn(char) -> bool, push: fn(&mut String, char)
     if !text.contains(is_escaped) {
         return Cow::Borrowed(text);
     }
-    let mut shown = String::with_capacity(text.len());
+    let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         if is_escaped(character) {
-            push(&mut shown, character);
+            push(&mut escaped, character);
         } else {
-            shown.push(character);
+            escaped.push(character);
         }
     }
-    Cow::Owned(shown)
+    Cow::Owned(escaped)
 }
 
-fn push_escaped(shown: &mut String, character: char) {
+fn push_escaped(escaped: &mut String, character: char) {
     match character {
-        '\n' => shown.push_str("\\n"),
-        '\t' => shown.push_str("\\t"),
-        '\r' => shown.push_str("\\r"),
-        _ => push_hex(shown, character.encode_utf8(&mut [0; 4]).as_bytes()),
+        '\n' => escaped.push_str("\\n"),
+        '\t' => escaped.push_str("\\t"),
+        '\r' => escaped.push_str("\\r"),
+        _ => push_hex(escaped, character.encode_utf8(&mut [0; 4]).as_bytes()),
     }
 }
 
 /// `bytes` in one line: printable text as it is, everything else as `\n`, `\t`, `\r`, `\\` or
 /// `\xNN`. Different bytes never look the same.
 pub(crate) fn line(bytes: &[u8]) -> String {
-    let mut shown = String::with_capacity(bytes.len());
+    let mut escaped = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
             match character {
-                '\\' => shown.push_str("\\\\"),
-                _ if is_unprintable(character) => push_escaped(&mut shown, character),
-                printable => shown.push(printable),
+                '\\' => escaped.push_str("\\\\"),
+                _ if is_unprintable(character) => push_escaped(&mut escaped, character),
+                printable => escaped.push(printable),
             }
         }
-        push_hex(&mut shown, chunk.invalid());
+        push_hex(&mut escaped, chunk.invalid());
     }
-    shown
+    escaped
 }
 
 /// `bytes` as a text of any number of lines when a terminal can take them so, else as [`line()`].
@@ -103,9 +104,9 @@ pub(crate) fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-fn push_hex(shown: &mut String, bytes: &[u8]) {
+fn push_hex(escaped: &mut String, bytes: &[u8]) {
     for byte in bytes {
-        write!(shown, "\\x{byte:02x}").expect("writing to a String cannot fail");
+        write!(escaped, "\\x{byte:02x}").expect("writing to a String cannot fail");
     }
 }
 

@@ -9,7 +9,7 @@ use crate::output::escape;
 
 /// A key with its value and its revisions.
 #[derive(Debug, Serialize)]
-pub(crate) struct Row {
+pub(crate) struct KeyValueReport {
     key: Option<String>,
     key_base64: String,
     #[serde(flatten)]
@@ -28,9 +28,9 @@ struct Value {
     value_base64: String,
 }
 
-impl Row {
+impl KeyValueReport {
     /// A row with its value.
-    pub(crate) fn of(kv: &KeyValue) -> Self {
+    pub(crate) fn new(kv: &KeyValue) -> Self {
         let value = Value {
             value: escape::text(&kv.value),
             value_base64: escape::base64(&kv.value),

@@ -12,7 +12,7 @@ use control_api::v1::config_server::{Config, ConfigServer};
 use control_api::v1::mesh_server::{Mesh, MeshServer};
 use control_api::v1::{self, ApplyRequest, ExplainRequest};
 use lifecycle::ShutdownTrigger;
-use rpc::{Port, Services, Speaks};
+use rpc::{Port, Protocols, Services};
 use store_api::etcdserverpb::kv_server::{Kv, KvServer};
 use store_api::etcdserverpb::maintenance_server::{Maintenance, MaintenanceServer};
 use store_api::etcdserverpb::{self as pb, ResponseHeader};
@@ -32,21 +32,21 @@ pub(crate) struct Script {
     pub(crate) graph: Bytes,
     pub(crate) keys: BTreeMap<Bytes, Bytes>,
     /// The pieces of a snapshot, and how its stream goes on after them.
-    pub(crate) snapshot: (Vec<Bytes>, Ending),
+    pub(crate) snapshot: (Vec<Bytes>, StreamEnd),
     pub(crate) applied: Vec<ApplyRequest>,
     pub(crate) explained: Vec<ExplainRequest>,
 }
 
 /// How a stream goes on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum StreamEnd {
     /// It ends.
     #[default]
     End,
     /// The node stops.
     Stop,
     /// Nothing more comes, ever.
-    Silence,
+    Stall,
 }
 
 /// A running node; it ends when dropped.
@@ -76,7 +76,7 @@ impl FakeNode {
         runtime.spawn(async move {
             // Nobody asks it to stop: it goes with the runtime.
             let (_stop, shutdown) = ShutdownTrigger::new();
-            let port = Port::plain(Speaks::Http2);
+            let port = Port::plain(Protocols::Http2);
             rpc::serve(listener, port, Arc::new(services), shutdown).await;
         });
         Self {
@@ -182,20 +182,20 @@ impl Kv for Service {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
-        let asked = request.into_inner();
+        let range = request.into_inner();
         let script = self.0.lock().unwrap();
-        let within = |key: &Bytes| match asked.range_end.is_empty() {
-            true => *key == asked.key,
-            false => *key >= asked.key && *key < asked.range_end,
+        let within = |key: &Bytes| match range.range_end.is_empty() {
+            true => *key == range.key,
+            false => *key >= range.key && *key < range.range_end,
         };
         let rows = script.keys.iter().filter(|(key, _)| within(key));
-        let row = |(key, value): (&Bytes, &Bytes)| KeyValue {
+        let entry = |(key, value): (&Bytes, &Bytes)| KeyValue {
             key: key.clone(),
             value: value.clone(),
             mod_revision: REVISION,
             ..Default::default()
         };
-        let kvs: Vec<_> = rows.map(row).collect();
+        let kvs: Vec<_> = rows.map(entry).collect();
         let count = kvs.len().try_into().unwrap();
         Ok(Response::new(pb::RangeResponse {
             header: header(),
@@ -266,22 +266,22 @@ impl Maintenance for Service {
         &self,
         _: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let (pieces, ending) = self.0.lock().unwrap().snapshot.clone();
-        let answer = |blob| {
+        let (chunks, ending) = self.0.lock().unwrap().snapshot.clone();
+        let response = |blob| {
             Ok(pb::SnapshotResponse {
                 header: header(),
                 blob,
                 ..Default::default()
             })
         };
-        let pieces = tokio_stream::iter(pieces).map(answer);
+        let chunks = tokio_stream::iter(chunks).map(response);
         Ok(Response::new(match ending {
-            Ending::End => Box::pin(pieces),
-            Ending::Stop => {
+            StreamEnd::End => Box::pin(chunks),
+            StreamEnd::Stop => {
                 let stopped = Status::unavailable("etcdserver: server stopped");
-                Box::pin(pieces.chain(tokio_stream::once(Err(stopped))))
+                Box::pin(chunks.chain(tokio_stream::once(Err(stopped))))
             }
-            Ending::Silence => Box::pin(pieces.chain(tokio_stream::pending())),
+            StreamEnd::Stall => Box::pin(chunks.chain(tokio_stream::pending())),
         }))
     }
 

@@ -22,13 +22,13 @@ use tonic::Status;
 const CLUSTER: &str = "kind: Cluster\nname: api\nendpoints: [\"10.0.0.1:80\"]\n";
 
 /// What a run of the binary left.
-struct Ran {
+struct CommandOutput {
     code: i32,
     out: Vec<u8>,
     err: String,
 }
 
-impl Ran {
+impl CommandOutput {
     fn text(&self) -> &str {
         std::str::from_utf8(&self.out).unwrap()
     }
@@ -52,9 +52,9 @@ fn skein<A: AsRef<OsStr>>(arguments: &[A]) -> Command {
     command
 }
 
-fn finish(command: &mut Command) -> Ran {
+fn finish(command: &mut Command) -> CommandOutput {
     let output = command.output().unwrap();
-    Ran {
+    CommandOutput {
         code: output.status.code().expect("it ended by itself"),
         out: output.stdout,
         err: String::from_utf8(output.stderr).unwrap(),
@@ -62,7 +62,7 @@ fn finish(command: &mut Command) -> Ran {
 }
 
 /// Runs `line`, split at spaces, against `node`.
-fn ask(node: &FakeNode, line: &str) -> Ran {
+fn run_against(node: &FakeNode, line: &str) -> CommandOutput {
     let arguments: Vec<_> = line.split(' ').collect();
     finish(skein(&arguments).env("SKEIN_ENDPOINTS", node.address.to_string()))
 }
@@ -125,12 +125,19 @@ fn what_has_no_document_is_no_config() {
     // Also what a generator wrote that failed.
     let (_dir, file) = with_file("# nothing\n---\n");
     for line in [format!("apply -f {file}"), "apply -f -".to_owned()] {
-        let ran = ask(&node, &line);
-        assert_eq!(ran.code, 1, "{line}");
-        assert!(ran.err.contains("there is no document in"), "{}", ran.err);
+        let result = run_against(&node, &line);
+        assert_eq!(result.code, 1, "{line}");
+        assert!(
+            result.err.contains("there is no document in"),
+            "{}",
+            result.err
+        );
     }
-    let ran = ask(&node, "config schema -o json");
-    assert_eq!((ran.code, ran.json()["$schema"].is_string()), (0, true));
+    let result = run_against(&node, "config schema -o json");
+    assert_eq!(
+        (result.code, result.json()["$schema"].is_string()),
+        (0, true)
+    );
 }
 
 #[test]
@@ -139,16 +146,18 @@ fn unreachable_endpoints_are_each_named() {
     let list = endpoints.join(",");
     for line in ["get a", "put a b", "status", "members", "config list"] {
         let arguments = line.split(' ').chain(["--endpoints", &list]);
-        let ran = finish(&mut skein(&arguments.collect::<Vec<_>>()));
-        assert_eq!(ran.code, 1, "{line}: {}", ran.err);
+        let result = finish(&mut skein(&arguments.collect::<Vec<_>>()));
+        assert_eq!(result.code, 1, "{line}: {}", result.err);
         assert!(
-            endpoints.iter().all(|endpoint| ran.err.contains(endpoint)),
+            endpoints
+                .iter()
+                .all(|endpoint| result.err.contains(endpoint)),
             "{line}: {}",
-            ran.err
+            result.err
         );
-        assert!(ran.out.is_empty());
+        assert!(result.out.is_empty());
     }
-    let ran = finish(&mut skein(&[
+    let result = finish(&mut skein(&[
         "get",
         "a",
         "-o",
@@ -156,18 +165,23 @@ fn unreachable_endpoints_are_each_named() {
         "--endpoints",
         &list,
     ]));
-    assert_eq!(ran.error()["kind"], "unreachable");
-    assert_eq!(ran.error()["exit_code"], 1);
+    assert_eq!(result.error()["kind"], "unreachable");
+    assert_eq!(result.error()["exit_code"], 1);
 }
 
 #[test]
 fn a_dead_endpoint_is_passed_over() {
     let node = FakeNode::start(Script::default());
     let endpoints = format!("{},{}", dead_address(), node.address);
-    let ran = finish(&mut skein(&["put", "a", "1", "--endpoints", &endpoints]));
-    assert_eq!((ran.code, ran.text()), (0, "revision 7\n"), "{}", ran.err);
-    let ran = finish(&mut skein(&["get", "a", "--endpoints", &endpoints]));
-    assert_eq!((ran.code, ran.text()), (0, "1\n"), "{}", ran.err);
+    let result = finish(&mut skein(&["put", "a", "1", "--endpoints", &endpoints]));
+    assert_eq!(
+        (result.code, result.text()),
+        (0, "revision 7\n"),
+        "{}",
+        result.err
+    );
+    let result = finish(&mut skein(&["get", "a", "--endpoints", &endpoints]));
+    assert_eq!((result.code, result.text()), (0, "1\n"), "{}", result.err);
 }
 
 #[test]
@@ -203,20 +217,29 @@ fn keys_and_values_are_any_bytes() {
 fn what_does_not_exist_is_code_4() {
     let node = FakeNode::start(Script::default());
     for line in ["get a", "del a", "config get Cluster api"] {
-        let ran = ask(&node, line);
-        assert_eq!((ran.code, ran.out.len()), (4, 0), "{line}: {}", ran.err);
-        assert!(ran.err.starts_with("skein: no "), "{line}: {}", ran.err);
+        let result = run_against(&node, line);
+        assert_eq!(
+            (result.code, result.out.len()),
+            (4, 0),
+            "{line}: {}",
+            result.err
+        );
+        assert!(
+            result.err.starts_with("skein: no "),
+            "{line}: {}",
+            result.err
+        );
     }
     let nothing = v1::ApplyResponse {
         changes: Vec::new(),
         ..created(5)
     };
     node.script(|script| script.apply = Some(Ok(nothing)));
-    let ran = ask(&node, "config delete Cluster api --namespace team");
-    assert_eq!(ran.code, 4, "{}", ran.err);
-    assert!(ran.err.contains("Cluster/team/api"), "{}", ran.err);
-    let ran = ask(&node, "get a --prefix");
-    assert_eq!((ran.code, ran.out.len()), (0, 0), "{}", ran.err);
+    let result = run_against(&node, "config delete Cluster api --namespace team");
+    assert_eq!(result.code, 4, "{}", result.err);
+    assert!(result.err.contains("Cluster/team/api"), "{}", result.err);
+    let result = run_against(&node, "get a --prefix");
+    assert_eq!((result.code, result.out.len()), (0, 0), "{}", result.err);
 }
 
 #[test]
@@ -235,12 +258,12 @@ fn a_resource_may_be_named_as_errors_do() {
             "Cluster/team/api",
         ),
     ] {
-        let ran = ask(&node, line);
-        assert_eq!(ran.code, 4, "{line}: {}", ran.err);
+        let result = run_against(&node, line);
+        assert_eq!(result.code, 4, "{line}: {}", result.err);
         assert!(
-            ran.err.contains(&format!("no {label};")),
+            result.err.contains(&format!("no {label};")),
             "{line}: {}",
-            ran.err
+            result.err
         );
     }
     for line in [
@@ -249,8 +272,8 @@ fn a_resource_may_be_named_as_errors_do() {
         "config get Cluster/team/api --namespace shop",
         "config get Clutser/api",
     ] {
-        let ran = ask(&node, line);
-        assert_eq!(ran.code, 2, "{line}: {}", ran.err);
+        let result = run_against(&node, line);
+        assert_eq!(result.code, 2, "{line}: {}", result.err);
     }
 }
 
@@ -260,19 +283,26 @@ fn broken_documents_are_refused_before_anything_is_sent() {
     let (_dir, file) =
         with_file("kind: Cluster\nname: api\nendpoints: [\"10.0.0.1:80\"]\ncolour: red\n");
     for command in ["apply", "apply --dry-run", "config diff"] {
-        let ran = ask(&node, &format!("{command} -f {file}"));
-        assert_eq!((ran.code, ran.out.len()), (3, 0), "{}", ran.err);
-        assert!(ran.err.contains(&format!("{file}:4:1")), "{}", ran.err);
-        assert!(ran.err.contains("colour"), "{}", ran.err);
+        let result = run_against(&node, &format!("{command} -f {file}"));
+        assert_eq!((result.code, result.out.len()), (3, 0), "{}", result.err);
+        assert!(
+            result.err.contains(&format!("{file}:4:1")),
+            "{}",
+            result.err
+        );
+        assert!(result.err.contains("colour"), "{}", result.err);
     }
-    let ran = ask(&node, &format!("apply -f {file} -o json"));
-    assert_eq!(ran.code, 3);
-    let fault = &ran.error()["faults"][0];
+    let result = run_against(&node, &format!("apply -f {file} -o json"));
+    assert_eq!(result.code, 3);
+    let diagnostic = &result.error()["faults"][0];
     assert_eq!(
-        (&fault["resource"], &fault["path"]),
+        (&diagnostic["resource"], &diagnostic["path"]),
         (&json!("Cluster/api"), &json!("colour"))
     );
-    assert_eq!((&fault["line"], &fault["column"]), (&json!(4), &json!(1)));
+    assert_eq!(
+        (&diagnostic["line"], &diagnostic["column"]),
+        (&json!(4), &json!(1))
+    );
     assert!(node.script(|script| script.applied.is_empty()));
 }
 
@@ -285,13 +315,13 @@ fn all_documents_are_one_request() {
     let node = FakeNode::start(script);
     let (_dir, file) = with_file(&format!("{CLUSTER}---\n{}", CLUSTER.replace("api", "web")));
     let (_other_dir, other) = with_file(&CLUSTER.replace("api", "old"));
-    let ran = ask(
+    let result = run_against(
         &node,
         &format!("apply -f {file} -f {other} --namespace team"),
     );
-    assert_eq!(ran.code, 0, "{}", ran.err);
+    assert_eq!(result.code, 0, "{}", result.err);
     assert_eq!(
-        ran.text(),
+        result.text(),
         "created    Cluster/api\nconfig revision 5: 1 created\n"
     );
     let applied = node.script(|script| script.applied.clone());
@@ -313,13 +343,16 @@ fn a_refusal_of_the_mesh_is_code_3_with_each_fault() {
         ..Default::default()
     });
     let (_dir, file) = with_file(CLUSTER);
-    let ran = ask(&node, &format!("apply -f {file}"));
-    assert_eq!(ran.code, 3);
-    let faults = format!("  Cluster/api: a: b; c ({file}:1:1)\n  Listener/edge: d: e; f\n");
-    assert!(ran.err.ends_with(&faults), "{}", ran.err);
-    let ran = ask(&node, "config delete cluster api -o json");
+    let result = run_against(&node, &format!("apply -f {file}"));
+    assert_eq!(result.code, 3);
+    let diagnostics = format!("  Cluster/api: a: b; c ({file}:1:1)\n  Listener/edge: d: e; f\n");
+    assert!(result.err.ends_with(&diagnostics), "{}", result.err);
+    let result = run_against(&node, "config delete cluster api -o json");
     assert_eq!(
-        (ran.code, ran.error()["faults"].as_array().map(Vec::len)),
+        (
+            result.code,
+            result.error()["faults"].as_array().map(Vec::len)
+        ),
         (3, Some(2))
     );
     let deletes = node.script(|script| script.applied[1].deletes.clone());
@@ -337,12 +370,13 @@ fn a_dry_run_says_what_would_change() {
     };
     let node = FakeNode::start(script);
     let (_dir, file) = with_file(CLUSTER);
-    let ran = ask(&node, &format!("apply -f {file} --dry-run"));
+    let result = run_against(&node, &format!("apply -f {file} --dry-run"));
     assert!(
-        ran.text()
+        result
+            .text()
             .contains("    + kind: Cluster\n    + name: api\n"),
         "{}",
-        ran.text()
+        result.text()
     );
     assert!(node.script(|script| script.applied[0].dry_run));
 }
@@ -374,23 +408,23 @@ fn apply_waits_until_every_live_node_runs_it() {
     };
     let fake = FakeNode::start(script);
     let (_dir, file) = with_file(CLUSTER);
-    let ran = ask(&fake, &format!("apply -f {file} --wait -o json"));
-    assert_eq!(ran.code, 0, "{}", ran.err);
-    assert_eq!(ran.json()["in_force"]["nodes"], json!(["a", "b"]));
+    let result = run_against(&fake, &format!("apply -f {file} --wait -o json"));
+    assert_eq!(result.code, 0, "{}", result.err);
+    assert_eq!(result.json()["in_force"]["nodes"], json!(["a", "b"]));
 
     fake.script(|script| script.statuses = [status(vec![node("b", Stale, 4)])].into());
-    let ran = ask(&fake, &format!("apply -f {file} --wait=300ms -o json"));
+    let result = run_against(&fake, &format!("apply -f {file} --wait=300ms -o json"));
     assert_eq!(
-        (ran.code, &ran.error()["kind"]),
+        (result.code, &result.error()["kind"]),
         (1, &json!("not_in_force"))
     );
     assert!(
-        ran.error()["message"]
+        result.error()["message"]
             .as_str()
             .unwrap()
             .contains("b is STALE at 4"),
         "{}",
-        ran.err
+        result.err
     );
 }
 
@@ -398,8 +432,8 @@ fn apply_waits_until_every_live_node_runs_it() {
 fn a_reader_that_has_gone_ends_the_command_quietly() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
-    let ran = finish(skein(&["completions", "bash"]).stdout(writer));
-    assert_eq!((ran.code, &*ran.err), (0, ""));
+    let result = finish(skein(&["completions", "bash"]).stdout(writer));
+    assert_eq!((result.code, &*result.err), (0, ""));
 }
 
 #[test]
@@ -412,20 +446,20 @@ fn a_wrong_command_line_is_code_2() {
         "get a -o yaml",
         "status --timeout 5",
     ] {
-        let ran = finish(&mut skein(&line.split(' ').collect::<Vec<_>>()));
-        assert_eq!(ran.code, 2, "{line}: {}", ran.err);
-        assert!(ran.err.starts_with("error: "), "{line}: {}", ran.err);
+        let result = finish(&mut skein(&line.split(' ').collect::<Vec<_>>()));
+        assert_eq!(result.code, 2, "{line}: {}", result.err);
+        assert!(result.err.starts_with("error: "), "{line}: {}", result.err);
     }
-    let ran = finish(&mut skein(&[
+    let result = finish(&mut skein(&[
         "status",
         "--endpoints",
         "nowhere",
         "-o",
         "json",
     ]));
-    assert_eq!((ran.code, &ran.error()["kind"]), (2, &json!("usage")));
-    let ran = finish(&mut skein(&["get", "-o", "json"]));
-    assert_eq!((ran.code, &ran.error()["kind"]), (2, &json!("usage")));
+    assert_eq!((result.code, &result.error()["kind"]), (2, &json!("usage")));
+    let result = finish(&mut skein(&["get", "-o", "json"]));
+    assert_eq!((result.code, &result.error()["kind"]), (2, &json!("usage")));
 }
 
 #[test]
@@ -433,19 +467,23 @@ fn the_timeout_may_come_from_the_environment() {
     // It takes connections, and says nothing.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
-    let ran = finish(skein(&["get", "a", "--endpoints", &address]).env("SKEIN_TIMEOUT", "70ms"));
-    assert_eq!(ran.code, 1, "{}", ran.err);
-    assert!(ran.err.contains("no answer within 70 ms"), "{}", ran.err);
+    let result = finish(skein(&["get", "a", "--endpoints", &address]).env("SKEIN_TIMEOUT", "70ms"));
+    assert_eq!(result.code, 1, "{}", result.err);
+    assert!(
+        result.err.contains("no answer within 70 ms"),
+        "{}",
+        result.err
+    );
 }
 
 #[test]
 fn help_is_an_answer() {
-    let ran = finish(&mut skein(&["apply", "--help"]));
-    assert_eq!(ran.code, 0);
+    let result = finish(&mut skein(&["apply", "--help"]));
+    assert_eq!(result.code, 0);
     assert!(
-        ran.text().contains("skein apply -f shop.yaml"),
+        result.text().contains("skein apply -f shop.yaml"),
         "{}",
-        ran.text()
+        result.text()
     );
 }
 
@@ -476,24 +514,27 @@ fn explain_asks_the_node_that_is_named() {
 
     let url = "http://a.test:8080/x";
     let line = format!("explain {url} --node n2 --host b.test -H x-a:1 -H x-b:2 --method POST");
-    let ran = ask(&first, &line);
-    assert_eq!(ran.code, 0, "{}", ran.err);
-    assert!(ran.text().contains("404: none"), "{}", ran.text());
-    let asked = second.script(|script| script.explained.clone());
+    let result = run_against(&first, &line);
+    assert_eq!(result.code, 0, "{}", result.err);
+    assert!(result.text().contains("404: none"), "{}", result.text());
+    let requests = second.script(|script| script.explained.clone());
     assert_eq!(
-        (&*asked[0].url, &*asked[0].host, &*asked[0].method),
+        (&*requests[0].url, &*requests[0].host, &*requests[0].method),
         (url, "b.test", "POST")
     );
     assert_eq!(
-        (&*asked[0].headers[1].name, &*asked[0].headers[1].value),
+        (
+            &*requests[0].headers[1].name,
+            &*requests[0].headers[1].value
+        ),
         ("x-b", "2")
     );
 
-    let ran = ask(&first, "explain /x --node nobody");
-    assert_eq!(ran.code, 4);
-    assert!(ran.err.contains("n2, n3"), "{}", ran.err);
-    assert_eq!(ask(&first, "explain /x --node n3").code, 1);
-    assert_eq!(ask(&first, "explain ftp://x").code, 2);
+    let result = run_against(&first, "explain /x --node nobody");
+    assert_eq!(result.code, 4);
+    assert!(result.err.contains("n2, n3"), "{}", result.err);
+    assert_eq!(run_against(&first, "explain /x --node n3").code, 1);
+    assert_eq!(run_against(&first, "explain ftp://x").code, 2);
     assert!(first.script(|script| script.explained.is_empty()));
 }
 
@@ -505,24 +546,24 @@ fn validation_needs_no_mesh() {
             "config", "validate", "-f", file, "-o", "json",
         ]))
     };
-    let ran = validate(&good);
+    let result = validate(&good);
     assert_eq!(
-        (ran.code, ran.json()),
+        (result.code, result.json()),
         (0, json!({"valid": true, "resources": 1, "warnings": []})),
         "{}",
-        ran.err
+        result.err
     );
 
     let host = "kind: VirtualHost\nname: shop\ndomains: [a.test]\nroutes: [{ to: nowhere }]\n";
     let (_dir, bad) = with_file(host);
-    let ran = validate(&bad);
+    let result = validate(&bad);
     assert_eq!(
-        (ran.code, &ran.error()["kind"]),
+        (result.code, &result.error()["kind"]),
         (3, &json!("refused")),
         "{}",
-        ran.err
+        result.err
     );
-    assert!(ran.err.contains("nowhere"), "{}", ran.err);
+    assert!(result.err.contains("nowhere"), "{}", result.err);
 
     let [own, other] =
         [(); 2].map(|()| rcgen::generate_simple_self_signed(["a.test".into()]).unwrap());
@@ -536,13 +577,13 @@ fn validation_needs_no_mesh() {
     let (_dir, good) = secret(&own.signing_key);
     assert_eq!(validate(&good).code, 0);
     let (_dir, bad) = secret(&other.signing_key);
-    let ran = validate(&bad);
-    let fault = &ran.error()["faults"][0];
+    let result = validate(&bad);
+    let diagnostic = &result.error()["faults"][0];
     assert_eq!(
-        (ran.code, &fault["resource"]),
+        (result.code, &diagnostic["resource"]),
         (3, &json!("Secret/shop")),
         "{}",
-        ran.err
+        result.err
     );
-    assert!(ran.err.contains("it is not the key"), "{}", ran.err);
+    assert!(result.err.contains("it is not the key"), "{}", result.err);
 }

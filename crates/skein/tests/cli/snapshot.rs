@@ -9,17 +9,17 @@ use bytes::Bytes;
 use model::{MeshId, NodeId};
 use serde_json::Value;
 use store_mvcc::{Command, Machine, Proposal, PutOp};
-use store_raft::Outgoing;
+use store_raft::PendingArchive;
 
-use crate::fake_node::{Ending, FakeNode, Script};
-use crate::{Ran, finish, skein};
+use crate::fake_node::{FakeNode, Script, StreamEnd};
+use crate::{CommandOutput, finish, skein};
 
 /// What a node would send.
 fn archive() -> Vec<u8> {
     let mut machine = Machine::new();
-    for at in 0..4 {
+    for index in 0..4 {
         let put = PutOp {
-            key: format!("key {at}").into(),
+            key: format!("key {index}").into(),
             value: vec![b'x'; 300_000].into(),
             ..PutOp::default()
         };
@@ -27,20 +27,20 @@ fn archive() -> Vec<u8> {
         applied.result.unwrap();
     }
     let taken = UNIX_EPOCH + Duration::from_secs(1_000);
-    let outgoing = Outgoing::of(machine.image(), 9, Some(MeshId(7)), NodeId(3), taken);
+    let outgoing = PendingArchive::new(machine.image(), 9, Some(MeshId(7)), NodeId(3), taken);
     outgoing.write(Vec::new()).unwrap()
 }
 
-fn node(bytes: &[u8], ending: Ending) -> FakeNode {
-    let pieces = bytes.chunks(100_000).map(Bytes::copy_from_slice).collect();
+fn node(bytes: &[u8], ending: StreamEnd) -> FakeNode {
+    let chunks = bytes.chunks(100_000).map(Bytes::copy_from_slice).collect();
     FakeNode::start(Script {
-        snapshot: (pieces, ending),
+        snapshot: (chunks, ending),
         ..Script::default()
     })
 }
 
 /// `skein snapshot save FILE`, from these nodes.
-fn save(file: &Path, nodes: &[&FakeNode], more: &[&str]) -> Ran {
+fn save(file: &Path, nodes: &[&FakeNode], more: &[&str]) -> CommandOutput {
     let endpoints: Vec<_> = nodes.iter().map(|node| node.address.to_string()).collect();
     let file = file.to_str().unwrap();
     let arguments = ["snapshot", "save", file, "-o", "json"];
@@ -48,7 +48,7 @@ fn save(file: &Path, nodes: &[&FakeNode], more: &[&str]) -> Ran {
     finish(command.env("SKEIN_ENDPOINTS", endpoints.join(",")))
 }
 
-fn status(file: &Path) -> Ran {
+fn status(file: &Path) -> CommandOutput {
     let file = file.to_str().unwrap();
     finish(&mut skein(&["snapshot", "status", file, "-o", "json"]))
 }
@@ -61,11 +61,11 @@ fn files(dir: &tempfile::TempDir) -> usize {
 fn a_saved_file_is_the_nodes_and_is_never_overwritten_unasked() {
     let (dir, bytes) = (tempfile::tempdir().unwrap(), archive());
     let file = dir.path().join("a.skein");
-    let whole = node(&bytes, Ending::End);
+    let whole = node(&bytes, StreamEnd::End);
     let saved = save(&file, &[&whole], &[]);
     assert_eq!(saved.code, 0, "{}", saved.err);
     assert_eq!(fs::read(&file).unwrap(), bytes);
-    let told = saved.json();
+    let report = saved.json();
     let fields: [(&str, Value); 9] = [
         ("revision", 5.into()),
         ("config_revision", 0.into()),
@@ -78,9 +78,9 @@ fn a_saved_file_is_the_nodes_and_is_never_overwritten_unasked() {
         ("written_by", env!("CARGO_PKG_VERSION").into()),
     ];
     for (field, expected) in fields {
-        assert_eq!(told[field], expected, "{field}");
+        assert_eq!(report[field], expected, "{field}");
     }
-    assert_eq!(status(&file).json(), told);
+    assert_eq!(status(&file).json(), report);
     assert_eq!(files(&dir), 1);
 
     let piped = save(Path::new("-"), &[&whole], &[]);
@@ -94,29 +94,29 @@ fn a_saved_file_is_the_nodes_and_is_never_overwritten_unasked() {
     assert_eq!(save(&file, &[&whole], &["--force"]).code, 0);
     assert_eq!(fs::read(&file).unwrap(), bytes);
     assert_eq!(files(&dir), 1);
-    let folder = save(dir.path(), &[&whole], &["--force"]);
-    assert_eq!(folder.code, 2, "{}", folder.err);
+    let directory = save(dir.path(), &[&whole], &["--force"]);
+    assert_eq!(directory.code, 2, "{}", directory.err);
 }
 
 #[test]
 fn a_node_that_ends_in_the_middle_leaves_nothing_and_the_next_one_begins_anew() {
     let (dir, bytes) = (tempfile::tempdir().unwrap(), archive());
     let file = dir.path().join("a.skein");
-    let half = node(&bytes[..500_000], Ending::Stop);
+    let half = node(&bytes[..500_000], StreamEnd::Stop);
     let failed = save(&file, &[&half], &[]);
     assert_eq!(failed.code, 1, "{}", failed.err);
     assert_eq!(failed.error()["kind"], "unreachable");
     assert!(failed.err.contains("server stopped"), "{}", failed.err);
     assert_eq!(files(&dir), 0);
 
-    let whole = node(&bytes, Ending::End);
+    let whole = node(&bytes, StreamEnd::End);
     let saved = save(&file, &[&half, &whole], &[]);
     assert_eq!(saved.code, 0, "{}", saved.err);
     assert_eq!(fs::read(&file).unwrap(), bytes);
     assert_eq!(files(&dir), 1);
 
     // One that says nothing any more is given up, too.
-    let silent = node(&bytes[..500_000], Ending::Silence);
+    let silent = node(&bytes[..500_000], StreamEnd::Stall);
     let file = dir.path().join("b.skein");
     let saved = save(&file, &[&silent, &whole], &["--timeout", "500ms"]);
     assert_eq!(saved.code, 0, "{}", saved.err);
@@ -130,7 +130,7 @@ fn what_arrives_damaged_or_cut_off_is_not_kept() {
     let mut damaged = bytes.clone();
     damaged[700_000] ^= 1;
     for (bytes, word) in [(&damaged[..], "in block 3"), (&bytes[..500_000], "ends")] {
-        let refused = save(&file, &[&node(bytes, Ending::End)], &[]);
+        let refused = save(&file, &[&node(bytes, StreamEnd::End)], &[]);
         assert_eq!(refused.code, 3, "{}", refused.err);
         assert!(refused.err.contains(word), "{}", refused.err);
         assert_eq!(files(&dir), 0);
@@ -141,7 +141,7 @@ fn what_arrives_damaged_or_cut_off_is_not_kept() {
 fn an_interrupted_save_leaves_nothing() {
     let (dir, bytes) = (tempfile::tempdir().unwrap(), archive());
     let file = dir.path().join("a.skein");
-    let silent = node(&bytes[..500_000], Ending::Silence);
+    let silent = node(&bytes[..500_000], StreamEnd::Stall);
     let mut command = skein(&[
         "snapshot",
         "save",
@@ -152,12 +152,12 @@ fn an_interrupted_save_leaves_nothing() {
     command.env("SKEIN_ENDPOINTS", silent.address.to_string());
     let child = command.stderr(Stdio::piped()).spawn().unwrap();
     // It has begun to write.
-    let begun = || {
+    let started = || {
         let mut found = fs::read_dir(dir.path()).unwrap();
         found.any(|entry| entry.unwrap().metadata().unwrap().len() >= 500_000)
     };
     let deadline = std::time::Instant::now() + Duration::from_secs(30);
-    while !begun() {
+    while !started() {
         assert!(std::time::Instant::now() < deadline, "it never begins");
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -165,8 +165,8 @@ fn an_interrupted_save_leaves_nothing() {
     rustix::process::kill_process(id, rustix::process::Signal::INT).unwrap();
     let ended = child.wait_with_output().unwrap();
     assert_eq!(ended.status.code(), Some(1));
-    let told = String::from_utf8(ended.stderr).unwrap();
-    assert!(told.contains("SIGINT"), "{told}");
+    let output = String::from_utf8(ended.stderr).unwrap();
+    assert!(output.contains("SIGINT"), "{output}");
     assert_eq!(files(&dir), 0);
 }
 
@@ -174,7 +174,7 @@ fn an_interrupted_save_leaves_nothing() {
 fn a_full_disk_leaves_nothing_and_names_the_file() {
     let (dir, bytes) = (tempfile::tempdir().unwrap(), archive());
     let file = dir.path().join("a.skein");
-    let whole = node(&bytes, Ending::End);
+    let whole = node(&bytes, StreamEnd::End);
     // A limit on the size of files fails writes as a full disk does.
     let mut shell = std::process::Command::new("sh");
     shell

@@ -5,14 +5,14 @@ use serde_json::json;
 use tonic::Status;
 
 use crate::fake_node::{FakeNode, Script};
-use crate::{CLUSTER, Ran, ask, node, status, with_file};
+use crate::{CLUSTER, CommandOutput, node, run_against, status, with_file};
 
 const TRICKY: &str = "a\x1b[2J\u{9b}\u{202e}\r\nforged";
 const SHOWN: &str = r"a\x1b[2J\xc2\x9b\xe2\x80\xae\r\nforged";
 
 #[track_caller]
-fn assert_printable(ran: &Ran) -> String {
-    let all = format!("{}{}", ran.text(), ran.err);
+fn assert_printable(result: &CommandOutput) -> String {
+    let all = format!("{}{}", result.text(), result.err);
     let is_printable = |c| matches!(c, ' '..='~' | '\n' | '\t');
     assert!(all.chars().all(is_printable), "{all:?}");
     assert!(all.contains("forged"), "{all}");
@@ -56,9 +56,9 @@ fn every_form_of_output_is_printable() {
     let (_dir, file) = with_file(CLUSTER);
     let apply = format!("apply -f {file}");
     for line in ["status", "explain /x", "graph", "get k/ --prefix", &apply] {
-        let all = assert_printable(&ask(&node, line));
+        let all = assert_printable(&run_against(&node, line));
         assert!(all.contains(SHOWN), "{line}: {all}");
-        assert_printable(&ask(&node, &format!("{line} -o json")));
+        assert_printable(&run_against(&node, &format!("{line} -o json")));
     }
     let diff = format!("config diff -f {file}");
     for line in [
@@ -67,10 +67,10 @@ fn every_form_of_output_is_printable() {
         "config export",
         &diff,
     ] {
-        assert_printable(&ask(&node, line));
+        assert_printable(&run_against(&node, line));
     }
     assert_eq!(
-        ask(&node, "status -o json").json()["nodes"][0]["zone"],
+        run_against(&node, "status -o json").json()["nodes"][0]["zone"],
         TRICKY
     );
 }
@@ -83,7 +83,7 @@ fn a_script_gets_a_value_unchanged() {
         keys: keys.map(|(key, value)| (key.into(), value.into())).into(),
         ..Script::default()
     });
-    assert_eq!(ask(&node, "get text").text(), format!("{HEBREW}\n"));
-    let raw = ask(&node, "get any --print-value-only");
+    assert_eq!(run_against(&node, "get text").text(), format!("{HEBREW}\n"));
+    let raw = run_against(&node, "get any --print-value-only");
     assert_eq!(raw.text(), format!("{TRICKY}\n"));
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use lifecycle::ShutdownTrigger;
-use rpc::{Port, Services, Speaks};
+use rpc::{Port, Protocols, Services};
 use store_api::etcdserverpb::watch_server::{Watch, WatchServer};
 use store_api::mvccpb::KeyValue;
 use tokio::net::TcpListener;
@@ -69,7 +69,7 @@ async fn a_stalled_watcher_loses_neither_its_connection_nor_other_calls_on_it() 
     let store = Arc::<Chatty>::default();
     let services = Services::default().with(WatchServer::from_arc(Arc::clone(&store)));
     let (_stop, shutdown) = ShutdownTrigger::new();
-    let port = Port::plain(Speaks::Http2);
+    let port = Port::plain(Protocols::Http2);
     tokio::spawn(rpc::serve(listener, port, Arc::new(services), shutdown));
     let options = ClientOptions {
         connect_timeout: Duration::from_secs(60),

@@ -30,7 +30,7 @@ fn put() -> PutRequest {
 
 #[tokio::test]
 async fn a_write_goes_past_a_closed_port_and_remembers_who_answered() {
-    let good = Fake::store(Behaviour::Answer);
+    let good = Fake::store(Behaviour::Respond);
     let client = client(&[closed_port(), good.address], DEADLINE);
     client
         .put(put())
@@ -43,7 +43,7 @@ async fn a_write_goes_past_a_closed_port_and_remembers_who_answered() {
 #[tokio::test]
 async fn a_write_goes_on_when_surely_not_proposed() {
     let behind = Fake::store(Behaviour::Fail(Proposed::No.mark(errors::no_leader())));
-    let good = Fake::store(Behaviour::Answer);
+    let good = Fake::store(Behaviour::Respond);
     let client = client(&[behind.address, good.address], DEADLINE);
     client
         .put(put())
@@ -59,7 +59,7 @@ async fn a_write_goes_on_where_a_server_says_that_it_did_not_process_it() {
     const REFUSED_STREAM: &[u8] = &[0, 0, 4, 3, 0, 0, 0, 0, 3, 0, 0, 0, 7];
     for frame in [GO_AWAY, REFUSED_STREAM] {
         let stops = Fake::frame(frame);
-        let good = Fake::store(Behaviour::Answer);
+        let good = Fake::store(Behaviour::Respond);
         let client = client(&[stops.address, good.address], DEADLINE);
         client.put(put()).await.expect("nobody processed it yet");
         assert_eq!((stops.calls(), good.calls()), (1, 1));
@@ -68,34 +68,34 @@ async fn a_write_goes_on_where_a_server_says_that_it_did_not_process_it() {
 
 #[tokio::test]
 async fn a_write_whose_fate_is_unknown_is_never_sent_twice() {
-    let fates = [
+    let errors = [
         Proposed::Unknown.mark(errors::timeout()),
         // A store that says nothing about it, as etcd itself.
         errors::timeout(),
         Status::internal("broken"),
         Status::deadline_exceeded("late"),
     ];
-    for fate in fates {
-        let lost = Fake::store(Behaviour::Fail(fate.clone()));
-        let other = Fake::store(Behaviour::Answer);
+    for error_status in errors {
+        let lost = Fake::store(Behaviour::Fail(error_status.clone()));
+        let other = Fake::store(Behaviour::Respond);
         let client = client(&[lost.address, other.address], DEADLINE);
         let error = client.put(put()).await.expect_err("unknown");
         assert!(
             matches!(error, ClientError::OutcomeUnknown { .. }),
-            "{fate}: {error}"
+            "{error_status}: {error}"
         );
         assert!(
             error.to_string().contains(&lost.address.to_string()),
             "{error}"
         );
-        assert_eq!(other.calls(), 0, "{fate}");
+        assert_eq!(other.calls(), 0, "{error_status}");
     }
 }
 
 #[tokio::test]
 async fn a_write_cut_off_after_sending_is_unknown_and_the_next_one_fails_over() {
     let mut first = Fake::store(Behaviour::Hang);
-    let second = Fake::store(Behaviour::Answer);
+    let second = Fake::store(Behaviour::Respond);
     let client = client(&[first.address, second.address], DEADLINE);
     let writing = tokio::spawn({
         let client = client.clone();
@@ -123,7 +123,7 @@ async fn a_write_cut_off_after_sending_is_unknown_and_the_next_one_fails_over() 
 #[tokio::test]
 async fn a_write_that_hangs_is_unknown_at_the_deadline() {
     let hangs = Fake::store(Behaviour::Hang);
-    let other = Fake::store(Behaviour::Answer);
+    let other = Fake::store(Behaviour::Respond);
     let client = client(&[hangs.address, other.address], Duration::from_secs(1));
     let error = client.put(put()).await.expect_err("no answer");
     assert!(
@@ -137,12 +137,12 @@ async fn a_write_that_hangs_is_unknown_at_the_deadline() {
 
 #[tokio::test]
 async fn a_refusal_is_final_and_keeps_its_words() {
-    let words = format!("{CONFIG_REFUSED}: Cluster/web: endpoints: empty; add one");
-    let refuses = Fake::store(Behaviour::Fail(Status::invalid_argument(words.clone())));
-    let other = Fake::store(Behaviour::Answer);
+    let message = format!("{CONFIG_REFUSED}: Cluster/web: endpoints: empty; add one");
+    let refuses = Fake::store(Behaviour::Fail(Status::invalid_argument(message.clone())));
+    let other = Fake::store(Behaviour::Respond);
     let client = client(&[refuses.address, other.address], DEADLINE);
     let error = client.put(put()).await.expect_err("refused");
-    assert_eq!(error, ClientError::Refused { message: words });
+    assert_eq!(error, ClientError::Refused { message });
     assert_eq!(other.calls(), 0);
 }
 
@@ -172,7 +172,7 @@ async fn a_read_goes_past_every_kind_of_dead_endpoint() {
     let garbage = Fake::garbage();
     let hangs = Fake::store(Behaviour::Hang);
     let leaderless = Fake::store(Behaviour::Fail(errors::no_leader()));
-    let good = Fake::store(Behaviour::Answer);
+    let good = Fake::store(Behaviour::Respond);
     let endpoints = [
         closed_port(),
         silent.address,
@@ -195,8 +195,8 @@ async fn when_nobody_answers_every_endpoint_and_its_reason_is_named() {
     let (closed, silent, garbage) = (closed_port(), Fake::silent(), Fake::garbage());
     let endpoints = [closed, silent.address, garbage.address];
     let client = client(&endpoints, Duration::from_secs(2));
-    let asked = timeout(DEADLINE, client.range(range()));
-    let error = asked
+    let ranging = timeout(DEADLINE, client.range(range()));
+    let error = ranging
         .await
         .expect("the deadline holds")
         .expect_err("nobody");

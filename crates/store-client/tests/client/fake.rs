@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lifecycle::ShutdownTrigger;
-use rpc::{Answering, Call, MessageLimits, Port, Service, Services, Speaks};
+use rpc::{Answering, Call, MessageLimits, Port, Protocols, Service, Services};
 use store_api::errors;
 use store_api::etcdserverpb::kv_server::{Kv, KvServer};
 use store_api::etcdserverpb::watch_request::RequestUnion;
@@ -22,12 +22,12 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-type Answers<T> = Pin<Box<dyn tokio_stream::Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn tokio_stream::Stream<Item = Result<T, Status>> + Send>>;
 
 /// What a fake store does with a put or a range.
 #[derive(Clone)]
 pub(crate) enum Behaviour {
-    Answer,
+    Respond,
     Fail(Status),
     Hang,
 }
@@ -50,7 +50,7 @@ impl Service for Health {
 
     fn call(&self, call: Call) -> Answering {
         if call.headers().contains_key("hasleader") && !self.0.load(Ordering::SeqCst) {
-            return rpc::refuse(errors::no_leader());
+            return rpc::reject(errors::no_leader());
         }
         let serving = |_: Request<()>| async { Ok(Response::new(())) };
         rpc::unary(call, MessageLimits::default(), serving)
@@ -70,7 +70,7 @@ impl Fake {
     }
 
     pub(crate) fn watch(script: WatchScript) -> Self {
-        Self::start(Behaviour::Answer, Some(script))
+        Self::start(Behaviour::Respond, Some(script))
     }
 
     /// Refuses watches that want a leader.
@@ -81,14 +81,14 @@ impl Fake {
     /// Responds to every call, and to probes according to `quorum`.
     pub(crate) fn with_quorum(quorum: &Arc<AtomicBool>) -> Self {
         let health = Services::default().with(Health(Arc::clone(quorum)));
-        Self::start_beside(health, Behaviour::Answer, None)
+        Self::start_with(health, Behaviour::Respond, None)
     }
 
     fn start(behaviour: Behaviour, script: Option<WatchScript>) -> Self {
-        Self::start_beside(Services::default(), behaviour, script)
+        Self::start_with(Services::default(), behaviour, script)
     }
 
-    fn start_beside(others: Services, behaviour: Behaviour, script: Option<WatchScript>) -> Self {
+    fn start_with(others: Services, behaviour: Behaviour, script: Option<WatchScript>) -> Self {
         let (runtime, listener, address) = listen();
         let calls = Arc::new(AtomicUsize::new(0));
         let script = Arc::new(Mutex::new(script));
@@ -103,7 +103,7 @@ impl Fake {
         runtime.spawn(async move {
             // Nobody asks it to stop: it goes with the runtime.
             let (_stop, shutdown) = ShutdownTrigger::new();
-            let port = Port::plain(Speaks::Http2);
+            let port = Port::plain(Protocols::Http2);
             rpc::serve(listener, port, Arc::new(services), shutdown).await;
         });
         Self {
@@ -286,7 +286,7 @@ impl Store {
     async fn act(&self) -> Result<(), Status> {
         self.calls.fetch_add(1, Ordering::SeqCst);
         match &self.behaviour {
-            Behaviour::Answer => Ok(()),
+            Behaviour::Respond => Ok(()),
             Behaviour::Fail(status) => Err(status.clone()),
             Behaviour::Hang => std::future::pending().await,
         }
@@ -294,7 +294,7 @@ impl Store {
 }
 
 impl Kv for Store {
-    type RangeStreamStream = Answers<RangeStreamResponse>;
+    type RangeStreamStream = ResponseStream<RangeStreamResponse>;
 
     async fn range(&self, _: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
         self.act()
@@ -335,7 +335,7 @@ impl Kv for Store {
 }
 
 impl Watch for Store {
-    type WatchStream = Answers<WatchResponse>;
+    type WatchStream = ResponseStream<WatchResponse>;
 
     async fn watch(
         &self,
@@ -348,13 +348,13 @@ impl Watch for Store {
             return Err(status.clone());
         }
         let mut requests = request.into_inner();
-        let (answers, outbound) = mpsc::channel(16);
+        let (responses, outbound) = mpsc::channel(16);
         let script = self.script.clone();
         tokio::spawn(async move {
             while let Ok(Some(request)) = requests.message().await {
                 if let Some(RequestUnion::CreateRequest(create)) = request.request_union {
                     let mut script = script.lock().expect("unpoisoned");
-                    script.as_mut().expect("a script")(create, answers.clone());
+                    script.as_mut().expect("a script")(create, responses.clone());
                 }
             }
         });

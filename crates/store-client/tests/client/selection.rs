@@ -106,7 +106,7 @@ fn delay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
 #[tokio::test]
 async fn calls_pass_silent_endpoints_without_waiting_for_a_timeout() {
     let (hole, silent) = (BlackHole::new().await, Fake::silent());
-    let live = Fake::store(Behaviour::Answer);
+    let live = Fake::store(Behaviour::Respond);
     // No SYN-ACK, and no HTTP/2 handshake.
     for dead in [hole.address, silent.address].map(|it| it.to_string()) {
         let endpoints = [dead.clone(), live.address.to_string()];

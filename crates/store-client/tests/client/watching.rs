@@ -11,11 +11,11 @@ use crate::fake::{Fake, WatchScript, client, closed_port, created, events, heade
 
 /// Answers each watch with what `say` gives for it, then ends that stream or keeps it open.
 fn script(
-    say: impl Fn(&WatchCreateRequest) -> (Vec<WatchResponse>, After) + Send + 'static,
+    respond: impl Fn(&WatchCreateRequest) -> (Vec<WatchResponse>, After) + Send + 'static,
 ) -> WatchScript {
     let mut kept = Vec::new();
     Box::new(move |create, answers| {
-        let (responses, after) = say(&create);
+        let (responses, after) = respond(&create);
         for response in responses {
             answers.try_send(Ok(response)).expect("room");
         }
@@ -60,7 +60,7 @@ async fn a_watch_resumes_on_the_next_endpoint_after_the_last_revision() {
     let first = Fake::watch(script(|_| {
         (vec![created(9), events(&[5, 5]), events(&[7])], After::Fail)
     }));
-    let (seen, mut asked) = mpsc::channel(4);
+    let (seen, mut requested) = mpsc::channel(4);
     let second = Fake::watch(script(move |create| {
         seen.try_send(create.start_revision).expect("room");
         // A server that sends more than it was asked for does not bring duplicates.
@@ -76,14 +76,14 @@ async fn a_watch_resumes_on_the_next_endpoint_after_the_last_revision() {
         got.extend(revisions(&next(&mut watcher).await.expect("events")));
     }
     assert_eq!(got, [5, 5, 7, 8, 9]);
-    assert_eq!(asked.recv().await, Some(8));
+    assert_eq!(requested.recv().await, Some(8));
     assert_eq!(watcher.next_revision(), 10);
 }
 
 #[tokio::test]
 async fn a_watch_from_now_keeps_the_now_of_its_first_endpoint() {
     let first = Fake::watch(script(|_| (vec![created(41)], After::Fail)));
-    let (seen, mut asked) = mpsc::channel(4);
+    let (seen, mut requested) = mpsc::channel(4);
     let second = Fake::watch(script(move |create| {
         seen.try_send(create.start_revision).expect("room");
         (vec![created(50), events(&[42, 50])], After::Keep)
@@ -93,7 +93,7 @@ async fn a_watch_from_now_keeps_the_now_of_its_first_endpoint() {
     let batch = next(&mut watcher).await.expect("events");
     assert_eq!(revisions(&batch), [42, 50]);
     assert_eq!(
-        asked.recv().await,
+        requested.recv().await,
         Some(42),
         "events of the gap are asked for"
     );
@@ -103,15 +103,15 @@ async fn a_watch_from_now_keeps_the_now_of_its_first_endpoint() {
 async fn who_hears_of_no_leader_is_watched_only_where_nobody_does() {
     let silent = || Fake::leaderless(script(|_| (vec![created(1)], After::Keep)));
     let (one, two) = (silent(), silent());
-    let hears = Fake::watch(script(|_| (vec![created(1), events(&[7])], After::Keep)));
-    let patience = Duration::from_secs(10);
-    let some = client(&[one.address, two.address, hears.address], patience);
+    let with_leader = Fake::watch(script(|_| (vec![created(1), events(&[7])], After::Keep)));
+    let deadline = Duration::from_secs(10);
+    let some = client(&[one.address, two.address, with_leader.address], deadline);
     let batch = next(&mut some.watch(from(5))).await.expect("events");
     assert_eq!(revisions(&batch), [7]);
 
-    let told = |_: &_| (vec![created(1), events(&[8])], After::Keep);
-    let last = Fake::leaderless(script(told));
-    let none = client(&[last.address, closed_port()], patience);
+    let respond = |_: &_| (vec![created(1), events(&[8])], After::Keep);
+    let last = Fake::leaderless(script(respond));
+    let none = client(&[last.address, closed_port()], deadline);
     let batch = next(&mut none.watch(from(5))).await.expect("events");
     assert_eq!(revisions(&batch), [8]);
 }

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use sled::IVec;
 
-use super::tree::Fault;
+use super::tree::TreeError;
 use crate::panics::describe;
 
 /// sled's page cache; its own default is 1 GiB.
@@ -27,36 +27,36 @@ const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 const SYNC_EVERY_MS: u64 = 10_000;
 
 /// How long to wait until the threads of an earlier opening in this process let go of the files.
-const LOCK_PATIENCE: Duration = Duration::from_secs(10);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 const LOCK_RETRY: Duration = Duration::from_millis(10);
 
 /// Between two looks at a call. Looks are counted and not time, for a process may stand still as a whole.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// So many looks may one call last: it moves a few pages.
-pub(super) const LOOKS: u32 = 30;
+pub(super) const STALL_POLLS: u32 = 30;
 /// The same for the closing of one that is known to have failed.
-pub(super) const LOOKS_AFTER_FAILURE: u32 = 5;
+pub(super) const STALL_POLLS_AFTER_FAILURE: u32 = 5;
 
 /// What the thread that works with sled and the one that watches it know of each other.
 #[derive(Clone, Default)]
-pub(super) struct Pulse {
+pub(super) struct Watchdog {
     /// Counts the beginnings and the ends of calls: it is odd while one is under way.
-    beats: Arc<AtomicU64>,
+    transitions: Arc<AtomicU64>,
     /// Should the call end after all, nothing may follow it: the directory is not its own any more.
-    is_left_behind: Arc<AtomicBool>,
+    is_abandoned: Arc<AtomicBool>,
 }
 
-impl Pulse {
-    fn begin(&self) {
+impl Watchdog {
+    fn enter_call(&self) {
         // One that panicked never ended.
-        let before = self.beats.load(Ordering::Relaxed);
-        self.beats.store((before + 1) | 1, Ordering::Relaxed);
+        let before = self.transitions.load(Ordering::Relaxed);
+        self.transitions.store((before + 1) | 1, Ordering::Relaxed);
     }
 
-    fn end(&self) -> Result<(), Fault> {
-        self.beats.fetch_add(1, Ordering::Relaxed);
-        match self.is_left_behind.load(Ordering::Relaxed) {
-            true => Err(standstill()),
+    fn exit_call(&self) -> Result<(), TreeError> {
+        self.transitions.fetch_add(1, Ordering::Relaxed);
+        match self.is_abandoned.load(Ordering::Relaxed) {
+            true => Err(stall_error()),
             false => Ok(()),
         }
     }
@@ -65,63 +65,63 @@ impl Pulse {
     /// `looks` says. sled answers some damage with a panic, which is a fault like others here.
     pub(super) fn watch<T: Send + 'static>(
         &self,
-        looks: impl Fn() -> u32,
-        work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
-    ) -> Result<T, Fault> {
+        max_polls: impl Fn() -> u32,
+        work: impl FnOnce() -> Result<T, TreeError> + Send + 'static,
+    ) -> Result<T, TreeError> {
         let (done, outcome) = mpsc::channel();
         let worker = thread::Builder::new().name("skein-rows-sled".to_owned());
-        worker.spawn(move || done.send(caught(work)).is_ok())?;
+        worker.spawn(move || done.send(catch_panic(work)).is_ok())?;
         let (mut seen, mut unchanged) = (0, 0);
-        while unchanged < looks() {
-            if let Ok(outcome) = outcome.recv_timeout(LOOK_EVERY) {
+        while unchanged < max_polls() {
+            if let Ok(outcome) = outcome.recv_timeout(POLL_INTERVAL) {
                 return outcome;
             }
-            let now = self.beats.load(Ordering::Relaxed);
-            let stands = now == seen && now % 2 == 1;
-            (seen, unchanged) = (now, if stands { unchanged + 1 } else { 0 });
+            let now = self.transitions.load(Ordering::Relaxed);
+            let is_stalled = now == seen && now % 2 == 1;
+            (seen, unchanged) = (now, if is_stalled { unchanged + 1 } else { 0 });
         }
-        self.is_left_behind.store(true, Ordering::Relaxed);
+        self.is_abandoned.store(true, Ordering::Relaxed);
         tracing::warn!(
             "the rows stand still and are left behind; their memory and files stay taken until this process ends"
         );
-        Err(standstill())
+        Err(stall_error())
     }
 }
 
-fn standstill() -> Fault {
+fn stall_error() -> TreeError {
     io::Error::new(io::ErrorKind::TimedOut, "sled stands still").into()
 }
 
 /// What `work` comes to, where it may panic.
-pub(super) fn caught<T>(work: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
+pub(super) fn catch_panic<T>(work: impl FnOnce() -> Result<T, TreeError>) -> Result<T, TreeError> {
     panic::catch_unwind(AssertUnwindSafe(work))
-        .unwrap_or_else(|panic| Err(Fault::Damage(describe(&*panic))))
+        .unwrap_or_else(|panic| Err(TreeError::Corrupt(describe(&*panic))))
 }
 
-impl From<sled::Error> for Fault {
+impl From<sled::Error> for TreeError {
     fn from(error: sled::Error) -> Self {
-        Self::Damage(error.to_string())
+        Self::Corrupt(error.to_string())
     }
 }
 
 /// An open database. Each of its calls shows in its pulse, and so does its closing.
 pub(super) struct Db {
     sled: sled::Db,
-    pulse: Pulse,
+    watchdog: Watchdog,
 }
 
 impl Db {
     /// This is not watched: it takes as long as the files are large.
-    pub(super) fn open(path: &Path, pulse: Pulse) -> Result<Self, Fault> {
+    pub(super) fn open(path: &Path, watchdog: Watchdog) -> Result<Self, TreeError> {
         let config = sled::Config::new()
             .path(path)
             .cache_capacity(CACHE_BYTES)
             .mode(sled::Mode::LowSpace)
             .flush_every_ms(Some(SYNC_EVERY_MS));
-        let deadline = Instant::now() + LOCK_PATIENCE;
+        let deadline = Instant::now() + LOCK_TIMEOUT;
         loop {
             match config.open() {
-                Ok(sled) => return Ok(Self { sled, pulse }),
+                Ok(sled) => return Ok(Self { sled, watchdog }),
                 // The data directory's lock keeps other processes out, so this is our own past.
                 Err(error)
                     if error.to_string().contains("could not acquire lock")
@@ -134,32 +134,32 @@ impl Db {
         }
     }
 
-    fn call<T>(&self, call: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<T, Fault> {
-        self.pulse.begin();
+    fn call<T>(&self, call: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<T, TreeError> {
+        self.watchdog.enter_call();
         let outcome = call(&self.sled);
-        self.pulse.end()?;
+        self.watchdog.exit_call()?;
         Ok(outcome?)
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<IVec>, Fault> {
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<IVec>, TreeError> {
         self.call(|sled| sled.get(key))
     }
 
     /// The first key that is not below `from`.
-    pub(super) fn key_from(&self, from: &[u8]) -> Result<Option<IVec>, Fault> {
+    pub(super) fn key_from(&self, from: &[u8]) -> Result<Option<IVec>, TreeError> {
         self.call(|sled| sled.range(from..).keys().next().transpose())
     }
 
-    pub(super) fn insert(&self, key: &[u8], value: Vec<u8>) -> Result<(), Fault> {
+    pub(super) fn insert(&self, key: &[u8], value: Vec<u8>) -> Result<(), TreeError> {
         self.call(|sled| sled.insert(key, value)).map(drop)
     }
 
-    pub(super) fn remove(&self, key: &[u8]) -> Result<(), Fault> {
+    pub(super) fn remove(&self, key: &[u8]) -> Result<(), TreeError> {
         self.call(|sled| sled.remove(key)).map(drop)
     }
 
     /// Hands everything to the system. sled's own flush is no fsync; see the module `rows`.
-    pub(super) fn flush(&self) -> Result<(), Fault> {
+    pub(super) fn flush(&self) -> Result<(), TreeError> {
         self.call(|sled| sled.flush()).map(drop)
     }
 
@@ -172,7 +172,7 @@ impl Db {
 
 impl Drop for Db {
     fn drop(&mut self) {
-        self.pulse.begin();
+        self.watchdog.enter_call();
     }
 }
 
@@ -185,38 +185,38 @@ mod tests {
     #[test]
     fn a_call_that_waits_for_a_write_of_which_nobody_told_is_left_behind() {
         let temp = tempfile::tempdir().unwrap();
-        let pulse = Pulse::default();
-        let db = Db::open(temp.path(), pulse.clone()).unwrap();
+        let watchdog = Watchdog::default();
+        let db = Db::open(temp.path(), watchdog.clone()).unwrap();
         // There sled keeps what is too large for its log, a file each.
         fs::remove_dir_all(temp.path().join("blobs")).unwrap();
         // As when its own thread moves a page.
         db.insert(b"large", vec![1; 1 << 20]).unwrap_err();
         db.insert(b"small", vec![1]).unwrap();
-        let flushed = pulse.watch(|| 1, move || db.flush());
+        let flushed = watchdog.watch(|| 1, move || db.flush());
         assert_eq!(flushed.unwrap_err().to_string(), "sled stands still");
     }
 
     #[test]
     fn nothing_follows_a_call_that_ends_too_late() {
         let temp = tempfile::tempdir().unwrap();
-        let pulse = Pulse::default();
-        let db = Db::open(temp.path(), pulse.clone()).unwrap();
-        let ((go_on, held), (tell, told)) = (mpsc::channel::<()>(), mpsc::channel());
-        let slow = move || Ok(tell.send(db.call(|_| Ok(held.recv()))).is_ok());
-        pulse.watch(|| 1, slow).unwrap_err();
-        drop(go_on);
-        told.recv().unwrap().unwrap_err();
+        let watchdog = Watchdog::default();
+        let db = Db::open(temp.path(), watchdog.clone()).unwrap();
+        let ((resume, held), (sender, receiver)) = (mpsc::channel::<()>(), mpsc::channel());
+        let slow = move || Ok(sender.send(db.call(|_| Ok(held.recv()))).is_ok());
+        watchdog.watch(|| 1, slow).unwrap_err();
+        drop(resume);
+        receiver.recv().unwrap().unwrap_err();
     }
 
     #[test]
     fn the_time_between_calls_does_not_count() {
         let temp = tempfile::tempdir().unwrap();
-        let pulse = Pulse::default();
-        let db = Db::open(temp.path(), pulse.clone()).unwrap();
+        let watchdog = Watchdog::default();
+        let db = Db::open(temp.path(), watchdog.clone()).unwrap();
         db.flush().unwrap();
-        let (look, looked) = mpsc::channel();
-        let looks = move || look.send(()).map_or(1, |()| 1);
-        let idle = move || Ok(looked.iter().take(4).count());
-        assert_eq!(pulse.watch(looks, idle).unwrap(), 4);
+        let (poll, polled) = mpsc::channel();
+        let max_polls = move || poll.send(()).map_or(1, |()| 1);
+        let idle = move || Ok(polled.iter().take(4).count());
+        assert_eq!(watchdog.watch(max_polls, idle).unwrap(), 4);
     }
 }

@@ -9,27 +9,27 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::{RowsBatch, RowsIter};
+use super::{BackendBatch, KvIter};
 
 /// Bytes of keys and values that may be pending. At the limit callers block until the writer took
 /// them; below it, one more batch of any size passes.
-pub const ROWS_PENDING_BYTES_MAX: usize = 32 * 1024 * 1024;
+pub const BACKEND_PENDING_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The bytes at which the writer does not wait any longer.
-const PENDING_BYTES_URGENT: usize = ROWS_PENDING_BYTES_MAX / 4;
+const PENDING_BYTES_URGENT: usize = BACKEND_PENDING_BYTES_MAX / 4;
 
 /// How long changes wait for others to be merged with. Rows that change often are written once.
-const MERGE_FOR: Duration = Duration::from_millis(100);
+const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a pending row costs beside its bytes, roughly.
-const ROW_OVERHEAD: usize = 128;
+const KV_OVERHEAD: usize = 128;
 
 /// What the writer takes at once. The rebuild comes first.
 #[derive(Default)]
 pub(super) struct Changes {
-    pub(super) rebuild: Option<(RowsIter, Bytes)>,
+    pub(super) rebuild: Option<(KvIter, Bytes)>,
     /// `None` removes the row.
-    pub(super) rows: BTreeMap<Bytes, Option<Bytes>>,
+    pub(super) kvs: BTreeMap<Bytes, Option<Bytes>>,
     pub(super) applied: Option<Bytes>,
     /// Somebody waits until the changes are in the files.
     pub(super) flush: bool,
@@ -43,11 +43,11 @@ impl Changes {
 
     fn set(&mut self, key: Bytes, value: Option<Bytes>) {
         let size = |key: &Bytes, value: &Option<Bytes>| {
-            key.len() + value.as_ref().map_or(0, Bytes::len) + ROW_OVERHEAD
+            key.len() + value.as_ref().map_or(0, Bytes::len) + KV_OVERHEAD
         };
         self.bytes += size(&key, &value);
         let freed = key.clone();
-        if let Some(old) = self.rows.insert(key, value) {
+        if let Some(old) = self.kvs.insert(key, value) {
             self.bytes -= size(&freed, &old);
         }
     }
@@ -98,9 +98,9 @@ impl Shared {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn write(&self, batch: RowsBatch) {
+    pub(super) fn write(&self, batch: BackendBatch) {
         let mut state = self.lock();
-        while state.changes.bytes >= ROWS_PENDING_BYTES_MAX && state.failure.is_none() {
+        while state.changes.bytes >= BACKEND_PENDING_BYTES_MAX && state.failure.is_none() {
             state = self.wait(state);
         }
         if state.failure.is_some() {
@@ -120,13 +120,13 @@ impl Shared {
         }
     }
 
-    pub(super) fn rebuild(&self, rows: RowsIter, applied: Bytes) {
+    pub(super) fn rebuild(&self, kvs: KvIter, applied: Bytes) {
         let mut state = self.lock();
         if state.failure.is_some() {
             return;
         }
         let replaced = Changes {
-            rebuild: Some((rows, applied)),
+            rebuild: Some((kvs, applied)),
             ..Changes::default()
         };
         state.changes = replaced;
@@ -159,7 +159,7 @@ impl Shared {
     }
 
     /// Whether somebody waits for the writer to be done.
-    pub(super) fn is_waited_for(&self) -> bool {
+    pub(super) fn has_waiter(&self) -> bool {
         let state = self.lock();
         state.closed || state.must_flush()
     }
@@ -174,17 +174,17 @@ impl Shared {
                 .wait(state)
                 .unwrap_or_else(PoisonError::into_inner);
         }
-        let until = Instant::now() + MERGE_FOR;
+        let deadline = Instant::now() + BATCH_INTERVAL;
         loop {
-            let left = until.saturating_duration_since(Instant::now());
+            let remaining = deadline.saturating_duration_since(Instant::now());
             let urgent = state.closed
                 || state.must_flush()
                 || state.changes.rebuild.is_some()
                 || state.changes.bytes >= PENDING_BYTES_URGENT;
-            if urgent || left.is_zero() {
+            if urgent || remaining.is_zero() {
                 break;
             }
-            let woken = self.work.wait_timeout(state, left);
+            let woken = self.work.wait_timeout(state, remaining);
             state = woken.unwrap_or_else(PoisonError::into_inner).0;
         }
         if state.changes.is_empty() && !state.must_flush() {

@@ -14,7 +14,7 @@ use bincode::{Decode, Encode};
 use bytes::Bytes;
 
 use super::db::Db;
-use super::tree::Fault;
+use super::tree::TreeError;
 use crate::codec::{self, Format};
 
 /// A row that is set, or, without a value, removed.
@@ -38,15 +38,15 @@ pub(super) struct Run {
     pub(super) level: u8,
     chunks: u32,
     /// Removed ones, too.
-    pub(super) rows: u64,
+    pub(super) kvs: u64,
     pub(super) bytes: u64,
 }
 
 impl Run {
     /// Removes its chunks, also those of a run that was not finished.
-    pub(super) fn remove(&self, tree: &Db) -> Result<(), Fault> {
-        for place in 0..self.chunks {
-            tree.remove(&chunk_key(self.id, place))?;
+    pub(super) fn remove(&self, tree: &Db) -> Result<(), TreeError> {
+        for ordinal in 0..self.chunks {
+            tree.remove(&chunk_key(self.id, ordinal))?;
         }
         Ok(())
     }
@@ -57,24 +57,24 @@ impl Run {
 #[derive(Decode)]
 struct Chunk {
     run: u64,
-    place: u32,
-    rows: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    ordinal: u32,
+    kvs: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
 /// [`Chunk`], to be written.
 #[derive(Encode)]
 struct ChunkRef<'a> {
     run: u64,
-    place: u32,
-    rows: Vec<(&'a [u8], Option<&'a [u8]>)>,
+    ordinal: u32,
+    kvs: Vec<(&'a [u8], Option<&'a [u8]>)>,
 }
 
 /// A run on its way to sled.
 pub(super) struct RunWriter<'a> {
     tree: &'a Db,
     run: Run,
-    gathered: Vec<Change>,
-    gathered_bytes: usize,
+    buffered: Vec<Change>,
+    buffered_bytes: usize,
 }
 
 impl<'a> RunWriter<'a> {
@@ -83,22 +83,22 @@ impl<'a> RunWriter<'a> {
             id,
             level,
             chunks: 0,
-            rows: 0,
+            kvs: 0,
             bytes: 0,
         };
         Self {
             tree,
             run,
-            gathered: Vec::new(),
-            gathered_bytes: 0,
+            buffered: Vec::new(),
+            buffered_bytes: 0,
         }
     }
 
     /// Takes the next change; its key is above all before it. Tells whether a chunk was written.
-    pub(super) fn push(&mut self, (key, value): Change) -> Result<bool, Fault> {
-        self.gathered_bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-        self.gathered.push((key, value));
-        let full = self.gathered_bytes >= CHUNK_BYTES;
+    pub(super) fn push(&mut self, (key, value): Change) -> Result<bool, TreeError> {
+        self.buffered_bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+        self.buffered.push((key, value));
+        let full = self.buffered_bytes >= CHUNK_BYTES;
         if full {
             self.write_chunk()?;
         }
@@ -106,35 +106,33 @@ impl<'a> RunWriter<'a> {
     }
 
     /// The run, all of it written; `None` if it is empty.
-    pub(super) fn finish(mut self) -> Result<Option<Run>, Fault> {
-        if !self.gathered.is_empty() {
+    pub(super) fn finish(mut self) -> Result<Option<Run>, TreeError> {
+        if !self.buffered.is_empty() {
             self.write_chunk()?;
         }
-        Ok(Some(self.run).filter(|run| run.rows > 0))
+        Ok(Some(self.run).filter(|run| run.kvs > 0))
     }
 
     /// Takes back what was written.
-    pub(super) fn abandon(self) -> Result<(), Fault> {
+    pub(super) fn abandon(self) -> Result<(), TreeError> {
         self.run.remove(self.tree)
     }
 
-    fn write_chunk(&mut self) -> Result<(), Fault> {
+    fn write_chunk(&mut self) -> Result<(), TreeError> {
         let Run { id, chunks, .. } = self.run;
-        let rows = self.gathered.iter();
+        let kvs = self.buffered.iter();
         let record = ChunkRef {
             run: id,
-            place: chunks,
-            rows: rows
-                .map(|(key, value)| (&**key, value.as_deref()))
-                .collect(),
+            ordinal: chunks,
+            kvs: kvs.map(|(key, value)| (&**key, value.as_deref())).collect(),
         };
         let record = codec::encode(CHUNK_FORMAT, &record);
         self.tree.insert(&chunk_key(id, chunks), record)?;
         self.run.chunks += 1;
-        self.run.rows += self.gathered.len() as u64;
-        self.run.bytes += self.gathered_bytes as u64;
-        self.gathered.clear();
-        self.gathered_bytes = 0;
+        self.run.kvs += self.buffered.len() as u64;
+        self.run.bytes += self.buffered_bytes as u64;
+        self.buffered.clear();
+        self.buffered_bytes = 0;
         Ok(())
     }
 }
@@ -145,39 +143,39 @@ struct RunReader<'a> {
     run: Run,
     /// The place of the next chunk.
     next: u32,
-    rows: vec::IntoIter<(Vec<u8>, Option<Vec<u8>>)>,
+    kvs: vec::IntoIter<(Vec<u8>, Option<Vec<u8>>)>,
     seen: u64,
 }
 
 impl RunReader<'_> {
-    fn read_chunk(&mut self) -> Result<(), Fault> {
-        let (id, place) = (self.run.id, self.next);
-        let name = || format!("chunk {place} of run {id}");
-        let damaged = |fault: &str| Fault::Damage(format!("{} {fault}", name()));
-        let stored = self.tree.get(&chunk_key(id, place))?;
-        let stored = stored.ok_or_else(|| damaged("is missing"))?;
+    fn read_chunk(&mut self) -> Result<(), TreeError> {
+        let (id, ordinal) = (self.run.id, self.next);
+        let name = || format!("chunk {ordinal} of run {id}");
+        let corrupt = |reason: &str| TreeError::Corrupt(format!("{} {reason}", name()));
+        let stored = self.tree.get(&chunk_key(id, ordinal))?;
+        let stored = stored.ok_or_else(|| corrupt("is missing"))?;
         let chunk: Chunk = codec::decode(CHUNK_FORMAT, &stored)
-            .map_err(|error| Fault::of_record(&name(), error))?;
-        if (chunk.run, chunk.place) != (id, place) {
-            return Err(damaged("is another one"));
+            .map_err(|error| TreeError::from_codec(&name(), error))?;
+        if (chunk.run, chunk.ordinal) != (id, ordinal) {
+            return Err(corrupt("is another one"));
         }
         self.next += 1;
-        self.seen += chunk.rows.len() as u64;
-        self.rows = chunk.rows.into_iter();
+        self.seen += chunk.kvs.len() as u64;
+        self.kvs = chunk.kvs.into_iter();
         Ok(())
     }
 
-    fn next(&mut self) -> Result<Option<Change>, Fault> {
+    fn next(&mut self) -> Result<Option<Change>, TreeError> {
         loop {
-            if let Some((key, value)) = self.rows.next() {
+            if let Some((key, value)) = self.kvs.next() {
                 return Ok(Some((key.into(), value.map(Bytes::from))));
             }
             if self.next == self.run.chunks {
-                return match self.seen == self.run.rows {
+                return match self.seen == self.run.kvs {
                     true => Ok(None),
-                    false => Err(Fault::Damage(format!(
+                    false => Err(TreeError::Corrupt(format!(
                         "run {} has {} rows and should have {}",
-                        self.run.id, self.seen, self.run.rows
+                        self.run.id, self.seen, self.run.kvs
                     ))),
                 };
             }
@@ -197,12 +195,12 @@ pub(super) struct Merged<'a> {
 
 impl<'a> Merged<'a> {
     /// `runs`: the oldest first.
-    pub(super) fn new(tree: &'a Db, runs: &[Run]) -> Result<Self, Fault> {
+    pub(super) fn new(tree: &'a Db, runs: &[Run]) -> Result<Self, TreeError> {
         let readers = runs.iter().map(|run| RunReader {
             tree,
             run: run.clone(),
             next: 0,
-            rows: Vec::new().into_iter(),
+            kvs: Vec::new().into_iter(),
             seen: 0,
         });
         let mut merged = Self {
@@ -216,7 +214,7 @@ impl<'a> Merged<'a> {
     }
 
     /// The next change; `None` behind the last one.
-    pub(super) fn next(&mut self) -> Result<Option<Change>, Fault> {
+    pub(super) fn next(&mut self) -> Result<Option<Change>, TreeError> {
         let Some(Reverse((key, Reverse(at), value))) = self.heads.pop() else {
             return Ok(None);
         };
@@ -229,7 +227,7 @@ impl<'a> Merged<'a> {
         Ok(Some((key, value)))
     }
 
-    fn read(&mut self, at: usize) -> Result<(), Fault> {
+    fn read(&mut self, at: usize) -> Result<(), TreeError> {
         if let Some((key, value)) = self.runs[at].next()? {
             self.heads.push(Reverse((key, Reverse(at), value)));
         }
@@ -237,11 +235,11 @@ impl<'a> Merged<'a> {
     }
 }
 
-pub(super) fn chunk_key(run: u64, place: u32) -> Vec<u8> {
+pub(super) fn chunk_key(run: u64, ordinal: u32) -> Vec<u8> {
     [
         &[CHUNK_PREFIX][..],
         &run.to_be_bytes(),
-        &place.to_be_bytes(),
+        &ordinal.to_be_bytes(),
     ]
     .concat()
 }

@@ -19,8 +19,8 @@ use std::path::Path;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 
-use super::Loaded;
-use super::db::{Db, Pulse};
+use super::BackendContents;
+use super::db::{Db, Watchdog};
 use super::run::{Change, Merged, Run, RunWriter, chunk_key, run_of};
 use crate::codec::{self, CodecError, Format};
 
@@ -46,24 +46,27 @@ struct Manifest {
 impl Manifest {
     /// The first of the newest runs that are to become one.
     fn merge_from(&self) -> Option<usize> {
-        let many = self.runs.len().checked_sub(RUNS_PER_LEVEL)?;
+        let first_of_newest = self.runs.len().checked_sub(RUNS_PER_LEVEL)?;
         // What is removed or replaced must not take more room than what is there.
         let newer: u64 = self.runs[1..].iter().map(|run| run.bytes).sum();
         if newer >= self.runs[0].bytes {
             return Some(0);
         }
-        let newest = &self.runs[many..];
+        let newest = &self.runs[first_of_newest..];
         let level = newest[0].level;
-        newest.iter().all(|run| run.level == level).then_some(many)
+        newest
+            .iter()
+            .all(|run| run.level == level)
+            .then_some(first_of_newest)
     }
 }
 
 /// What is wrong with the rows. An error of the disk, too: the rows are dispensable, and if the
 /// disk is at fault, wiping them fails with the system's own words.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Fault {
+pub(super) enum TreeError {
     #[error("{0}")]
-    Damage(String),
+    Corrupt(String),
     /// Nothing: a newer binary wrote them.
     #[error("format version {found}, newer than {known}")]
     Newer { found: u16, known: u16 },
@@ -72,27 +75,27 @@ pub(super) enum Fault {
     Io(#[from] io::Error),
 }
 
-impl Fault {
+impl TreeError {
     /// What is wrong with the record called `name`.
-    pub(super) fn of_record(name: &str, error: CodecError) -> Self {
+    pub(super) fn from_codec(name: &str, error: CodecError) -> Self {
         match error {
             CodecError::Newer { found, known } => Self::Newer { found, known },
-            _ => Self::Damage(format!("{name}: {error}")),
+            _ => Self::Corrupt(format!("{name}: {error}")),
         }
     }
 }
 
-pub(super) struct RowTree {
+pub(super) struct LsmTree {
     db: Db,
     manifest: Manifest,
 }
 
-impl RowTree {
-    pub(super) fn open(path: &Path, pulse: Pulse) -> Result<Self, Fault> {
-        let db = Db::open(path, pulse)?;
+impl LsmTree {
+    pub(super) fn open(path: &Path, watchdog: Watchdog) -> Result<Self, TreeError> {
+        let db = Db::open(path, watchdog)?;
         let manifest = match db.get(MANIFEST_KEY)? {
             Some(bytes) => codec::decode(MANIFEST_FORMAT, &bytes)
-                .map_err(|error| Fault::of_record("the list of the runs", error))?,
+                .map_err(|error| TreeError::from_codec("the list of the runs", error))?,
             None => Manifest::default(),
         };
         let tree = Self { db, manifest };
@@ -101,11 +104,11 @@ impl RowTree {
     }
 
     /// Removes the chunks that no manifest names.
-    fn remove_leftovers(&self) -> Result<(), Fault> {
+    fn remove_leftovers(&self) -> Result<(), TreeError> {
         let mut from = chunk_key(0, 0);
         while let Some(key) = self.db.key_from(&from)? {
             let Some(run) = run_of(&key) else {
-                return Err(Fault::Damage(
+                return Err(TreeError::Corrupt(
                     "there is a key that is no chunk's".to_owned(),
                 ));
             };
@@ -120,14 +123,14 @@ impl RowTree {
     }
 
     /// Reads and checks all rows.
-    pub(super) fn load(&self) -> Result<Loaded, Fault> {
+    pub(super) fn load(&self) -> Result<BackendContents, TreeError> {
         let mut merged = Merged::new(&self.db, &self.manifest.runs)?;
-        let mut rows = Vec::new();
+        let mut kvs = Vec::new();
         while let Some((key, value)) = merged.next()? {
-            rows.extend(value.map(|value| (key, value)));
+            kvs.extend(value.map(|value| (key, value)));
         }
         let applied = self.manifest.applied.clone().map(Bytes::from);
-        Ok(Loaded { applied, rows })
+        Ok(BackendContents { applied, kvs })
     }
 
     /// Changes rows and position together. The changes come in the order of their keys.
@@ -135,7 +138,7 @@ impl RowTree {
         &mut self,
         changes: impl IntoIterator<Item = Change>,
         applied: &[u8],
-    ) -> Result<(), Fault> {
+    ) -> Result<(), TreeError> {
         let mut manifest = self.manifest.clone();
         let mut run = RunWriter::new(&self.db, manifest.next, 0);
         for change in changes {
@@ -150,9 +153,9 @@ impl RowTree {
     /// Replaces everything.
     pub(super) fn rebuild(
         &mut self,
-        rows: impl Iterator<Item = (Bytes, Bytes)>,
+        kvs: impl Iterator<Item = (Bytes, Bytes)>,
         applied: &[u8],
-    ) -> Result<(), Fault> {
+    ) -> Result<(), TreeError> {
         let mut manifest = Manifest {
             applied: Some(applied.to_vec()),
             runs: Vec::new(),
@@ -160,7 +163,7 @@ impl RowTree {
         };
         let mut last = Bytes::new();
         let mut run: Option<RunWriter<'_>> = None;
-        for (key, value) in rows {
+        for (key, value) in kvs {
             // A run is in order; where the rows are not, the next one begins.
             if key <= last
                 && let Some(full) = run.take()
@@ -182,7 +185,7 @@ impl RowTree {
 
     /// Merges runs until there are few. `stop` is asked from time to time: what is not done then is
     /// done another time.
-    pub(super) fn merge(&mut self, stop: impl Fn() -> bool) -> Result<(), Fault> {
+    pub(super) fn merge(&mut self, stop: impl Fn() -> bool) -> Result<(), TreeError> {
         while let Some(from) = self.manifest.merge_from() {
             let mut manifest = self.manifest.clone();
             let old = manifest.runs.split_off(from);
@@ -206,7 +209,7 @@ impl RowTree {
     }
 
     /// Makes a manifest the one in force, and removes the runs that it has no more.
-    fn switch(&mut self, manifest: Manifest) -> Result<(), Fault> {
+    fn switch(&mut self, manifest: Manifest) -> Result<(), TreeError> {
         let record = codec::encode(MANIFEST_FORMAT, &manifest);
         self.db.insert(MANIFEST_KEY, record)?;
         let old = std::mem::replace(&mut self.manifest, manifest);
@@ -218,7 +221,7 @@ impl RowTree {
     }
 
     /// As [`Db::flush`].
-    pub(super) fn flush(&self) -> Result<(), Fault> {
+    pub(super) fn flush(&self) -> Result<(), TreeError> {
         self.db.flush()
     }
 }
@@ -241,7 +244,7 @@ mod tests {
         vec![number as u8; usize::from(number) * 37 % 9000].into()
     }
 
-    fn chunks(tree: &RowTree) -> usize {
+    fn chunks(tree: &LsmTree) -> usize {
         tree.db.keys() - 1
     }
 
@@ -273,7 +276,7 @@ mod tests {
         #[test]
         fn runs_hold_what_a_map_holds(steps in steps()) {
             let temp = tempfile::tempdir().unwrap();
-            let mut tree = RowTree::open(temp.path(), Pulse::default()).unwrap();
+            let mut tree = LsmTree::open(temp.path(), Watchdog::default()).unwrap();
             let mut model: BTreeMap<Bytes, Bytes> = BTreeMap::new();
             for (at, step) in steps.into_iter().enumerate() {
                 let applied = at.to_string();
@@ -290,22 +293,22 @@ mod tests {
                         }
                         tree.apply(changes, applied.as_bytes()).unwrap();
                     }
-                    Step::Rebuild(rows) => {
-                        let rows = rows.into_iter().map(|at| (key(at), value(at)));
-                        model = rows.clone().collect();
-                        tree.rebuild(rows, applied.as_bytes()).unwrap();
+                    Step::Rebuild(kvs) => {
+                        let kvs = kvs.into_iter().map(|at| (key(at), value(at)));
+                        model = kvs.clone().collect();
+                        tree.rebuild(kvs, applied.as_bytes()).unwrap();
                     }
                     Step::Merge { stop_after } => {
-                        let asked = Cell::new(0);
-                        tree.merge(|| asked.replace(asked.get() + 1) >= stop_after).unwrap();
+                        let polls = Cell::new(0);
+                        tree.merge(|| polls.replace(polls.get() + 1) >= stop_after).unwrap();
                     }
                     Step::Reopen => {
                         drop(tree);
-                        tree = RowTree::open(temp.path(), Pulse::default()).unwrap();
+                        tree = LsmTree::open(temp.path(), Watchdog::default()).unwrap();
                     }
                 }
                 let expected: Vec<_> = model.clone().into_iter().collect();
-                prop_assert_eq!(tree.load().unwrap().rows, expected);
+                prop_assert_eq!(tree.load().unwrap().kvs, expected);
             }
         }
     }
@@ -313,7 +316,7 @@ mod tests {
     #[test]
     fn what_is_replaced_and_removed_gives_its_room_back() {
         let temp = tempfile::tempdir().unwrap();
-        let mut tree = RowTree::open(temp.path(), Pulse::default()).unwrap();
+        let mut tree = LsmTree::open(temp.path(), Watchdog::default()).unwrap();
         let mut most = 0;
         for round in 0..500_u16 {
             let changes = (0..20).map(|at| (key(at), Some(value(300 + at))));
@@ -329,39 +332,39 @@ mod tests {
         }
         tree.merge(|| false).unwrap();
         // Removals are small, so the run that they empty may wait for the next merge of all.
-        assert_eq!(tree.load().unwrap().rows, []);
+        assert_eq!(tree.load().unwrap().kvs, []);
     }
 
     #[test]
     fn a_removal_outlives_a_merge_that_leaves_the_row_below_it() {
         let temp = tempfile::tempdir().unwrap();
-        let mut tree = RowTree::open(temp.path(), Pulse::default()).unwrap();
-        let rows: Vec<_> = (0..100).map(|at| (key(at), Some(value(at)))).collect();
-        tree.apply(rows.clone(), b"1").unwrap();
+        let mut tree = LsmTree::open(temp.path(), Watchdog::default()).unwrap();
+        let kvs: Vec<_> = (0..100).map(|at| (key(at), Some(value(at)))).collect();
+        tree.apply(kvs.clone(), b"1").unwrap();
         for at in 0..8 {
             tree.apply([(key(at), None)], b"2").unwrap();
         }
         tree.merge(|| false).unwrap();
         assert_eq!(tree.manifest.runs.len(), 2, "the oldest run stays alone");
-        let kept = rows.into_iter().skip(8);
+        let kept = kvs.into_iter().skip(8);
         let kept: Vec<_> = kept.map(|(key, value)| (key, value.unwrap())).collect();
-        assert_eq!(tree.load().unwrap().rows, kept);
+        assert_eq!(tree.load().unwrap().kvs, kept);
     }
 
     #[test]
     fn what_a_crash_left_over_is_removed() {
         let temp = tempfile::tempdir().unwrap();
-        let mut tree = RowTree::open(temp.path(), Pulse::default()).unwrap();
+        let mut tree = LsmTree::open(temp.path(), Watchdog::default()).unwrap();
         tree.apply([(key(1), Some(value(1)))], b"1").unwrap();
         let chunk = tree.db.get(&chunk_key(0, 0)).unwrap().unwrap();
-        for (run, place) in [(1, 0), (1, 1), (7, 0)] {
+        for (run, ordinal) in [(1, 0), (1, 1), (7, 0)] {
             tree.db
-                .insert(&chunk_key(run, place), chunk.to_vec())
+                .insert(&chunk_key(run, ordinal), chunk.to_vec())
                 .unwrap();
         }
         drop(tree);
-        let tree = RowTree::open(temp.path(), Pulse::default()).unwrap();
+        let tree = LsmTree::open(temp.path(), Watchdog::default()).unwrap();
         assert_eq!(chunks(&tree), 1);
-        assert_eq!(tree.load().unwrap().rows, [(key(1), value(1))]);
+        assert_eq!(tree.load().unwrap().kvs, [(key(1), value(1))]);
     }
 }

@@ -6,33 +6,37 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::db::{LOOKS, LOOKS_AFTER_FAILURE, Pulse, caught};
+use super::db::{STALL_POLLS, STALL_POLLS_AFTER_FAILURE, Watchdog, catch_panic};
 use super::queue::{Changes, Shared};
-use super::tree::{Fault, RowTree};
+use super::tree::{LsmTree, TreeError};
 use crate::file::durable;
 use crate::histogram::SharedHistogram;
 
 pub(super) struct Writer {
     pub(super) shared: Arc<Shared>,
-    pub(super) tree: RowTree,
+    pub(super) tree: LsmTree,
     pub(super) commit_times: SharedHistogram,
     /// Left behind by a failure, so that the next opening rebuilds the rows.
     pub(super) marker: PathBuf,
     /// To be made behind the first write of all.
-    pub(super) unwritten: Option<PathBuf>,
+    pub(super) written_marker: Option<PathBuf>,
 }
 
 impl Writer {
     /// Writes until the rows are closed or fail. `pulse` is the tree's.
-    pub(super) fn run(self, pulse: &Pulse) {
+    pub(super) fn run(self, watchdog: &Watchdog) {
         let (shared, marker) = (self.shared.clone(), self.marker.clone());
-        let looks = || shared.failure().map_or(LOOKS, |_| LOOKS_AFTER_FAILURE);
+        let max_polls = || {
+            shared
+                .failure()
+                .map_or(STALL_POLLS, |_| STALL_POLLS_AFTER_FAILURE)
+        };
         let work = move || {
             self.write_all();
             Ok(())
         };
-        if let Err(fault) = pulse.watch(looks, work) {
-            fail(&shared, &marker, &fault);
+        if let Err(error) = watchdog.watch(max_polls, work) {
+            fail(&shared, &marker, &error);
         }
     }
 
@@ -40,8 +44,8 @@ impl Writer {
         while let Some((changes, queued)) = self.shared.take() {
             let flush = changes.flush;
             // It is told before the tree closes, which may never end.
-            if let Err(fault) = caught(|| self.write(changes)) {
-                return fail(&self.shared, &self.marker, &fault);
+            if let Err(error) = catch_panic(|| self.write(changes)) {
+                return fail(&self.shared, &self.marker, &error);
             }
             if flush {
                 self.shared.note_flushed(queued);
@@ -49,16 +53,16 @@ impl Writer {
         }
     }
 
-    fn write(&mut self, changes: Changes) -> Result<(), Fault> {
+    fn write(&mut self, changes: Changes) -> Result<(), TreeError> {
         let started = Instant::now();
         let writes = changes.rebuild.is_some() || changes.applied.is_some();
-        if let Some((rows, applied)) = changes.rebuild {
-            self.tree.rebuild(rows, &applied)?;
+        if let Some((kvs, applied)) = changes.rebuild {
+            self.tree.rebuild(kvs, &applied)?;
         }
         if let Some(applied) = changes.applied {
-            self.tree.apply(changes.rows, &applied)?;
+            self.tree.apply(changes.kvs, &applied)?;
         }
-        if writes && let Some(written) = self.unwritten.take() {
+        if writes && let Some(written) = self.written_marker.take() {
             self.tree.flush()?;
             durable::replace_file(&written, b"")?;
         }
@@ -70,12 +74,12 @@ impl Writer {
             self.commit_times.observe(started.elapsed());
         }
         // Meanwhile changes gather: the rows lag, and nobody waits for them.
-        self.tree.merge(|| self.shared.is_waited_for())
+        self.tree.merge(|| self.shared.has_waiter())
     }
 }
 
 /// Only the first failure counts: after it, the directory may be of another opening.
-fn fail(shared: &Shared, marker: &Path, fault: &Fault) {
+fn fail(shared: &Shared, marker: &Path, failure: &TreeError) {
     if shared.failure().is_some() {
         return;
     }
@@ -83,8 +87,8 @@ fn fail(shared: &Shared, marker: &Path, fault: &Fault) {
         tracing::error!(path = %marker.display(), %error, "cannot mark the rows");
     }
     tracing::error!(
-        %fault,
+        fault = %failure,
         "the rows failed; this node works on without them and rebuilds them at its next start"
     );
-    shared.fail(fault.to_string());
+    shared.fail(failure.to_string());
 }

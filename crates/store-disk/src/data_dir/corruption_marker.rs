@@ -10,25 +10,25 @@ use crate::data_dir::DataDir;
 use crate::file::durable;
 
 /// The file's name.
-pub(crate) const DOUBT: &str = "doubt";
+pub(crate) const CORRUPTION_MARKER_FILE: &str = "doubt";
 
 /// What on this disk must not be gone on from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Doubt {
+pub enum CorruptionMarker {
     /// The applied rows, and perhaps the snapshots: the state has to come from another member.
     State,
     /// The applied rows alone: there is a good snapshot, and the rows are to be made anew from it.
-    Rows,
+    Backend,
 }
 
-impl Doubt {
+impl CorruptionMarker {
     /// What the mark says, if there is one. One that cannot be read says the worst.
     ///
     /// # Errors
     /// What the system reports.
     pub fn load(data: &DataDir) -> io::Result<Option<Self>> {
-        match fs::read(data.path().join(DOUBT)) {
-            Ok(text) if text.starts_with(b"rows") => Ok(Some(Self::Rows)),
+        match fs::read(data.path().join(CORRUPTION_MARKER_FILE)) {
+            Ok(text) if text.starts_with(b"rows") => Ok(Some(Self::Backend)),
             Ok(_) => Ok(Some(Self::State)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
@@ -45,9 +45,9 @@ impl Doubt {
                 "state\nThe applied state of this node differed from the other members'. It gets \
                  theirs when it runs; nothing is to be done by hand.\n"
             }
-            Self::Rows => "rows\nThe rows are made anew at the next start.\n",
+            Self::Backend => "rows\nThe rows are made anew at the next start.\n",
         };
-        durable::replace_file(&data.path().join(DOUBT), text.as_bytes())
+        durable::replace_file(&data.path().join(CORRUPTION_MARKER_FILE), text.as_bytes())
     }
 
     /// Takes the mark away, durably.
@@ -55,7 +55,7 @@ impl Doubt {
     /// # Errors
     /// What the system reports.
     pub fn clear(data: &DataDir) -> io::Result<()> {
-        durable::remove_file(&data.path().join(DOUBT))
+        durable::remove_file(&data.path().join(CORRUPTION_MARKER_FILE))
     }
 }
 
@@ -67,14 +67,17 @@ mod tests {
     fn the_mark_stays_until_it_is_taken_away() {
         let temp = tempfile::tempdir().unwrap();
         let data = DataDir::open(temp.path()).unwrap();
-        assert_eq!(Doubt::load(&data).unwrap(), None);
-        for doubt in [Doubt::State, Doubt::Rows] {
-            doubt.save(&data).unwrap();
-            assert_eq!(Doubt::load(&data).unwrap(), Some(doubt));
+        assert_eq!(CorruptionMarker::load(&data).unwrap(), None);
+        for marker in [CorruptionMarker::State, CorruptionMarker::Backend] {
+            marker.save(&data).unwrap();
+            assert_eq!(CorruptionMarker::load(&data).unwrap(), Some(marker));
         }
-        fs::write(temp.path().join(DOUBT), "?").unwrap();
-        assert_eq!(Doubt::load(&data).unwrap(), Some(Doubt::State));
-        Doubt::clear(&data).unwrap();
-        assert_eq!(Doubt::load(&data).unwrap(), None);
+        fs::write(temp.path().join(CORRUPTION_MARKER_FILE), "?").unwrap();
+        assert_eq!(
+            CorruptionMarker::load(&data).unwrap(),
+            Some(CorruptionMarker::State)
+        );
+        CorruptionMarker::clear(&data).unwrap();
+        assert_eq!(CorruptionMarker::load(&data).unwrap(), None);
     }
 }

@@ -58,13 +58,13 @@ pub enum OpenError {
     },
     /// A file is damaged, or one that must be there is gone.
     #[error(
-        "{path} is damaged ({fault}); move the data directory away and start the node with --join: it returns as a new member and gets the data from the others"
+        "{path} is damaged ({reason}); move the data directory away and start the node with --join: it returns as a new member and gets the data from the others"
     )]
-    Damaged {
+    Corrupt {
         /// The file.
         path: PathBuf,
         /// What is wrong with it.
-        fault: String,
+        reason: String,
     },
     /// The system refused something else.
     #[error("cannot {action} {path} ({source}); check the disk and its mount")]
@@ -83,15 +83,15 @@ pub enum OpenError {
 pub enum SaveError {
     /// A different one was saved before, and it is for life.
     #[error(
-        "this node already has the {what} {held} and cannot take {wanted}; to found or join another mesh, start with an empty data directory"
+        "this node already has the {what} {current} and cannot take {requested}; to found or join another mesh, start with an empty data directory"
     )]
     Conflict {
         /// Which fact: `mesh id` or `promise`.
         what: &'static str,
         /// What the disk holds.
-        held: String,
+        current: String,
         /// What the caller wanted to save.
-        wanted: String,
+        requested: String,
     },
     /// The disk refused; the old state still stands.
     #[error("cannot save {path} ({source}); check the disk and its mount")]

@@ -8,32 +8,35 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::{DataDir, FreshError, IDENTITY, LATER_NAMES, MARKER, OpenError, REPLACING, acquire};
+use super::{
+    DataDir, IDENTITY_FILE, OpenError, REPLACING_FILE, STATE_FILES, StagingError, UNFINISHED_FILE,
+    acquire_lock,
+};
 use crate::file::durable;
 
 /// Where the new content is made.
-const NEW: &str = "recovered";
+const REPLACEMENT_DIR: &str = "recovered";
 
-/// What is exchanged, beside [`LATER_NAMES`].
-const MORE_NAMES: [&str; 3] = [IDENTITY, "rows.opening", "rows.written"];
+/// What is exchanged, beside [`STATE_FILES`].
+const OTHER_SWAPPED_FILES: [&str; 3] = [IDENTITY_FILE, "rows.opening", "rows.written"];
 
 /// How far an exchange is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     /// The old content goes into its folder.
-    Out,
+    MoveOut,
     /// The new content comes out of its folder.
-    In,
+    MoveIn,
 }
 
 impl DataDir {
     /// Where the content that is to replace this directory's is to be made, by
-    /// [`DataDir::begin`]. It is empty.
+    /// [`DataDir::stage`]. It is empty.
     ///
     /// # Errors
     /// What the system reports.
-    pub fn replacement(&self) -> io::Result<PathBuf> {
-        let path = self.path().join(NEW);
+    pub fn replacement_dir(&self) -> io::Result<PathBuf> {
+        let path = self.path().join(REPLACEMENT_DIR);
         match fs::remove_dir_all(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(path),
@@ -42,10 +45,10 @@ impl DataDir {
 
     /// Whether nobody else in this process has the directory, waited for as long as `patience`: what
     /// was opened in it may take a moment to end.
-    pub fn is_alone(&self, patience: Duration) -> bool {
-        let until = Instant::now() + patience;
+    pub fn wait_until_exclusive(&self, timeout: Duration) -> bool {
+        let deadline = Instant::now() + timeout;
         while std::sync::Arc::strong_count(&self.inner) > 1 {
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 return false;
             }
             std::thread::sleep(Duration::from_millis(5));
@@ -53,16 +56,17 @@ impl DataDir {
         true
     }
 
-    /// Puts the content in [`DataDir::replacement`], which is finished, in place of what this
+    /// Puts the content in [`DataDir::replacement_dir`], which is finished, in place of what this
     /// directory holds. The old content goes to the folder `keep` in it. Once begun, nobody can open
     /// the directory until this, or [`DataDir::finish_replacement`], is done.
     ///
     /// # Errors
     /// What the system reports.
-    pub fn replace(self, keep: &str) -> Result<(), FreshError> {
+    pub fn replace(self, backup_dir: &str) -> Result<(), StagingError> {
         let path = self.path().to_owned();
-        let done = mark(&path, Phase::Out, keep).and_then(|()| exchange(&path, Phase::Out, keep));
-        done.map_err(|source| FreshError::Io { path, source })
+        let result = write_marker(&path, Phase::MoveOut, backup_dir)
+            .and_then(|()| swap(&path, Phase::MoveOut, backup_dir));
+        result.map_err(|source| StagingError::Io { path, source })
     }
 
     /// Makes what [`DataDir::replace`] puts in place: a new node of the same mesh, without a log. For one that lost
@@ -70,17 +74,17 @@ impl DataDir {
     ///
     /// # Errors
     /// What the system reports. Nothing has changed.
-    pub fn prepare_successor(&self) -> Result<(), FreshError> {
-        let fail = |source| FreshError::Io {
+    pub fn prepare_new_identity(&self) -> Result<(), StagingError> {
+        let fail = |source| StagingError::Io {
             path: self.path().to_owned(),
             source,
         };
-        let fresh = Self::begin(self.replacement().map_err(fail)?)?;
+        let staged = Self::stage(self.replacement_dir().map_err(fail)?)?;
         if let Some(mesh) = self.mesh() {
-            let saved = fresh.data().save_mesh(mesh);
+            let saved = staged.data().save_mesh(mesh);
             saved.map_err(|error| fail(io::Error::other(error)))?;
         }
-        fresh.finish()
+        staged.finish()
     }
 
     /// Finishes an exchange that was interrupted; if there was one, the name of the folder with the old content.
@@ -88,75 +92,75 @@ impl DataDir {
     ///
     /// # Errors
     /// As for [`DataDir::replace`].
-    pub fn finish_replacement(path: &Path) -> Result<Option<String>, FreshError> {
-        if !path.join(REPLACING).exists() {
+    pub fn finish_replacement(path: &Path) -> Result<Option<String>, StagingError> {
+        if !path.join(REPLACING_FILE).exists() {
             return Ok(None);
         }
-        let _lock = acquire(path)?;
-        let fail = |source| FreshError::Io {
+        let _lock = acquire_lock(path)?;
+        let fail = |source| StagingError::Io {
             path: path.to_owned(),
             source,
         };
-        let marker = path.join(REPLACING);
+        let marker = path.join(REPLACING_FILE);
         let text = fs::read_to_string(&marker).map_err(fail)?;
-        let (phase, keep) = parse(&text).ok_or_else(|| OpenError::Damaged {
+        let (phase, backup_dir) = parse_marker(&text).ok_or_else(|| OpenError::Corrupt {
             path: marker,
-            fault: "it does not say how far the exchange is".to_owned(),
+            reason: "it does not say how far the exchange is".to_owned(),
         })?;
-        exchange(path, phase, keep).map_err(fail)?;
-        Ok(Some(keep.to_owned()))
+        swap(path, phase, backup_dir).map_err(fail)?;
+        Ok(Some(backup_dir.to_owned()))
     }
 }
 
-fn mark(path: &Path, phase: Phase, keep: &str) -> io::Result<()> {
-    let word = match phase {
-        Phase::Out => "out",
-        Phase::In => "in",
+fn write_marker(path: &Path, phase: Phase, backup_dir: &str) -> io::Result<()> {
+    let keyword = match phase {
+        Phase::MoveOut => "out",
+        Phase::MoveIn => "in",
     };
     let text = format!(
-        "{word} {keep}\nThe content of this data directory is being exchanged. If that was interrupted, \
+        "{keyword} {backup_dir}\nThe content of this data directory is being exchanged. If that was interrupted, \
          the node finishes it when it starts.\n"
     );
-    durable::replace_file(&path.join(REPLACING), text.as_bytes())
+    durable::replace_file(&path.join(REPLACING_FILE), text.as_bytes())
 }
 
-fn parse(text: &str) -> Option<(Phase, &str)> {
-    let (word, keep) = text.lines().next()?.split_once(' ')?;
-    let plain = !keep.is_empty() && !keep.contains('/') && keep != "..";
-    let phase = match word {
-        "out" => Phase::Out,
-        "in" => Phase::In,
+fn parse_marker(text: &str) -> Option<(Phase, &str)> {
+    let (keyword, backup_dir) = text.lines().next()?.split_once(' ')?;
+    let is_plain_name = !backup_dir.is_empty() && !backup_dir.contains('/') && backup_dir != "..";
+    let phase = match keyword {
+        "out" => Phase::MoveOut,
+        "in" => Phase::MoveIn,
         _ => return None,
     };
-    plain.then_some((phase, keep))
+    is_plain_name.then_some((phase, backup_dir))
 }
 
 /// Goes on from `phase`. Each step may have been done already.
-fn exchange(path: &Path, phase: Phase, keep: &str) -> io::Result<()> {
-    let (old, new) = (path.join(keep), path.join(NEW));
-    if phase == Phase::Out {
-        durable::create_folder(&old)?;
+fn swap(path: &Path, phase: Phase, backup_dir: &str) -> io::Result<()> {
+    let (old, new) = (path.join(backup_dir), path.join(REPLACEMENT_DIR));
+    if phase == Phase::MoveOut {
+        durable::create_dir(&old)?;
         move_content(path, &old)?;
-        mark(path, Phase::In, keep)?;
+        write_marker(path, Phase::MoveIn, backup_dir)?;
     }
     move_content(&new, path)?;
     match fs::remove_dir_all(&new) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => durable::sync_folder(path)?,
+        _ => durable::sync_dir(path)?,
     }
-    durable::remove_file(&path.join(REPLACING))
+    durable::remove_file(&path.join(REPLACING_FILE))
 }
 
 fn move_content(from: &Path, to: &Path) -> io::Result<()> {
-    for name in LATER_NAMES.iter().chain(&MORE_NAMES) {
+    for name in STATE_FILES.iter().chain(&OTHER_SWAPPED_FILES) {
         match fs::rename(from.join(name), to.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
     }
-    durable::sync_folder(to)?;
+    durable::sync_dir(to)?;
     if from.exists() {
-        durable::sync_folder(from)?;
+        durable::sync_dir(from)?;
     }
     Ok(())
 }
@@ -165,7 +169,9 @@ impl OpenError {
     /// The directory is not whole, if a marker says so.
     pub(super) fn unfinished(path: &Path) -> Option<Self> {
         let marked = |marker: &&&str| path.join(marker).exists();
-        let marker = [&MARKER, &REPLACING].into_iter().find(marked)?;
+        let marker = [&UNFINISHED_FILE, &REPLACING_FILE]
+            .into_iter()
+            .find(marked)?;
         Some(Self::Unfinished {
             path: path.to_owned(),
             marker,
@@ -184,9 +190,9 @@ mod tests {
         data.save_mesh(MeshId(1)).unwrap();
         fs::create_dir(path.join("wal")).unwrap();
         fs::write(path.join("wal/old"), "o").unwrap();
-        let fresh = DataDir::begin(data.replacement().unwrap()).unwrap();
-        fresh.data().save_mesh(MeshId(2)).unwrap();
-        fresh.finish().unwrap();
+        let staged = DataDir::stage(data.replacement_dir().unwrap()).unwrap();
+        staged.data().save_mesh(MeshId(2)).unwrap();
+        staged.finish().unwrap();
         data
     }
 
@@ -194,7 +200,7 @@ mod tests {
         let data = DataDir::open(path).unwrap();
         assert_eq!(data.mesh(), Some(MeshId(2)));
         assert_ne!(data.identity().node_id, old);
-        assert!(!path.join("wal").exists() && !path.join(NEW).exists());
+        assert!(!path.join("wal").exists() && !path.join(REPLACEMENT_DIR).exists());
         assert_eq!(fs::read(path.join("kept/wal/old")).unwrap(), b"o");
         drop(data);
         let kept = DataDir::open(path.join("kept")).unwrap();
@@ -223,7 +229,7 @@ mod tests {
         fs::write(path.join("log-begun"), "").unwrap();
         fs::write(path.join("last-known-good.json"), "{}").unwrap();
         let old = data.identity().node_id;
-        data.prepare_successor().unwrap();
+        data.prepare_new_identity().unwrap();
         data.replace("kept").unwrap();
         let data = DataDir::open(path).unwrap();
         assert_eq!(data.mesh(), Some(MeshId(1)));
@@ -244,9 +250,9 @@ mod tests {
             let data = prepared(path);
             let old = data.identity().node_id;
             drop(data);
-            mark(path, Phase::Out, "kept").unwrap();
-            durable::create_folder(&path.join("kept")).unwrap();
-            let names: Vec<_> = LATER_NAMES.iter().chain(&MORE_NAMES).collect();
+            write_marker(path, Phase::MoveOut, "kept").unwrap();
+            durable::create_dir(&path.join("kept")).unwrap();
+            let names: Vec<_> = STATE_FILES.iter().chain(&OTHER_SWAPPED_FILES).collect();
             let mut left = cut;
             let mut step = |from: &Path, to: &Path| {
                 for name in &names {
@@ -258,12 +264,12 @@ mod tests {
                 left > 0
             };
             if step(path, &path.join("kept")) {
-                mark(path, Phase::In, "kept").unwrap();
-                step(&path.join(NEW), path);
+                write_marker(path, Phase::MoveIn, "kept").unwrap();
+                step(&path.join(REPLACEMENT_DIR), path);
             }
             let error = DataDir::open(path).unwrap_err();
             assert!(matches!(error, OpenError::Unfinished { .. }), "{error}");
-            assert!(DataDir::begin(path).is_err(), "nothing is made here");
+            assert!(DataDir::stage(path).is_err(), "nothing is made here");
             assert!(DataDir::finish_replacement(path).unwrap().is_some());
             check(path, old);
         }

@@ -7,7 +7,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{DataDir, IDENTITY, LATER_NAMES, LOCK, MARKER, OpenError, acquire, classify, create};
+use super::{
+    DataDir, IDENTITY_FILE, LOCK_FILE, OpenError, STATE_FILES, UNFINISHED_FILE, acquire_lock,
+    create, open_error,
+};
 use crate::file::durable;
 
 /// What the marker says to whoever looks.
@@ -21,7 +24,7 @@ const LOST_AND_FOUND: &str = "lost+found";
 
 /// Why a directory is not made into a data directory.
 #[derive(Debug, thiserror::Error)]
-pub enum FreshError {
+pub enum StagingError {
     /// It holds something.
     #[error(
         "{path} is not empty (`{found}` is there); choose an empty directory, or move away what it \
@@ -46,9 +49,9 @@ pub enum FreshError {
     },
 }
 
-/// A data directory that nobody can open before [`FreshDataDir::finish`].
+/// A data directory that nobody can open before [`StagedDataDir::finish`].
 #[derive(Debug)]
-pub struct FreshDataDir {
+pub struct StagedDataDir {
     data: DataDir,
 }
 
@@ -57,28 +60,28 @@ impl DataDir {
     /// what an earlier attempt left in it is removed.
     ///
     /// # Errors
-    /// [`FreshError`]; nothing was changed if it is not empty.
-    pub fn begin(path: impl AsRef<Path>) -> Result<FreshDataDir, FreshError> {
+    /// [`StagingError`]; nothing was changed if it is not empty.
+    pub fn stage(path: impl AsRef<Path>) -> Result<StagedDataDir, StagingError> {
         let path = path.as_ref().to_owned();
         check_empty(&path)?;
         create(&path)?;
-        let lock = acquire(&path)?;
+        let lock = acquire_lock(&path)?;
         // Nobody else can have begun meanwhile without the lock.
         check_empty(&path)?;
-        let fail = |source| FreshError::Io {
+        let fail = |source| StagingError::Io {
             path: path.clone(),
             source,
         };
-        durable::replace_file(&path.join(MARKER), MARKER_TEXT.as_bytes()).map_err(fail)?;
-        for name in LATER_NAMES.iter().chain([&IDENTITY]) {
+        durable::replace_file(&path.join(UNFINISHED_FILE), MARKER_TEXT.as_bytes()).map_err(fail)?;
+        for name in STATE_FILES.iter().chain([&IDENTITY_FILE]) {
             remove(&path.join(name)).map_err(fail)?;
         }
         let data = Self::with_lock(path, lock)?;
-        Ok(FreshDataDir { data })
+        Ok(StagedDataDir { data })
     }
 }
 
-impl FreshDataDir {
+impl StagedDataDir {
     /// The directory, to be filled.
     pub fn data(&self) -> &DataDir {
         &self.data
@@ -88,11 +91,11 @@ impl FreshDataDir {
     ///
     /// # Errors
     /// What the disk reports; it is unfinished then.
-    pub fn finish(self) -> Result<(), FreshError> {
+    pub fn finish(self) -> Result<(), StagingError> {
         let path = self.data.path();
-        durable::sync_folder(path)
-            .and_then(|()| durable::remove_file(&path.join(MARKER)))
-            .map_err(|source| FreshError::Io {
+        durable::sync_dir(path)
+            .and_then(|()| durable::remove_file(&path.join(UNFINISHED_FILE)))
+            .map_err(|source| StagingError::Io {
                 path: path.to_owned(),
                 source,
             })
@@ -100,13 +103,13 @@ impl FreshDataDir {
 }
 
 /// Whether there is nothing but what an earlier attempt left.
-fn check_empty(path: &Path) -> Result<(), FreshError> {
+fn check_empty(path: &Path) -> Result<(), StagingError> {
     let entries = match fs::read_dir(path) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(classify("read", path, path, error).into()),
+        Err(error) => return Err(open_error("read", path, path, error).into()),
     };
-    let fail = |source| FreshError::Io {
+    let fail = |source| StagingError::Io {
         path: path.to_owned(),
         source,
     };
@@ -114,15 +117,15 @@ fn check_empty(path: &Path) -> Result<(), FreshError> {
     for entry in entries {
         names.push(entry.map_err(fail)?.file_name());
     }
-    if names.iter().any(|name| name == MARKER) {
+    if names.iter().any(|name| name == UNFINISHED_FILE) {
         return Ok(());
     }
     let found = names
         .iter()
-        .find(|name| *name != LOCK && *name != LOST_AND_FOUND);
+        .find(|name| *name != LOCK_FILE && *name != LOST_AND_FOUND);
     match found {
         None => Ok(()),
-        Some(found) => Err(FreshError::NotEmpty {
+        Some(found) => Err(StagingError::NotEmpty {
             path: path.to_owned(),
             found: found.to_string_lossy().into_owned(),
         }),
@@ -148,10 +151,10 @@ mod tests {
     fn nobody_opens_it_before_it_is_finished() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("data");
-        let fresh = DataDir::begin(&path).unwrap();
-        fresh.data().save_mesh(MeshId(7)).unwrap();
-        let id = fresh.data().identity();
-        drop(fresh);
+        let staged = DataDir::stage(&path).unwrap();
+        staged.data().save_mesh(MeshId(7)).unwrap();
+        let id = staged.data().identity();
+        drop(staged);
         let unfinished = DataDir::open(&path).unwrap_err();
         assert!(
             matches!(unfinished, OpenError::Unfinished { .. }),
@@ -159,11 +162,11 @@ mod tests {
         );
 
         // Done again: nothing of the first attempt is left.
-        let fresh = DataDir::begin(&path).unwrap();
-        assert_eq!(fresh.data().mesh(), None);
-        assert_ne!(fresh.data().identity(), id);
-        fresh.data().save_mesh(MeshId(8)).unwrap();
-        fresh.finish().unwrap();
+        let staged = DataDir::stage(&path).unwrap();
+        assert_eq!(staged.data().mesh(), None);
+        assert_ne!(staged.data().identity(), id);
+        staged.data().save_mesh(MeshId(8)).unwrap();
+        staged.finish().unwrap();
         let data = DataDir::open(&path).unwrap();
         assert_eq!(data.mesh(), Some(MeshId(8)));
     }
@@ -172,13 +175,13 @@ mod tests {
     fn what_is_not_empty_stays_as_it_is() {
         let temp = tempfile::tempdir().unwrap();
         fs::write(temp.path().join("letter"), "dear").unwrap();
-        let error = DataDir::begin(temp.path()).unwrap_err();
+        let error = DataDir::stage(temp.path()).unwrap_err();
         assert!(error.to_string().contains("letter"), "{error}");
         assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
 
         let used = temp.path().join("used");
         drop(DataDir::open(&used).unwrap());
-        let error = DataDir::begin(&used).unwrap_err();
+        let error = DataDir::stage(&used).unwrap_err();
         assert!(error.to_string().contains("identity"), "{error}");
     }
 
@@ -186,7 +189,7 @@ mod tests {
     fn a_file_system_of_its_own_counts_as_empty() {
         let temp = tempfile::tempdir().unwrap();
         fs::create_dir(temp.path().join(LOST_AND_FOUND)).unwrap();
-        DataDir::begin(temp.path()).unwrap().finish().unwrap();
+        DataDir::stage(temp.path()).unwrap().finish().unwrap();
         DataDir::open(temp.path()).unwrap();
         assert!(temp.path().join(LOST_AND_FOUND).is_dir());
     }
@@ -194,9 +197,9 @@ mod tests {
     #[test]
     fn only_one_process_makes_it() {
         let temp = tempfile::tempdir().unwrap();
-        let fresh = DataDir::begin(temp.path()).unwrap();
-        let error = DataDir::begin(temp.path()).unwrap_err();
-        assert!(matches!(error, FreshError::Open(OpenError::InUse { .. })));
-        fresh.finish().unwrap();
+        let staged = DataDir::stage(temp.path()).unwrap();
+        let error = DataDir::stage(temp.path()).unwrap_err();
+        assert!(matches!(error, StagingError::Open(OpenError::InUse { .. })));
+        staged.finish().unwrap();
     }
 }

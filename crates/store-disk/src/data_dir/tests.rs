@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn promise(members: &[(u64, &str)]) -> Promise {
-    Promise {
+fn commitment(members: &[(u64, &str)]) -> BootstrapCommitment {
+    BootstrapCommitment {
         members: members
             .iter()
             .map(|(id, addr)| (NodeId(*id), (*addr).into()))
@@ -18,16 +18,19 @@ fn identity_mesh_and_promise_survive_a_reopening() {
     let dir = DataDir::open(&path).unwrap();
     let identity = dir.identity();
     assert_ne!(identity.node_id, NodeId(0));
-    assert_eq!((dir.mesh(), dir.promise()), (None, None));
+    assert_eq!((dir.mesh(), dir.commitment()), (None, None));
     dir.save_mesh(MeshId(7)).unwrap();
-    dir.save_promise(promise(&[(2, "b:1"), (1, "a:1")]))
+    dir.save_commitment(commitment(&[(2, "b:1"), (1, "a:1")]))
         .unwrap();
     drop(dir);
 
     let dir = DataDir::open(&path).unwrap();
     assert_eq!(dir.identity(), identity);
     assert_eq!(dir.mesh(), Some(MeshId(7)));
-    assert_eq!(dir.promise(), Some(promise(&[(1, "a:1"), (2, "b:1")])));
+    assert_eq!(
+        dir.commitment(),
+        Some(commitment(&[(1, "a:1"), (2, "b:1")]))
+    );
 }
 
 #[test]
@@ -65,19 +68,19 @@ fn a_mesh_is_for_life_and_a_promise_until_a_larger_one() {
         "{error}"
     );
 
-    dir.save_promise(promise(&[(1, "a:1"), (2, "b:1")]))
+    dir.save_commitment(commitment(&[(1, "a:1"), (2, "b:1")]))
         .unwrap();
-    dir.save_promise(promise(&[(2, "b:1"), (1, "a:1")]))
+    dir.save_commitment(commitment(&[(2, "b:1"), (1, "a:1")]))
         .unwrap();
     let error = dir
-        .save_promise(promise(&[(1, "a:1"), (3, "c:1")]))
+        .save_commitment(commitment(&[(1, "a:1"), (3, "c:1")]))
         .unwrap_err();
     assert!(matches!(error, SaveError::Conflict { .. }), "{error}");
-    let larger = promise(&[(1, "a:1"), (3, "c:1"), (4, "d:1")]);
-    dir.save_promise(larger.clone()).unwrap();
-    let smaller = dir.save_promise(promise(&[(1, "a:1"), (2, "b:1")]));
+    let larger = commitment(&[(1, "a:1"), (3, "c:1"), (4, "d:1")]);
+    dir.save_commitment(larger.clone()).unwrap();
+    let smaller = dir.save_commitment(commitment(&[(1, "a:1"), (2, "b:1")]));
     assert!(matches!(smaller, Err(SaveError::Conflict { .. })));
-    assert_eq!(dir.promise(), Some(larger));
+    assert_eq!(dir.commitment(), Some(larger));
     assert_eq!(dir.mesh(), Some(MeshId(7)));
 }
 
@@ -134,7 +137,7 @@ fn a_read_only_directory_is_named() {
 fn a_newer_format_is_told_from_damage() {
     let temp = tempfile::tempdir().unwrap();
     drop(DataDir::open(temp.path()).unwrap());
-    let path = temp.path().join(IDENTITY);
+    let path = temp.path().join(IDENTITY_FILE);
     let newer = Format {
         version: IDENTITY_FORMAT.version + 1,
         ..IDENTITY_FORMAT
@@ -146,7 +149,7 @@ fn a_newer_format_is_told_from_damage() {
 
     fs::write(&path, b"garbage").unwrap();
     let error = DataDir::open(temp.path()).unwrap_err();
-    assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
+    assert!(matches!(error, OpenError::Corrupt { .. }), "{error}");
     assert!(error.to_string().contains("identity"), "{error}");
 }
 
@@ -156,7 +159,7 @@ fn a_lost_identity_is_never_replaced() {
     let dir = DataDir::open(temp.path()).unwrap();
     dir.save_mesh(MeshId(1)).unwrap();
     drop(dir);
-    fs::remove_file(temp.path().join(IDENTITY)).unwrap();
+    fs::remove_file(temp.path().join(IDENTITY_FILE)).unwrap();
     let error = DataDir::open(temp.path()).unwrap_err();
-    assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
+    assert!(matches!(error, OpenError::Corrupt { .. }), "{error}");
 }

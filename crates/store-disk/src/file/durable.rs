@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 pub(crate) const TEMP_SUFFIX: &str = ".tmp";
 
 /// The rights at a folder that others have nothing to do with.
-const OWNERS_ALONE: u32 = 0o700;
+const OWNER_ONLY: u32 = 0o700;
 
 /// Replaces the file at `path` by one that holds `bytes`, or creates it. Nobody but its owner may read it, from its
 /// first byte on.
@@ -51,16 +51,17 @@ pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
 
 /// Creates the folder unless it exists, durably. Nobody but its owner gets in: the data directory may have been made
 /// by somebody else, for all to read.
-pub(crate) fn create_folder(path: &Path) -> io::Result<()> {
-    match DirBuilder::new().mode(OWNERS_ALONE).create(path) {
+pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
+    match DirBuilder::new().mode(OWNER_ONLY).create(path) {
         Ok(()) => sync_parent(path),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             let mode = fs::metadata(path)?.permissions().mode();
             if mode & 0o077 != 0
-                && let Err(fault) = fs::set_permissions(path, Permissions::from_mode(OWNERS_ALONE))
+                && let Err(chmod_error) =
+                    fs::set_permissions(path, Permissions::from_mode(OWNER_ONLY))
             {
                 // It is somebody else's, who lets this process in by its group.
-                tracing::warn!(%fault, path = %path.display(), "others may read what is in this folder");
+                tracing::warn!(fault = %chmod_error, path = %path.display(), "others may read what is in this folder");
             }
             Ok(())
         }
@@ -69,7 +70,7 @@ pub(crate) fn create_folder(path: &Path) -> io::Result<()> {
 }
 
 /// Makes the names in a folder durable: a file's own fsync does not cover its name.
-pub(crate) fn sync_folder(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
@@ -89,7 +90,7 @@ pub(crate) fn parent(path: &Path) -> &Path {
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {
-    sync_folder(parent(path))
+    sync_dir(parent(path))
 }
 
 #[cfg(test)]
@@ -130,7 +131,7 @@ mod tests {
         fs::create_dir(&made).unwrap();
         fs::set_permissions(&made, Permissions::from_mode(0o755)).unwrap();
         for path in [made, dir.path().join("new")] {
-            create_folder(&path).unwrap();
+            create_dir(&path).unwrap();
             assert_eq!(
                 fs::metadata(&path).unwrap().permissions().mode() & 0o777,
                 0o700

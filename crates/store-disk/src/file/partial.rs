@@ -16,20 +16,20 @@ const SYNC_BYTES: usize = 4 * 1024 * 1024;
 
 /// A file without its final name. Dropping it removes it.
 #[derive(Debug)]
-pub struct UnfinishedFile {
+pub struct PartialFile {
     temp: PathBuf,
     file: File,
     unsynced: usize,
     finished: bool,
 }
 
-impl UnfinishedFile {
+impl PartialFile {
     /// Begins what is to become `path`, readable by its owner only: a hidden file beside it, with
     /// this process's id in its name.
     ///
     /// # Errors
     /// What the system reports.
-    pub fn begin(path: &Path) -> io::Result<Self> {
+    pub fn create(path: &Path) -> io::Result<Self> {
         let name = path
             .file_name()
             .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the name is missing"))?;
@@ -77,11 +77,11 @@ impl UnfinishedFile {
     pub fn finish(mut self, path: &Path) -> io::Result<()> {
         fs::rename(&self.temp, path)?;
         self.finished = true;
-        durable::sync_folder(durable::parent(path))
+        durable::sync_dir(durable::parent(path))
     }
 }
 
-impl Write for UnfinishedFile {
+impl Write for PartialFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(bytes)?;
         self.unsynced += written;
@@ -97,7 +97,7 @@ impl Write for UnfinishedFile {
     }
 }
 
-impl Drop for UnfinishedFile {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         if !self.finished {
             // Nobody is left who could do more about it.

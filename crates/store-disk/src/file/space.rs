@@ -12,7 +12,7 @@ use crate::data_dir::DataDir;
 use crate::file::durable;
 
 /// Whether `error` ends by itself when somebody makes room.
-pub fn is_full(error: &io::Error) -> bool {
+pub fn is_disk_full(error: &io::Error) -> bool {
     use io::ErrorKind::{QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded)
 }
@@ -34,18 +34,18 @@ impl DataDir {
     ///
     /// # Errors
     /// What the system reports, but for a full disk.
-    pub fn has_room(&self, bytes: u64) -> io::Result<bool> {
+    pub fn has_space(&self, bytes: u64) -> io::Result<bool> {
         let path = durable::temp_path(&self.path().join("room"));
         // One that a crash left takes the very room that is looked for.
         durable::remove_file(&path)?;
-        let left = rustix::fs::statvfs(self.path())?;
-        if left.f_bavail.saturating_mul(left.f_frsize) < bytes {
+        let stats = rustix::fs::statvfs(self.path())?;
+        if stats.f_bavail.saturating_mul(stats.f_frsize) < bytes {
             return Ok(false);
         }
         let reserved = File::create(&path).and_then(|file| reserve(&file, bytes));
         durable::remove_file(&path)?;
         match reserved {
-            Err(error) if is_full(&error) => Ok(false),
+            Err(error) if is_disk_full(&error) => Ok(false),
             reserved => reserved.map(|()| true),
         }
     }
@@ -61,8 +61,8 @@ mod tests {
         let data = DataDir::open(dir.path()).unwrap();
         let names = || std::fs::read_dir(dir.path()).unwrap().count();
         let before = names();
-        assert!(data.has_room(4096).unwrap());
-        assert!(!data.has_room(1 << 42).unwrap());
+        assert!(data.has_space(4096).unwrap());
+        assert!(!data.has_space(1 << 42).unwrap());
         assert_eq!(names(), before);
     }
 }

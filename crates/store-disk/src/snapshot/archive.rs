@@ -46,7 +46,7 @@ pub enum ArchiveError {
     Io(io::Error),
     /// Something else altogether.
     #[error("{0}")]
-    Foreign(&'static str),
+    NotAnArchive(&'static str),
     /// A newer binary wrote it.
     #[error(
         "it has format version {found}, and this binary reads up to {known}; run the newer skein \
@@ -60,7 +60,7 @@ pub enum ArchiveError {
     },
     /// It was one, and is not whole any more.
     #[error("{0}; take another copy of it, or an older one")]
-    Damaged(String),
+    Corrupt(String),
 }
 
 /// A whole archive. Its blocks stay readable while a clone exists.
@@ -80,36 +80,36 @@ impl Archive {
         let file = File::open(path).map_err(ArchiveError::Io)?;
         let metadata = file.metadata().map_err(ArchiveError::Io)?;
         if !metadata.is_file() {
-            return Err(ArchiveError::Foreign("this is no file"));
+            return Err(ArchiveError::NotAnArchive("this is no file"));
         }
         let file = Arc::new(file);
         check_kind(&file)?;
         let read = Snapshot::read(path, Arc::clone(&file), FORMAT);
-        let (snapshot, end) = read.map_err(|error| unnamed(path, damaged(error)))?;
-        let whole = end.next_multiple_of(ALIGNMENT) + CHECKSUM_BYTES;
-        if metadata.len() != whole {
+        let (snapshot, end) = read.map_err(|error| strip_path(path, classify(error)))?;
+        let expected_len = end.next_multiple_of(ALIGNMENT) + CHECKSUM_BYTES;
+        if metadata.len() != expected_len {
             let text = format!(
                 "the snapshot is damaged at offset {end}: the file has {} bytes and ought to have \
-                 {whole}",
+                 {expected_len}",
                 metadata.len()
             );
-            return Err(ArchiveError::Damaged(text));
+            return Err(ArchiveError::Corrupt(text));
         }
-        let sha256 = checksum(&file, whole - CHECKSUM_BYTES).map_err(ArchiveError::Io)?;
-        let mut said = [0; 32];
-        let at = whole - CHECKSUM_BYTES;
-        file.read_exact_at(&mut said, at)
+        let sha256 = checksum(&file, expected_len - CHECKSUM_BYTES).map_err(ArchiveError::Io)?;
+        let mut stored = [0; 32];
+        let at = expected_len - CHECKSUM_BYTES;
+        file.read_exact_at(&mut stored, at)
             .map_err(ArchiveError::Io)?;
-        if said != sha256 {
+        if stored != sha256 {
             let text = format!(
                 "the snapshot is damaged: its blocks are whole, and the checksum over everything, \
                  at offset {at}, does not match"
             );
-            return Err(ArchiveError::Damaged(text));
+            return Err(ArchiveError::Corrupt(text));
         }
         Ok(Self {
             snapshot,
-            bytes: whole,
+            bytes: expected_len,
             sha256,
         })
     }
@@ -144,50 +144,50 @@ fn check_kind(file: &File) -> Result<(), ArchiveError> {
                 Err(CodecError::Newer { found, known }) => {
                     Err(ArchiveError::Newer { found, known })
                 }
-                Err(error) => Err(ArchiveError::Damaged(format!(
+                Err(error) => Err(ArchiveError::Corrupt(format!(
                     "the snapshot is damaged in block 0, at offset 0: {error}"
                 ))),
                 Ok(_) => Ok(()),
             },
-            Err(error) => Err(damaged(error)),
+            Err(error) => Err(classify(error)),
         };
     }
     if start.is_empty() {
-        return Err(ArchiveError::Foreign("the file is empty"));
+        return Err(ArchiveError::NotAnArchive("the file is empty"));
     }
     if magic == HEAD_FORMAT.magic {
-        return Err(ArchiveError::Foreign(
+        return Err(ArchiveError::NotAnArchive(
             "this is one of a node's own snapshots, not what `skein snapshot save` writes: start that \
              node and save from it, or see `skein recover`",
         ));
     }
-    let mut word = [0; 4];
-    let read = file.read_exact_at(&mut word, ETCD_MAGIC_AT);
-    if read.is_ok() && word == ETCD_MAGIC {
-        return Err(ArchiveError::Foreign(
+    let mut etcd_magic = [0; 4];
+    let read = file.read_exact_at(&mut etcd_magic, ETCD_MAGIC_AT);
+    if read.is_ok() && etcd_magic == ETCD_MAGIC {
+        return Err(ArchiveError::NotAnArchive(
             "this is a snapshot of etcd, which cannot be read here: start an etcd from it and copy the \
              keys, as with `etcdctl make-mirror`",
         ));
     }
-    Err(ArchiveError::Foreign(
+    Err(ArchiveError::NotAnArchive(
         "this is no snapshot of Skein, or it is damaged in block 0, at offset 0",
     ))
 }
 
 /// The fault without the file's name, which whoever gave it tells.
-fn unnamed(path: &Path, fault: ArchiveError) -> ArchiveError {
+fn strip_path(path: &Path, error: ArchiveError) -> ArchiveError {
     let named = format!("{}: ", path.display());
-    match fault {
-        ArchiveError::Damaged(text) => {
-            ArchiveError::Damaged(text.strip_prefix(&named).unwrap_or(&text).to_owned())
+    match error {
+        ArchiveError::Corrupt(text) => {
+            ArchiveError::Corrupt(text.strip_prefix(&named).unwrap_or(&text).to_owned())
         }
-        fault => fault,
+        other => other,
     }
 }
 
-fn damaged(error: io::Error) -> ArchiveError {
+fn classify(error: io::Error) -> ArchiveError {
     match error.kind() {
-        io::ErrorKind::InvalidData => ArchiveError::Damaged(error.to_string()),
+        io::ErrorKind::InvalidData => ArchiveError::Corrupt(error.to_string()),
         _ => ArchiveError::Io(error),
     }
 }
@@ -195,12 +195,12 @@ fn damaged(error: io::Error) -> ArchiveError {
 /// The checksum of the file's first `length` bytes.
 fn checksum(file: &File, length: u64) -> io::Result<[u8; 32]> {
     let mut sum = Sha256::new();
-    let mut piece = vec![0; READ_BYTES];
+    let mut chunk = vec![0; READ_BYTES];
     let mut at = 0;
     while at < length {
         let wanted = usize::try_from(length - at).map_or(READ_BYTES, |left| left.min(READ_BYTES));
-        file.read_exact_at(&mut piece[..wanted], at)?;
-        sum.update(&piece[..wanted]);
+        file.read_exact_at(&mut chunk[..wanted], at)?;
+        sum.update(&chunk[..wanted]);
         at += wanted as u64;
     }
     Ok(sum.finalize().into())
@@ -212,8 +212,8 @@ pub fn archive_bytes(index: u64, meta: &[u8], data_bytes: u64) -> u64 {
     let head = codec::encode(FORMAT, &head_record(index, meta)).len() as u64;
     let end = codec::encode(END_FORMAT, &EndRecord { data_bytes }).len() as u64;
     let blocks = data_bytes.div_ceil(BLOCK_BYTES as u64);
-    let all = (blocks + 2) * header + head + data_bytes + end;
-    all.next_multiple_of(ALIGNMENT) + CHECKSUM_BYTES
+    let total = (blocks + 2) * header + head + data_bytes + end;
+    total.next_multiple_of(ALIGNMENT) + CHECKSUM_BYTES
 }
 
 fn head_record(index: u64, meta: &[u8]) -> HeadRecord {
@@ -325,11 +325,11 @@ mod tests {
         writer.finish().unwrap()
     }
 
-    struct Home {
+    struct Fixture {
         temp: tempfile::TempDir,
     }
 
-    impl Home {
+    impl Fixture {
         fn new() -> Self {
             let temp = tempfile::tempdir().unwrap();
             Self { temp }
@@ -341,21 +341,21 @@ mod tests {
             path
         }
 
-        fn fault(&self, bytes: &[u8]) -> String {
+        fn error_text(&self, bytes: &[u8]) -> String {
             Archive::open(&self.file(bytes)).unwrap_err().to_string()
         }
     }
 
     #[test]
     fn what_is_written_is_read_and_its_length_was_known() {
-        let home = Home::new();
+        let fixture = Fixture::new();
         for length in [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, 3 * BLOCK_BYTES + 5] {
             let data: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
             let bytes = archive(b"meta", &data);
             assert_eq!(bytes.len() as u64, archive_bytes(7, b"meta", length as u64));
             // What etcdctl asks of a file that it saves.
             assert_eq!(bytes.len() % 512, 32);
-            let found = Archive::open(&home.file(&bytes)).unwrap();
+            let found = Archive::open(&fixture.file(&bytes)).unwrap();
             assert_eq!(found.bytes(), bytes.len() as u64);
             assert_eq!(found.sha256(), bytes[bytes.len() - 32..]);
             let snapshot = found.snapshot();
@@ -367,67 +367,67 @@ mod tests {
 
     #[test]
     fn every_changed_byte_and_every_cut_is_noticed() {
-        let home = Home::new();
+        let fixture = Fixture::new();
         let good = archive(b"m", &[9; 300]);
         for at in 0..good.len() {
             let mut bad = good.clone();
             bad[at] ^= 1;
-            assert!(Archive::open(&home.file(&bad)).is_err(), "byte {at}");
-            let path = home.file(&good[..at]);
+            assert!(Archive::open(&fixture.file(&bad)).is_err(), "byte {at}");
+            let path = fixture.file(&good[..at]);
             assert!(Archive::open(&path).is_err(), "cut at {at}");
         }
         let longer = [&good[..], &[0]].concat();
-        assert!(home.fault(&longer).contains("ought to have"));
+        assert!(fixture.error_text(&longer).contains("ought to have"));
     }
 
     #[test]
     fn damage_is_named_by_block_and_offset() {
-        let home = Home::new();
+        let fixture = Fixture::new();
         let good = archive(b"m", &vec![9; 2 * BLOCK_BYTES]);
         let second = good.len() - BLOCK_BYTES;
         let mut bad = good.clone();
         bad[second] ^= 1;
-        let fault = home.fault(&bad);
-        assert!(fault.contains("in block 2, at offset 262"), "{fault}");
-        assert!(fault.contains("checksum"), "{fault}");
-        let cut = home.fault(&good[..second]);
+        let message = fixture.error_text(&bad);
+        assert!(message.contains("in block 2, at offset 262"), "{message}");
+        assert!(message.contains("checksum"), "{message}");
+        let cut = fixture.error_text(&good[..second]);
         assert!(cut.contains("in block 2") && cut.contains("ends"), "{cut}");
         let mut tail = good;
         *tail.last_mut().unwrap() ^= 1;
-        let fault = home.fault(&tail);
-        assert!(fault.contains("over everything"), "{fault}");
+        let message = fixture.error_text(&tail);
+        assert!(message.contains("over everything"), "{message}");
     }
 
     #[test]
     fn what_is_something_else_is_told_as_that() {
-        let home = Home::new();
-        let foreign = |bytes: &[u8], word: &str| {
-            let error = Archive::open(&home.file(bytes)).unwrap_err();
-            assert!(matches!(error, ArchiveError::Foreign(_)), "{error:?}");
-            assert!(error.to_string().contains(word), "{error}");
+        let fixture = Fixture::new();
+        let assert_rejected = |bytes: &[u8], expected: &str| {
+            let error = Archive::open(&fixture.file(bytes)).unwrap_err();
+            assert!(matches!(error, ArchiveError::NotAnArchive(_)), "{error:?}");
+            assert!(error.to_string().contains(expected), "{error}");
         };
-        foreign(b"", "empty");
-        foreign(&[b'x'; 4096], "no snapshot of Skein");
+        assert_rejected(b"", "empty");
+        assert_rejected(&[b'x'; 4096], "no snapshot of Skein");
         let mut etcd = vec![0; 4096];
         etcd[16..20].copy_from_slice(&ETCD_MAGIC);
-        foreign(&etcd, "etcd");
+        assert_rejected(&etcd, "etcd");
         let head = codec::encode(HEAD_FORMAT, &head_record(1, b""));
         let header = block::header(Kind::Head, 0, &head).unwrap();
-        foreign(&[&header[..], &head].concat(), "node's own");
-        let error = Archive::open(home.temp.path()).unwrap_err();
+        assert_rejected(&[&header[..], &head].concat(), "node's own");
+        let error = Archive::open(fixture.temp.path()).unwrap_err();
         assert!(error.to_string().contains("no file"), "{error}");
     }
 
     #[test]
     fn a_newer_format_is_told_from_damage() {
-        let home = Home::new();
+        let fixture = Fixture::new();
         let newer = Format {
             version: 2,
             ..FORMAT
         };
         let head = codec::encode(newer, &head_record(1, b""));
         let header = block::header(Kind::Head, 0, &head).unwrap();
-        let error = Archive::open(&home.file(&[&header[..], &head].concat()));
+        let error = Archive::open(&fixture.file(&[&header[..], &head].concat()));
         let expected = matches!(error, Err(ArchiveError::Newer { found: 2, known: 1 }));
         assert!(expected, "{error:?}");
     }

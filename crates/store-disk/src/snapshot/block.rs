@@ -50,9 +50,9 @@ pub(super) fn header(kind: Kind, ordinal: u32, payload: &[u8]) -> io::Result<[u8
 
 /// Reads the block at `at`, which has this ordinal, and moves `at` behind it.
 pub(super) fn read(file: &File, at: &mut u64, ordinal: u32) -> io::Result<Block> {
-    let begin = *at;
+    let start = *at;
     let mut header = [0; HEADER_BYTES];
-    read_exact(file, &mut header, ordinal, begin)?;
+    read_exact(file, &mut header, ordinal, start)?;
     let u32_at = |at: usize| {
         u32::from_le_bytes(
             header[at..at + 4]
@@ -64,34 +64,34 @@ pub(super) fn read(file: &File, at: &mut u64, ordinal: u32) -> io::Result<Block>
         1 => Kind::Head,
         2 => Kind::Data,
         3 => Kind::End,
-        _ => return Err(damage_in(ordinal, begin, "there is no block")),
+        _ => return Err(corruption_in(ordinal, start, "there is no block")),
     };
     let length = u32_at(4) as usize;
     if u32_at(8) != ordinal || length > PAYLOAD_BYTES_MAX {
-        let fault = "the block is not the one that belongs here";
-        return Err(damage_in(ordinal, begin, fault));
+        let reason = "the block is not the one that belongs here";
+        return Err(corruption_in(ordinal, start, reason));
     }
     let mut payload = vec![0; length];
-    read_exact(file, &mut payload, ordinal, begin + HEADER_BYTES as u64)?;
+    read_exact(file, &mut payload, ordinal, start + HEADER_BYTES as u64)?;
     if u32_at(0) != checksum(&header, &payload) {
-        let fault = "the block does not match its checksum";
-        return Err(damage_in(ordinal, begin, fault));
+        let reason = "the block does not match its checksum";
+        return Err(corruption_in(ordinal, start, reason));
     }
-    *at = begin + (HEADER_BYTES + length) as u64;
+    *at = start + (HEADER_BYTES + length) as u64;
     Ok(Block {
         kind,
         payload: payload.into(),
     })
 }
 
-pub(super) fn damage(offset: u64, fault: &str) -> io::Error {
-    let text = format!("the snapshot is damaged at offset {offset}: {fault}");
+pub(super) fn corruption(offset: u64, reason: &str) -> io::Error {
+    let text = format!("the snapshot is damaged at offset {offset}: {reason}");
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
-/// As [`damage`], where the block is known.
-pub(super) fn damage_in(ordinal: u32, offset: u64, fault: &str) -> io::Error {
-    let text = format!("the snapshot is damaged in block {ordinal}, at offset {offset}: {fault}");
+/// As [`corruption`], where the block is known.
+pub(super) fn corruption_in(ordinal: u32, offset: u64, reason: &str) -> io::Error {
+    let text = format!("the snapshot is damaged in block {ordinal}, at offset {offset}: {reason}");
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
@@ -99,7 +99,7 @@ fn read_exact(file: &File, bytes: &mut [u8], ordinal: u32, at: u64) -> io::Resul
     file.read_exact_at(bytes, at)
         .map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => {
-                damage_in(ordinal, at, "the file ends in the middle of a block")
+                corruption_in(ordinal, at, "the file ends in the middle of a block")
             }
             _ => error,
         })

@@ -10,7 +10,7 @@ use super::archive::FORMAT as ARCHIVE_FORMAT;
 use super::block::{self, Kind};
 use super::{Archive, END_FORMAT, HEAD_FORMAT, Snapshot};
 use crate::codec;
-use crate::fuzz::{Raw, folder, piece};
+use crate::fuzz::{Raw, take_chunk, temp_dir};
 
 /// A file is read to its end or refused, and an archive only where a snapshot of the same blocks is whole.
 ///
@@ -20,18 +20,18 @@ pub(crate) fn file(bytes: &[u8]) {
     let mut script = bytes;
     let mut out = Vec::new();
     for ordinal in 0.. {
-        let Some((&about, rest)) = script.split_first() else {
+        let Some((&tag, rest)) = script.split_first() else {
             break;
         };
         script = rest;
-        let kind = match about & 3 {
+        let kind = match tag & 3 {
             1 => Kind::Head,
             2 => Kind::Data,
             3 => Kind::End,
             _ => break,
         };
-        let content = piece(&mut script);
-        let format = match about >> 2 & 3 {
+        let content = take_chunk(&mut script);
+        let format = match tag >> 2 & 3 {
             1 => HEAD_FORMAT,
             2 => END_FORMAT,
             3 => ARCHIVE_FORMAT,
@@ -48,8 +48,8 @@ pub(crate) fn file(bytes: &[u8]) {
         );
     }
     out.extend_from_slice(script);
-    let folder = folder();
-    let path = folder.path().join("a.snap");
+    let temp = temp_dir();
+    let path = temp.path().join("a.snap");
     fs::write(&path, &out).expect("a file");
     if let Ok(snapshot) = Snapshot::open(&path) {
         let data: u64 = snapshot

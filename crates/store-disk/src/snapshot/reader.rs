@@ -38,7 +38,7 @@ impl Snapshot {
         let mut at = 0;
         let head = block::read(&file, &mut at, 0)?;
         if head.kind != Kind::Head {
-            return Err(block::damage_in(0, 0, "the head block is missing"));
+            return Err(block::corruption_in(0, 0, "the head block is missing"));
         }
         let HeadRecord { index, meta } =
             codec::decode(format, &head.payload).map_err(from_codec)?;
@@ -130,7 +130,7 @@ impl Iterator for SnapshotBlocks {
 
 impl SnapshotBlocks {
     fn read(&mut self) -> io::Result<Option<Bytes>> {
-        let begin = self.at;
+        let start = self.at;
         let block = block::read(&self.file, &mut self.at, self.next_ordinal)?;
         self.next_ordinal += 1;
         match block.kind {
@@ -142,11 +142,11 @@ impl SnapshotBlocks {
                 let EndRecord { data_bytes } =
                     codec::decode(END_FORMAT, &block.payload).map_err(from_codec)?;
                 if data_bytes != self.data_bytes {
-                    return Err(block::damage(begin, "blocks are missing"));
+                    return Err(block::corruption(start, "blocks are missing"));
                 }
                 Ok(None)
             }
-            Kind::Head => Err(block::damage(begin, "a head block is out of place")),
+            Kind::Head => Err(block::corruption(start, "a head block is out of place")),
         }
     }
 }

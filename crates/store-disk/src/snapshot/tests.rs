@@ -5,12 +5,12 @@ use std::io::Write;
 use super::block::BLOCK_BYTES;
 use super::*;
 
-struct Home {
+struct Fixture {
     temp: tempfile::TempDir,
     store: SnapshotStore,
 }
 
-impl Home {
+impl Fixture {
     fn new() -> Self {
         Self::open(tempfile::tempdir().unwrap())
     }
@@ -45,7 +45,7 @@ impl Home {
 }
 
 fn files(temp: &tempfile::TempDir) -> Vec<String> {
-    let mut names: Vec<_> = fs::read_dir(temp.path().join(FOLDER))
+    let mut names: Vec<_> = fs::read_dir(temp.path().join(DIR_NAME))
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect();
@@ -68,15 +68,15 @@ fn flip(path: &Path, at: usize) {
 
 #[test]
 fn a_snapshot_survives_a_reopening_byte_for_byte() {
-    let home = Home::new();
-    assert!(home.store.newest().is_none());
+    let fixture = Fixture::new();
+    assert!(fixture.store.newest().is_none());
     let written: Vec<u8> = (0..BLOCK_BYTES * 3 + 17)
         .map(|at| (at % 251) as u8)
         .collect();
-    let snapshot = home.write(7, &written);
+    let snapshot = fixture.write(7, &written);
     assert_eq!(snapshot.data_bytes(), written.len() as u64);
-    let home = home.reopen();
-    let snapshot = home.store.newest().unwrap();
+    let fixture = fixture.reopen();
+    let snapshot = fixture.store.newest().unwrap();
     assert_eq!(
         (snapshot.index(), &snapshot.meta()[..]),
         (7, &b"meta 7"[..])
@@ -88,71 +88,75 @@ fn a_snapshot_survives_a_reopening_byte_for_byte() {
 
 #[test]
 fn an_empty_snapshot_is_one() {
-    let home = Home::new();
-    home.write(0, b"");
-    let home = home.reopen();
-    assert_eq!(data(&home.store.newest().unwrap()).unwrap(), b"");
+    let fixture = Fixture::new();
+    fixture.write(0, b"");
+    let fixture = fixture.reopen();
+    assert_eq!(data(&fixture.store.newest().unwrap()).unwrap(), b"");
 }
 
 #[test]
 fn the_newest_two_are_kept_and_a_replaced_one_stays_readable_for_who_has_it() {
-    let home = Home::new();
-    let first = home.write(1, b"one");
+    let fixture = Fixture::new();
+    let first = fixture.write(1, b"one");
     for index in 2..6 {
-        home.write(index, b"more");
-        assert_eq!(home.newest(), index);
+        fixture.write(index, b"more");
+        assert_eq!(fixture.newest(), index);
     }
     assert_eq!(
-        files(&home.temp),
+        files(&fixture.temp),
         ["0000000000000004.snap", "0000000000000005.snap"]
     );
     assert_eq!(data(&first).unwrap(), b"one");
-    assert_eq!(home.reopen().newest(), 5);
+    assert_eq!(fixture.reopen().newest(), 5);
 }
 
 #[test]
 fn an_older_snapshot_that_is_finished_late_is_not_the_newest() {
-    let home = Home::new();
-    let mut late = home.store.begin(3, b"").unwrap();
-    home.write(9, b"installed");
+    let fixture = Fixture::new();
+    let mut late = fixture.store.begin(3, b"").unwrap();
+    fixture.write(9, b"installed");
     late.write_all(b"built").unwrap();
     late.finish().unwrap();
-    assert_eq!(home.newest(), 9);
-    assert_eq!(home.reopen().newest(), 9);
+    assert_eq!(fixture.newest(), 9);
+    assert_eq!(fixture.reopen().newest(), 9);
 }
 
 #[test]
 fn the_same_position_again_replaces_the_file() {
-    let home = Home::new();
-    home.write(4, b"old");
-    home.write(4, b"new");
-    assert_eq!(files(&home.temp).len(), 1);
+    let fixture = Fixture::new();
+    fixture.write(4, b"old");
+    fixture.write(4, b"new");
+    assert_eq!(files(&fixture.temp).len(), 1);
     assert_eq!(
-        data(&home.reopen().store.newest().unwrap()).unwrap(),
+        data(&fixture.reopen().store.newest().unwrap()).unwrap(),
         b"new"
     );
 }
 
 #[test]
 fn an_unfinished_snapshot_is_none() {
-    let home = Home::new();
-    home.write(1, b"whole");
-    let mut dropped = home.store.begin(2, b"").unwrap();
+    let fixture = Fixture::new();
+    fixture.write(1, b"whole");
+    let mut dropped = fixture.store.begin(2, b"").unwrap();
     dropped.write_all(&[1; BLOCK_BYTES]).unwrap();
     drop(dropped);
-    assert_eq!(files(&home.temp), ["0000000000000001.snap"]);
+    assert_eq!(files(&fixture.temp), ["0000000000000001.snap"]);
     // What a crash leaves behind.
-    let left = home.temp.path().join(FOLDER).join("0000000000000002.0.tmp");
+    let left = fixture
+        .temp
+        .path()
+        .join(DIR_NAME)
+        .join("0000000000000002.0.tmp");
     fs::write(&left, b"half").unwrap();
-    let home = home.reopen();
-    assert_eq!(home.newest(), 1);
+    let fixture = fixture.reopen();
+    assert_eq!(fixture.newest(), 1);
     assert!(!left.exists());
 }
 
 #[test]
 fn any_flipped_byte_and_any_cut_is_damage() {
-    let home = Home::new();
-    let path = home.write(1, b"some data").path().to_owned();
+    let fixture = Fixture::new();
+    let path = fixture.write(1, b"some data").path().to_owned();
     let whole = fs::read(&path).unwrap();
     for at in 0..whole.len() {
         flip(&path, at);
@@ -167,35 +171,39 @@ fn any_flipped_byte_and_any_cut_is_damage() {
 
 #[test]
 fn one_that_cannot_be_read_just_now_is_not_damaged() {
-    assert!(is_passing(&Errno::MFILE.into()) && is_passing(&Errno::ACCESS.into()));
-    assert!(!is_passing(&Errno::IO.into()));
-    assert!(!is_passing(&io::ErrorKind::InvalidData.into()));
+    assert!(is_transient(&Errno::MFILE.into()) && is_transient(&Errno::ACCESS.into()));
+    assert!(!is_transient(&Errno::IO.into()));
+    assert!(!is_transient(&io::ErrorKind::InvalidData.into()));
 }
 
 #[test]
 fn a_damaged_snapshot_is_named_and_skipped() {
-    let home = Home::new();
-    home.write(1, b"old");
-    let path = home.write(2, b"new").path().to_owned();
+    let fixture = Fixture::new();
+    fixture.write(1, b"old");
+    let path = fixture.write(2, b"new").path().to_owned();
     flip(&path, fs::read(&path).unwrap().len() - 3);
-    let home = home.reopen();
-    assert_eq!(home.newest(), 1);
-    let damaged = home.store.damaged();
-    assert_eq!((damaged.len(), &damaged[0].path), (1, &path));
-    assert!(damaged[0].fault.contains("offset"), "{}", damaged[0].fault);
+    let fixture = fixture.reopen();
+    assert_eq!(fixture.newest(), 1);
+    let corrupt = fixture.store.corrupt();
+    assert_eq!((corrupt.len(), &corrupt[0].path), (1, &path));
+    assert!(
+        corrupt[0].reason.contains("offset"),
+        "{}",
+        corrupt[0].reason
+    );
     assert!(path.exists(), "it is evidence");
-    home.write(3, b"newer");
+    fixture.write(3, b"newer");
     assert_eq!(
-        files(&home.temp),
+        files(&fixture.temp),
         ["0000000000000001.snap", "0000000000000003.snap"]
     );
-    assert!(home.store.damaged().is_empty());
+    assert!(fixture.store.corrupt().is_empty());
 }
 
 #[test]
 fn one_of_a_newer_format_is_refused_and_kept() {
-    let home = Home::new();
-    let path = home.write(1, b"some data").path().to_owned();
+    let fixture = Fixture::new();
+    let path = fixture.write(1, b"some data").path().to_owned();
     let newer = Format {
         version: HEAD_FORMAT.version + 1,
         ..HEAD_FORMAT
@@ -204,21 +212,21 @@ fn one_of_a_newer_format_is_refused_and_kept() {
     let head = crate::codec::encode(newer, &HeadRecord { index, meta });
     let header = block::header(block::Kind::Head, 0, &head).unwrap();
     fs::write(&path, [&header[..], &head].concat()).unwrap();
-    let temp = home.close();
+    let temp = fixture.close();
     let error = SnapshotStore::open(&DataDir::open(temp.path()).unwrap()).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::Unsupported);
-    let said = error.to_string();
+    let message = error.to_string();
     assert!(
-        said.contains("newer skein") && said.contains(path.to_str().unwrap()),
-        "{said}"
+        message.contains("newer skein") && message.contains(path.to_str().unwrap()),
+        "{message}"
     );
     assert!(path.exists());
 }
 
 #[test]
 fn damage_that_comes_later_shows_in_reading() {
-    let home = Home::new();
-    let snapshot = home.write(1, &[9; BLOCK_BYTES * 2]);
+    let fixture = Fixture::new();
+    let snapshot = fixture.write(1, &[9; BLOCK_BYTES * 2]);
     let path = snapshot.path().to_owned();
     flip(&path, BLOCK_BYTES + 1000);
     let mut blocks = snapshot.blocks();

@@ -142,7 +142,7 @@ impl SealedSnapshot {
         }
         writer.finished = true;
         let snapshot = self.snapshot.renamed(&writer.path);
-        writer.store.admit(snapshot.clone())?;
+        writer.store.register(snapshot.clone())?;
         Ok(snapshot)
     }
 }

@@ -11,15 +11,15 @@ pub enum WalError {
     /// Something that had been durable is gone or changed. This node cannot know any more what it
     /// promised to others, so it must not go on under its identity.
     #[error(
-        "the log is damaged: {path} at offset {offset}: {fault}; this node returns by itself, as a new member with the data of the others, when a majority of them answers; where there are no others, `skein recover` goes on from what was applied"
+        "the log is damaged: {path} at offset {offset}: {reason}; this node returns by itself, as a new member with the data of the others, when a majority of them answers; where there are no others, `skein recover` goes on from what was applied"
     )]
-    Damaged {
+    Corrupt {
         /// The file.
         path: PathBuf,
         /// Byte offset of the first thing that is wrong.
         offset: u64,
         /// What is wrong.
-        fault: String,
+        reason: String,
     },
     /// A newer binary wrote it.
     #[error(
@@ -50,11 +50,11 @@ pub enum WalError {
 
 impl WalError {
     /// Damage in this file, from this offset on.
-    pub(super) fn damaged(path: &Path, offset: u64, fault: String) -> Self {
-        Self::Damaged {
+    pub(super) fn corrupt(path: &Path, offset: u64, reason: String) -> Self {
+        Self::Corrupt {
             path: path.to_owned(),
             offset,
-            fault,
+            reason,
         }
     }
 }

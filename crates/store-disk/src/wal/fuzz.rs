@@ -7,12 +7,12 @@ use std::os::unix::fs::FileExt;
 use bytes::Bytes;
 
 use super::disk::RealDisk;
-use super::record::{self, Kind, Place, Record};
+use super::record::{self, Kind, Position, Record};
 use super::recovery::recover;
-use super::segment::{FIRST_RECORD, Opening, Segment};
-use super::summary::Outline;
+use super::segment::{FIRST_RECORD, Segment, SegmentStart};
+use super::summary::Summary;
 use crate::codec;
-use crate::fuzz::{Raw, folder, piece};
+use crate::fuzz::{Raw, take_chunk, temp_dir};
 
 const SEGMENT_BYTES: u64 = 16 * 1024;
 
@@ -23,20 +23,20 @@ const SEGMENT_BYTES: u64 = 16 * 1024;
 /// is no record ends them, and lies behind them as it is.
 pub(crate) fn log(bytes: &[u8]) {
     let mut script = bytes;
-    let folder = folder();
-    let opening = Opening::new(1, &Outline::default(), 0);
-    let segment = Segment::create(folder.path(), &opening, SEGMENT_BYTES, &RealDisk);
+    let temp = temp_dir();
+    let opening = SegmentStart::new(1, &Summary::default(), 0);
+    let segment = Segment::create(temp.path(), &opening, SEGMENT_BYTES, &RealDisk);
     let segment = segment.expect("a segment");
     let mut out = Vec::new();
     let mut put = |record: &Record, batch, ends| {
-        let place = Place {
+        let position = Position {
             salt: segment.salt,
             offset: FIRST_RECORD + out.len() as u64,
         };
-        record::encode(&mut out, record, batch, ends, place);
+        record::encode(&mut out, record, batch, ends, position);
     };
-    let head = match piece(&mut script) {
-        [] => Outline::default().to_head(),
+    let head = match take_chunk(&mut script) {
+        [] => Summary::default().to_head(),
         head => Record {
             kind: Kind::Head,
             index: 0,
@@ -45,8 +45,8 @@ pub(crate) fn log(bytes: &[u8]) {
     };
     put(&head, 0, true);
     let mut batch = 1;
-    while let Some((&[about, index], rest)) = script.split_first_chunk() {
-        let kind = match about & 7 {
+    while let Some((&[tag, index], rest)) = script.split_first_chunk() {
+        let kind = match tag & 7 {
             1 => Kind::Head,
             2 => Kind::Entry,
             3 => Kind::Vote,
@@ -57,17 +57,17 @@ pub(crate) fn log(bytes: &[u8]) {
         };
         script = rest;
         // Both ends of what an index can be.
-        let index = match about & 64 {
+        let index = match tag & 64 {
             0 => u64::from(index),
             _ => u64::MAX - u64::from(index),
         };
-        let payload = Bytes::copy_from_slice(piece(&mut script));
+        let payload = Bytes::copy_from_slice(take_chunk(&mut script));
         let record = Record {
             kind,
             index,
             payload,
         };
-        let ends = about & 128 == 0;
+        let ends = tag & 128 == 0;
         put(&record, batch, ends);
         batch += u64::from(ends);
     }
@@ -75,13 +75,13 @@ pub(crate) fn log(bytes: &[u8]) {
     out.truncate((SEGMENT_BYTES - FIRST_RECORD) as usize);
     let written = segment.file.write_all_at(&out, FIRST_RECORD);
     written.expect("a file in a folder of ours");
-    let Ok(first) = recover(folder.path(), 1024) else {
+    let Ok(first) = recover(temp.path(), 1024) else {
         return;
     };
     let first = first.expect("there is a segment");
-    let again = recover(folder.path(), 1024);
+    let again = recover(temp.path(), 1024);
     let again = again.expect("it was read before").expect("a segment");
     assert!(again.torn.is_none(), "a torn tail is wiped once");
-    assert_eq!(first.ledger.outline(), again.ledger.outline());
+    assert_eq!(first.log_index.summary(), again.log_index.summary());
     assert_eq!(first.batch, again.batch);
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::record::{Kind, Record};
 use super::segment::Segment;
-use super::summary::{Misfit, Outline};
+use super::summary::{RecordError, Summary};
 
 /// Where one entry's record lies. Small, because there is one for each entry of the log.
 #[derive(Debug, Clone, Copy)]
@@ -50,10 +50,10 @@ pub(super) enum Source {
 }
 
 #[derive(Debug)]
-pub(super) struct Ledger {
-    outline: Outline,
+pub(super) struct LogIndex {
+    summary: Summary,
     /// How many of the oldest entries only segments held that are gone.
-    lost: u64,
+    missing_entries: u64,
     /// Of the other entries of `outline.first..outline.next`.
     slots: VecDeque<Slot>,
     /// Of the newest `cache.len()` entries. All that are unwritten are here.
@@ -64,11 +64,11 @@ pub(super) struct Ledger {
     last_ticket: u64,
 }
 
-impl Ledger {
+impl LogIndex {
     pub(super) fn new(cache_bytes_max: usize) -> Self {
         Self {
-            outline: Outline::default(),
-            lost: 0,
+            summary: Summary::default(),
+            missing_entries: 0,
             slots: VecDeque::new(),
             cache: VecDeque::new(),
             cache_bytes: 0,
@@ -80,16 +80,16 @@ impl Ledger {
 
     /// An empty ledger that goes on behind segments which are gone. Of their entries only the
     /// number is known: `missing` tells whether any is still needed.
-    pub(super) fn from_head(outline: Outline, cache_bytes_max: usize) -> Self {
+    pub(super) fn from_head(summary: Summary, cache_bytes_max: usize) -> Self {
         Self {
-            lost: outline.next - outline.first,
-            outline,
+            missing_entries: summary.next - summary.first,
+            summary,
             ..Self::new(cache_bytes_max)
         }
     }
 
-    pub(super) fn outline(&self) -> &Outline {
-        &self.outline
+    pub(super) fn summary(&self) -> &Summary {
+        &self.summary
     }
 
     pub(super) fn segments(&self) -> impl DoubleEndedIterator<Item = &Arc<Segment>> {
@@ -103,21 +103,22 @@ impl Ledger {
     /// Takes out the oldest segment if the purge left nothing in it. Never the newest one.
     pub(super) fn take_purged_segment(&mut self, purged: u64) -> Option<Arc<Segment>> {
         let second = self.segments.values().nth(1)?;
-        if second.opens_at > purged.saturating_add(1) {
+        if second.start_index > purged.saturating_add(1) {
             return None;
         }
         self.segments.pop_first().map(|(_, segment)| segment)
     }
 
-    /// Takes a record into account; returns the ticket by which [`Ledger::place`] knows an entry.
-    pub(super) fn apply(&mut self, record: &Record) -> Result<u64, Misfit> {
-        self.outline.apply(record)?;
+    /// Takes a record into account; returns the ticket by which [`LogIndex::set_location`] knows an entry.
+    pub(super) fn apply(&mut self, record: &Record) -> Result<u64, RecordError> {
+        self.summary.apply(record)?;
         match record.kind {
             Kind::Entry => self.push(record),
             Kind::Truncate => {
-                let kept = self.outline.next - self.outline.first;
-                self.lost = self.lost.min(kept);
-                let kept = usize::try_from(kept - self.lost).expect("fewer entries than before");
+                let kept = self.summary.next - self.summary.first;
+                self.missing_entries = self.missing_entries.min(kept);
+                let kept = usize::try_from(kept - self.missing_entries)
+                    .expect("fewer entries than before");
                 for _ in kept..self.slots.len() {
                     self.slots.pop_back();
                     let dropped = self.cache.pop_back();
@@ -125,9 +126,10 @@ impl Ledger {
                 }
             }
             Kind::Purge => {
-                let kept = self.outline.next - self.outline.first;
-                self.lost = kept.saturating_sub(self.slots.len() as u64);
-                let kept = usize::try_from(kept - self.lost).expect("fewer entries than before");
+                let kept = self.summary.next - self.summary.first;
+                self.missing_entries = kept.saturating_sub(self.slots.len() as u64);
+                let kept = usize::try_from(kept - self.missing_entries)
+                    .expect("fewer entries than before");
                 while self.slots.len() > kept {
                     self.slots.pop_front();
                 }
@@ -152,9 +154,9 @@ impl Ledger {
     }
 
     /// Notes where an entry was written, unless it was truncated or purged meanwhile.
-    pub(super) fn place(&mut self, index: u64, ticket: u64, location: Location) {
+    pub(super) fn set_location(&mut self, index: u64, ticket: u64, location: Location) {
         let slot = index
-            .checked_sub(self.outline.first + self.lost)
+            .checked_sub(self.summary.first + self.missing_entries)
             .and_then(|at| self.slots.get_mut(usize::try_from(at).ok()?))
             .filter(|slot| slot.ticket == ticket);
         if let Some(slot) = slot {
@@ -190,14 +192,14 @@ impl Ledger {
 
     /// The first and last entry that no segment holds although the log should have them.
     pub(super) fn missing(&self) -> Option<(u64, u64)> {
-        let last = self.lost.checked_sub(1)?;
-        Some((self.outline.first, self.outline.first + last))
+        let last = self.missing_entries.checked_sub(1)?;
+        Some((self.summary.first, self.summary.first + last))
     }
 
     /// The entries that the log holds of `range`, in order.
     pub(super) fn sources(&self, range: Range<u64>) -> impl Iterator<Item = (u64, Source)> {
-        let first = self.outline.first + self.lost;
-        let range = range.start.max(first)..range.end.min(self.outline.next);
+        let first = self.summary.first + self.missing_entries;
+        let range = range.start.max(first)..range.end.min(self.summary.next);
         let uncached = self.slots.len() - self.cache.len();
         range.map_while(move |index| {
             let at = usize::try_from(index - first).ok()?;

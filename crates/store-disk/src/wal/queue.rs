@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::ENTRY_BYTES_MAX;
-use super::index::Ledger;
+use super::index::LogIndex;
 use super::record::{Kind, Record};
-use super::summary::Misfit;
-use crate::file::space::is_full;
+use super::summary::RecordError;
+use crate::file::space::is_disk_full;
 
 /// Called once, when an operation and all before it are on stable storage, or with the error that
 /// keeps them from it. Runs on the writer thread (after a misuse: on the caller's): be brief.
@@ -66,7 +66,7 @@ pub(super) struct Failure {
 
 impl Failure {
     pub(super) fn new(error: &io::Error) -> Self {
-        let remedy = match is_full(error) {
+        let remedy = match is_disk_full(error) {
             true => "make room, and this node goes on by itself",
             false => "check the disk, then restart the node",
         };
@@ -101,7 +101,7 @@ pub struct WalCounters {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Counting {
+pub(super) struct AtomicCounters {
     pub(super) syncs: AtomicU64,
     pub(super) sync_nanos: AtomicU64,
     pub(super) sync_times: [AtomicU64; SYNC_TIMES],
@@ -109,9 +109,9 @@ pub(super) struct Counting {
     pub(super) bytes: AtomicU64,
 }
 
-impl Counting {
-    pub(super) fn synced(&self, took: Duration) {
-        let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+impl AtomicCounters {
+    pub(super) fn record_sync(&self, duration: Duration) {
+        let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         self.syncs.fetch_add(1, Ordering::Relaxed);
         self.sync_nanos.fetch_add(nanos, Ordering::Relaxed);
         // The least n with took <= 2^n ms.
@@ -124,12 +124,12 @@ impl Counting {
 pub(super) struct Shared {
     state: Mutex<State>,
     work: Condvar,
-    room: Condvar,
-    pub(super) counting: Counting,
+    space: Condvar,
+    pub(super) counters: AtomicCounters,
 }
 
 pub(super) struct State {
-    pub(super) ledger: Ledger,
+    pub(super) log_index: LogIndex,
     pub(super) failure: Option<Failure>,
     jobs: VecDeque<Job>,
     bytes: usize,
@@ -141,9 +141,9 @@ pub(super) struct State {
 }
 
 impl Shared {
-    pub(super) fn new(ledger: Ledger) -> Self {
+    pub(super) fn new(log_index: LogIndex) -> Self {
         let state = State {
-            ledger,
+            log_index,
             failure: None,
             jobs: VecDeque::new(),
             bytes: 0,
@@ -154,8 +154,8 @@ impl Shared {
         Self {
             state: Mutex::new(state),
             work: Condvar::new(),
-            room: Condvar::new(),
-            counting: Counting::default(),
+            space: Condvar::new(),
+            counters: AtomicCounters::default(),
         }
     }
 
@@ -170,15 +170,15 @@ impl Shared {
         let mut state = self.lock();
         while state.jobs.len() >= QUEUE_JOBS_MAX || state.bytes >= QUEUE_BYTES_MAX {
             state = self
-                .room
+                .space
                 .wait(state)
                 .unwrap_or_else(PoisonError::into_inner);
         }
         match state.enqueue(records, done) {
             Ok(()) => self.work.notify_one(),
-            Err((misfit, done)) => {
+            Err((error, done)) => {
                 drop(state);
-                done(Err(io::Error::new(io::ErrorKind::InvalidInput, misfit)));
+                done(Err(io::Error::new(io::ErrorKind::InvalidInput, error)));
             }
         }
     }
@@ -194,7 +194,7 @@ impl Shared {
             index: 0,
             payload: committed.clone(),
         };
-        let applied = state.ledger.apply(&record);
+        let applied = state.log_index.apply(&record);
         debug_assert!(applied.is_ok(), "a committed position fits anywhere");
         state.committed = Some(committed);
         if state.writer_sleeps {
@@ -216,9 +216,9 @@ impl Shared {
                     linger = None;
                     state
                 }
-                Some(left) => {
+                Some(remaining) => {
                     self.work
-                        .wait_timeout(state, left)
+                        .wait_timeout(state, remaining)
                         .unwrap_or_else(PoisonError::into_inner)
                         .0
                 }
@@ -235,7 +235,7 @@ impl Shared {
             };
         }
         let jobs = state.take_batch();
-        self.room.notify_all();
+        self.space.notify_all();
         if jobs.is_empty() && state.closed {
             None
         } else {
@@ -252,32 +252,33 @@ impl Shared {
     pub(super) fn counters(&self) -> WalCounters {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         WalCounters {
-            syncs: load(&self.counting.syncs),
-            sync_nanos: load(&self.counting.sync_nanos),
-            sync_times: self.counting.sync_times.each_ref().map(load),
-            records: load(&self.counting.records),
-            bytes: load(&self.counting.bytes),
+            syncs: load(&self.counters.syncs),
+            sync_nanos: load(&self.counters.sync_nanos),
+            sync_times: self.counters.sync_times.each_ref().map(load),
+            records: load(&self.counters.records),
+            bytes: load(&self.counters.bytes),
         }
     }
 }
 
 impl State {
-    fn enqueue(&mut self, records: Vec<Record>, done: Done) -> Result<(), (Misfit, Done)> {
+    fn enqueue(&mut self, records: Vec<Record>, done: Done) -> Result<(), (RecordError, Done)> {
         let mut job = Job {
             records: Vec::new(),
             done: Some(done),
         };
         // After a failure the writer answers everything with it, in order.
         if self.failure.is_none() {
-            if let Err(misfit) = self.check(&records) {
-                return Err((misfit, job.done.take().expect("just put in")));
+            if let Err(error) = self.check(&records) {
+                return Err((error, job.done.take().expect("just put in")));
             }
             for record in records {
-                if record.kind == Kind::Purge && !self.ledger.outline().is_purge_news(record.index)
+                if record.kind == Kind::Purge
+                    && !self.log_index.summary().advances_purge(record.index)
                 {
                     continue;
                 }
-                let ticket = self.ledger.apply(&record).expect("checked above");
+                let ticket = self.log_index.apply(&record).expect("checked above");
                 job.records.push(Queued { record, ticket });
             }
         }
@@ -287,22 +288,22 @@ impl State {
     }
 
     /// Whether all of the records fit, so that an operation happens whole or not at all.
-    fn check(&self, records: &[Record]) -> Result<(), Misfit> {
+    fn check(&self, records: &[Record]) -> Result<(), RecordError> {
         let too_large = records
             .iter()
             .find(|record| record.payload.len() > ENTRY_BYTES_MAX);
         if let Some(record) = too_large {
-            return Err(Misfit::TooLarge(record.payload.len()));
+            return Err(RecordError::TooLarge(record.payload.len()));
         }
         let mut entries = records.iter().filter(|record| record.kind == Kind::Entry);
         let Some(first) = entries.next() else {
             return Ok(());
         };
-        self.ledger.outline().check_entry(first.index)?;
+        self.log_index.summary().check_entry(first.index)?;
         let mut last = first.index;
         for entry in entries {
             if last.checked_add(1) != Some(entry.index) || entry.index == u64::MAX {
-                return Err(Misfit::Gap {
+                return Err(RecordError::Gap {
                     expected: last.wrapping_add(1),
                     found: entry.index,
                 });
@@ -353,7 +354,7 @@ mod tests {
 
     #[test]
     fn a_committed_position_never_overtakes_the_entries_ahead_of_it() {
-        let shared = Shared::new(Ledger::new(0));
+        let shared = Shared::new(LogIndex::new(0));
         let payload = Bytes::from(vec![0; BATCH_BYTES_MAX]);
         for index in 0..2 {
             let record = Record {
@@ -375,7 +376,7 @@ mod tests {
 
     #[test]
     fn a_committed_position_alone_is_taken_after_a_moment() {
-        let shared = Shared::new(Ledger::new(0));
+        let shared = Shared::new(LogIndex::new(0));
         shared.save_committed(Bytes::from_static(b"c"));
         assert_eq!(kinds(&shared.take().unwrap()), [Kind::Committed]);
     }

@@ -64,7 +64,7 @@ pub(super) struct Record {
 
 /// Where a record lies; part of its checksum.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct Position {
     pub(super) salt: u64,
     pub(super) offset: u64,
 }
@@ -83,9 +83,9 @@ pub(super) struct Header {
 
 impl Header {
     /// Reads a header. `None`: these bytes were not written as a header at this place.
-    pub(super) fn decode(bytes: &[u8; HEADER_BYTES], place: Place) -> Option<Self> {
+    pub(super) fn decode(bytes: &[u8; HEADER_BYTES], position: Position) -> Option<Self> {
         let kind = Kind::from_byte(bytes[12])?;
-        if bytes[13] & !ENDS_BATCH != 0 || u32_at(bytes, 0) != header_checksum(bytes, place) {
+        if bytes[13] & !ENDS_BATCH != 0 || u32_at(bytes, 0) != header_checksum(bytes, position) {
             return None;
         }
         Some(Self {
@@ -99,7 +99,7 @@ impl Header {
     }
 
     /// Whether this is the payload that the header was written with.
-    pub(super) fn admits(&self, payload: &[u8]) -> bool {
+    pub(super) fn matches_payload(&self, payload: &[u8]) -> bool {
         payload.len() == self.payload_bytes as usize
             && crc32fast::hash(payload) == self.payload_checksum
     }
@@ -111,7 +111,13 @@ pub(super) fn stored_bytes(payload_bytes: usize) -> u64 {
 }
 
 /// Appends the record's bytes to `out`.
-pub(super) fn encode(out: &mut Vec<u8>, record: &Record, batch: u64, ends: bool, place: Place) {
+pub(super) fn encode(
+    out: &mut Vec<u8>,
+    record: &Record,
+    batch: u64,
+    ends: bool,
+    position: Position,
+) {
     let length = u32::try_from(record.payload.len()).expect("payloads are limited when accepted");
     let mut header = [0; HEADER_BYTES];
     header[4..8].copy_from_slice(&crc32fast::hash(&record.payload).to_le_bytes());
@@ -120,17 +126,17 @@ pub(super) fn encode(out: &mut Vec<u8>, record: &Record, batch: u64, ends: bool,
     header[13] = if ends { ENDS_BATCH } else { 0 };
     header[16..24].copy_from_slice(&batch.to_le_bytes());
     header[24..].copy_from_slice(&(!record.index).to_le_bytes());
-    let checksum = header_checksum(&header, place);
+    let checksum = header_checksum(&header, position);
     header[..4].copy_from_slice(&checksum.to_le_bytes());
     out.extend_from_slice(&header);
     out.extend_from_slice(&record.payload);
     out.resize(out.len().next_multiple_of(ALIGNMENT), 0);
 }
 
-fn header_checksum(header: &[u8; HEADER_BYTES], place: Place) -> u32 {
+fn header_checksum(header: &[u8; HEADER_BYTES], position: Position) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&place.salt.to_le_bytes());
-    hasher.update(&place.offset.to_le_bytes());
+    hasher.update(&position.salt.to_le_bytes());
+    hasher.update(&position.offset.to_le_bytes());
     hasher.update(&header[4..]);
     hasher.finalize()
 }
@@ -147,7 +153,7 @@ fn u64_at(bytes: &[u8; HEADER_BYTES], at: usize) -> u64 {
 mod tests {
     use super::*;
 
-    const PLACE: Place = Place {
+    const POSITION: Position = Position {
         salt: 99,
         offset: 64,
     };
@@ -159,7 +165,7 @@ mod tests {
             payload: Bytes::from_static(b"payload"),
         };
         let mut out = vec![0; 8];
-        encode(&mut out, &record, 3, true, PLACE);
+        encode(&mut out, &record, 3, true, POSITION);
         out.split_off(8)
     }
 
@@ -172,14 +178,14 @@ mod tests {
         let bytes = encoded();
         assert_eq!(bytes.len() as u64, stored_bytes(7));
         assert_eq!(bytes.len() % ALIGNMENT, 0);
-        let header = Header::decode(header(&bytes), PLACE).unwrap();
+        let header = Header::decode(header(&bytes), POSITION).unwrap();
         assert_eq!(
             (header.kind, header.index, header.batch),
             (Kind::Entry, 7, 3)
         );
         assert!(header.ends_batch);
-        assert!(header.admits(b"payload"));
-        assert!(!header.admits(b"Payload"));
+        assert!(header.matches_payload(b"payload"));
+        assert!(!header.matches_payload(b"Payload"));
     }
 
     #[test]
@@ -188,14 +194,23 @@ mod tests {
         assert!(
             Header::decode(
                 header(&bytes),
-                Place {
+                Position {
                     offset: 72,
-                    ..PLACE
+                    ..POSITION
                 }
             )
             .is_none()
         );
-        assert!(Header::decode(header(&bytes), Place { salt: 98, ..PLACE }).is_none());
+        assert!(
+            Header::decode(
+                header(&bytes),
+                Position {
+                    salt: 98,
+                    ..POSITION
+                }
+            )
+            .is_none()
+        );
     }
 
     #[test]
@@ -204,7 +219,7 @@ mod tests {
         for at in 0..HEADER_BYTES * 8 {
             let mut bad = good.clone();
             bad[at / 8] ^= 1 << (at % 8);
-            assert!(Header::decode(header(&bad), PLACE).is_none(), "bit {at}");
+            assert!(Header::decode(header(&bad), POSITION).is_none(), "bit {at}");
         }
     }
 }

@@ -13,12 +13,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::index::{Ledger, Location};
+use super::index::{Location, LogIndex};
 use super::record::{Kind, Record};
 use super::scan::{self, Scanner, Step, Stop};
 use super::segment::{self, FIRST_RECORD, Segment};
-use super::summary::Outline;
-use super::writer::Active;
+use super::summary::Summary;
+use super::writer::ActiveSegment;
 use super::{TornTail, WalError};
 
 /// Zeros are written in pieces of this size.
@@ -26,15 +26,15 @@ const WIPE_BYTES: usize = 64 * 1024;
 
 /// A log read back.
 pub(super) struct Recovery {
-    pub(super) ledger: Ledger,
-    pub(super) active: Active,
+    pub(super) log_index: LogIndex,
+    pub(super) active: ActiveSegment,
     /// Number of the next batch.
     pub(super) batch: u64,
     pub(super) torn: Option<TornTail>,
 }
 
 /// Where a segment's complete batches end, and where reading it did.
-struct End {
+struct SegmentEnd {
     segment: Arc<Segment>,
     complete: u64,
     stop: Stop,
@@ -42,21 +42,21 @@ struct End {
 }
 
 struct Replay {
-    ledger: Ledger,
+    log_index: LogIndex,
     /// Number of the next batch.
     batch: u64,
 }
 
 /// Reads the log in `dir`. `None`: there is none.
 pub(super) fn recover(dir: &Path, cache_bytes_max: usize) -> Result<Option<Recovery>, WalError> {
-    let found = segment::list(dir).map_err(failing("list", dir))?;
-    let mut replayed: Option<(Replay, End)> = None;
+    let found = segment::list(dir).map_err(io_error("list", dir))?;
+    let mut replayed: Option<(Replay, SegmentEnd)> = None;
     for (number, path) in found {
         let segment = Segment::open(path, number)?;
         let (head, position) = read_head(&segment)?;
         let mut replay = match replayed {
             None => Replay {
-                ledger: Ledger::from_head(head.outline.clone(), cache_bytes_max),
+                log_index: LogIndex::from_head(head.summary.clone(), cache_bytes_max),
                 batch: head.batch,
             },
             Some((replay, last)) => {
@@ -65,7 +65,7 @@ pub(super) fn recover(dir: &Path, cache_bytes_max: usize) -> Result<Option<Recov
             }
         };
         let segment = Arc::new(Segment {
-            opens_at: head.outline.next,
+            start_index: head.summary.next,
             ..segment
         });
         replay.batch = head.batch + 1;
@@ -75,20 +75,23 @@ pub(super) fn recover(dir: &Path, cache_bytes_max: usize) -> Result<Option<Recov
     let Some((replay, end)) = replayed else {
         return Ok(None);
     };
-    if let Some((first, last)) = replay.ledger.missing() {
-        let fault = format!("entries {first} to {last} are missing");
-        return Err(WalError::damaged(dir, 0, fault));
+    if let Some((first, last)) = replay.log_index.missing() {
+        let reason = format!("entries {first} to {last} are missing");
+        return Err(WalError::corrupt(dir, 0, reason));
     }
-    let torn = settle(&end)?;
-    let Replay { mut ledger, batch } = replay;
-    ledger.clear_cache();
-    let active = Active {
+    let torn = repair_tail(&end)?;
+    let Replay {
+        mut log_index,
+        batch,
+    } = replay;
+    log_index.clear_cache();
+    let active = ActiveSegment {
         segment: end.segment,
         position: end.complete,
         zeroed_to: end.complete,
     };
     Ok(Some(Recovery {
-        ledger,
+        log_index,
         active,
         batch,
         torn,
@@ -97,26 +100,26 @@ pub(super) fn recover(dir: &Path, cache_bytes_max: usize) -> Result<Option<Recov
 
 /// What a segment's first record says.
 struct Head {
-    outline: Outline,
+    summary: Summary,
     batch: u64,
 }
 
 /// Reads the head of a segment, and where its second record begins.
 fn read_head(segment: &Segment) -> Result<(Head, u64), WalError> {
-    let fail = failing("read", &segment.path);
+    let fail = io_error("read", &segment.path);
     let mut scanner = Scanner::new(segment, FIRST_RECORD).map_err(&fail)?;
     let head = match scanner.step().map_err(&fail)? {
         Step::Record {
             header, payload, ..
-        } if header.kind == Kind::Head => Outline::from_head(payload)
-            .map(|outline| Head {
-                outline,
+        } if header.kind == Kind::Head => Summary::from_head(payload)
+            .map(|summary| Head {
+                summary,
                 batch: header.batch,
             })
-            .map_err(|error| WalError::damaged(&segment.path, FIRST_RECORD, error.to_string())),
+            .map_err(|error| WalError::corrupt(&segment.path, FIRST_RECORD, error.to_string())),
         _ => {
-            let fault = "the state at the segment's head is unreadable".to_owned();
-            Err(WalError::damaged(&segment.path, FIRST_RECORD, fault))
+            let reason = "the state at the segment's head is unreadable".to_owned();
+            Err(WalError::corrupt(&segment.path, FIRST_RECORD, reason))
         }
     }?;
     Ok((head, scanner.offset))
@@ -125,32 +128,32 @@ fn read_head(segment: &Segment) -> Result<(Head, u64), WalError> {
 /// A segment is begun only when all before it is durable, so nothing may be missing in between.
 fn check_sequence(
     replay: &Replay,
-    last: &End,
+    last: &SegmentEnd,
     head: &Head,
     next: &Segment,
 ) -> Result<(), WalError> {
     let expected = last.segment.number + 1;
     if next.number != expected {
-        let fault = format!("segment {expected:x}, which goes before it, is missing");
-        return Err(WalError::damaged(&next.path, 0, fault));
+        let reason = format!("segment {expected:x}, which goes before it, is missing");
+        return Err(WalError::corrupt(&next.path, 0, reason));
     }
     if head.batch != replay.batch {
-        let fault = format!(
+        let reason = format!(
             "the record is unreadable, although {:x} follows",
             next.number
         );
-        return Err(WalError::damaged(
+        return Err(WalError::corrupt(
             &last.segment.path,
             last.stop.offset,
-            fault,
+            reason,
         ));
     }
-    if head.outline != *replay.ledger.outline() {
-        let fault = "the state at the segment's head differs from the records before it";
-        return Err(WalError::damaged(
+    if head.summary != *replay.log_index.summary() {
+        let reason = "the state at the segment's head differs from the records before it";
+        return Err(WalError::corrupt(
             &next.path,
             FIRST_RECORD,
-            fault.to_owned(),
+            reason.to_owned(),
         ));
     }
     Ok(())
@@ -158,10 +161,10 @@ fn check_sequence(
 
 impl Replay {
     /// Takes in the batches of a segment from `position` on, each whole or not at all.
-    fn read(&mut self, segment: Arc<Segment>, position: u64) -> Result<End, WalError> {
-        let fail = failing("read", &segment.path);
+    fn read(&mut self, segment: Arc<Segment>, position: u64) -> Result<SegmentEnd, WalError> {
+        let fail = io_error("read", &segment.path);
         let mut scanner = Scanner::new(&segment, position).map_err(&fail)?;
-        self.ledger.add_segment(Arc::clone(&segment));
+        self.log_index.add_segment(Arc::clone(&segment));
         let mut complete = position;
         let mut batch: Vec<(Record, u64, u32)> = Vec::new();
         let stop = loop {
@@ -195,11 +198,11 @@ impl Replay {
         drop(scanner);
         let tail = scan::inspect_tail(&segment, complete, self.batch).map_err(&fail)?;
         if let Some(later) = tail.later {
-            let fault = format!("the record is unreadable, although the one at {later} is intact");
-            return Err(WalError::damaged(&segment.path, stop.offset, fault));
+            let reason = format!("the record is unreadable, although the one at {later} is intact");
+            return Err(WalError::corrupt(&segment.path, stop.offset, reason));
         }
         drop(fail);
-        Ok(End {
+        Ok(SegmentEnd {
             segment,
             complete,
             stop,
@@ -213,19 +216,19 @@ impl Replay {
         batch: &mut Vec<(Record, u64, u32)>,
     ) -> Result<(), WalError> {
         for (record, offset, payload_bytes) in batch.drain(..) {
-            let damaged = |fault: String| WalError::damaged(&segment.path, offset, fault);
+            let corrupt = |reason: String| WalError::corrupt(&segment.path, offset, reason);
             let ticket = self
-                .ledger
+                .log_index
                 .apply(&record)
-                .map_err(|misfit| damaged(misfit.to_string()))?;
+                .map_err(|misfit| corrupt(misfit.to_string()))?;
             if record.kind == Kind::Entry {
-                let offset = u32::try_from(offset).map_err(|error| damaged(error.to_string()))?;
+                let offset = u32::try_from(offset).map_err(|error| corrupt(error.to_string()))?;
                 let location = Location {
                     segment: segment.number,
                     offset,
                     payload_bytes,
                 };
-                self.ledger.place(record.index, ticket, location);
+                self.log_index.set_location(record.index, ticket, location);
             }
         }
         self.batch += 1;
@@ -235,8 +238,8 @@ impl Replay {
 
 /// Wipes a torn tail, and makes durable what was read: it may not have been, if the process died
 /// between its write and its sync, and from now on it counts as such.
-fn settle(end: &End) -> Result<Option<TornTail>, WalError> {
-    let End {
+fn repair_tail(end: &SegmentEnd) -> Result<Option<TornTail>, WalError> {
+    let SegmentEnd {
         segment,
         complete,
         stop,
@@ -244,11 +247,11 @@ fn settle(end: &End) -> Result<Option<TornTail>, WalError> {
     } = end;
     let mut torn = None;
     if dirty_to > complete {
-        if !scan::is_torn(segment, *stop).map_err(failing("read", &segment.path))? {
-            let fault = "the record is whole and does not match its checksum".to_owned();
-            return Err(WalError::damaged(&segment.path, stop.offset, fault));
+        if !scan::is_torn(segment, *stop).map_err(io_error("read", &segment.path))? {
+            let reason = "the record is whole and does not match its checksum".to_owned();
+            return Err(WalError::corrupt(&segment.path, stop.offset, reason));
         }
-        wipe(&segment.file, *complete, *dirty_to).map_err(failing("wipe", &segment.path))?;
+        wipe(&segment.file, *complete, *dirty_to).map_err(io_error("wipe", &segment.path))?;
         let tail = TornTail {
             path: segment.path.clone(),
             offset: *complete,
@@ -263,22 +266,23 @@ fn settle(end: &End) -> Result<Option<TornTail>, WalError> {
     segment
         .file
         .sync_data()
-        .map_err(failing("sync", &segment.path))?;
+        .map_err(io_error("sync", &segment.path))?;
     Ok(torn)
 }
 
 fn wipe(file: &File, from: u64, to: u64) -> io::Result<()> {
     let zeros = [0; WIPE_BYTES];
-    let mut at = from;
-    while at < to {
-        let count = usize::try_from(to - at).map_or(WIPE_BYTES, |left| left.min(WIPE_BYTES));
-        file.write_all_at(&zeros[..count], at)?;
-        at += count as u64;
+    let mut offset = from;
+    while offset < to {
+        let count =
+            usize::try_from(to - offset).map_or(WIPE_BYTES, |remaining| remaining.min(WIPE_BYTES));
+        file.write_all_at(&zeros[..count], offset)?;
+        offset += count as u64;
     }
     Ok(())
 }
 
-fn failing(action: &'static str, path: &Path) -> impl Fn(io::Error) -> WalError + use<> {
+fn io_error(action: &'static str, path: &Path) -> impl Fn(io::Error) -> WalError + use<> {
     let path: PathBuf = path.to_owned();
     move |source| WalError::Io {
         action,

@@ -66,27 +66,33 @@ impl<'a> Scanner<'a> {
 
     pub(super) fn step(&mut self) -> io::Result<Step<'_>> {
         let offset = self.offset;
-        let room = self.segment.length - offset;
-        if room < HEADER_BYTES as u64 {
-            return Ok(Step::Unreadable(Stop { offset, span: room }));
+        let remaining = self.segment.length - offset;
+        if remaining < HEADER_BYTES as u64 {
+            return Ok(Step::Unreadable(Stop {
+                offset,
+                span: remaining,
+            }));
         }
         let mut bytes = [0; HEADER_BYTES];
         self.reader.read_exact(&mut bytes)?;
-        let Some(header) = Header::decode(&bytes, self.segment.place(offset)) else {
+        let Some(header) = Header::decode(&bytes, self.segment.position(offset)) else {
             return Ok(Step::Unreadable(Stop {
                 offset,
                 span: HEADER_BYTES as u64,
             }));
         };
         let stored = record::stored_bytes(header.payload_bytes as usize);
-        if stored > room {
-            return Ok(Step::Unreadable(Stop { offset, span: room }));
+        if stored > remaining {
+            return Ok(Step::Unreadable(Stop {
+                offset,
+                span: remaining,
+            }));
         }
         let rest = usize::try_from(stored).map_err(io::Error::other)? - HEADER_BYTES;
         self.payload.resize(rest, 0);
         self.reader.read_exact(&mut self.payload)?;
         self.payload.truncate(header.payload_bytes as usize);
-        if !header.admits(&self.payload) {
+        if !header.matches_payload(&self.payload) {
             return Ok(Step::Unreadable(Stop {
                 offset,
                 span: stored,
@@ -124,8 +130,8 @@ pub(super) fn inspect_tail(segment: &Segment, from: u64, batch: u64) -> io::Resu
         // Steps over the preallocated blocks that were never written.
         let data = next_data(&segment.file, at, segment.length);
         at = at.max(data / ALIGNMENT as u64 * ALIGNMENT as u64);
-        let left = segment.length.saturating_sub(at).min(window.len() as u64);
-        let window = &mut window[..usize::try_from(left).map_err(io::Error::other)?];
+        let remaining = segment.length.saturating_sub(at).min(window.len() as u64);
+        let window = &mut window[..usize::try_from(remaining).map_err(io::Error::other)?];
         segment.file.read_exact_at(window, at)?;
         // Most of a segment was written with nothing but zeros yet; a comparison at once costs a
         // start far less than a look at each unit.
@@ -133,16 +139,16 @@ pub(super) fn inspect_tail(segment: &Segment, from: u64, batch: u64) -> io::Resu
             at += READ_BYTES as u64;
             continue;
         }
-        for begin in (0..window.len().min(READ_BYTES)).step_by(ALIGNMENT) {
-            let rest = &window[begin..];
+        for start in (0..window.len().min(READ_BYTES)).step_by(ALIGNMENT) {
+            let rest = &window[start..];
             if rest.iter().take(ALIGNMENT).any(|byte| *byte != 0) {
-                tail.dirty_to = (at + (begin + ALIGNMENT) as u64).min(segment.length);
+                tail.dirty_to = (at + (start + ALIGNMENT) as u64).min(segment.length);
             }
             let Some(bytes) = rest.first_chunk::<HEADER_BYTES>() else {
                 continue;
             };
-            let offset = at + begin as u64;
-            let found = Header::decode(bytes, segment.place(offset));
+            let offset = at + start as u64;
+            let found = Header::decode(bytes, segment.position(offset));
             if found.is_some_and(|header| header.batch > batch) {
                 tail.later = Some(offset);
                 return Ok(tail);

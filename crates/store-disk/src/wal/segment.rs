@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 
 use super::WalError;
 use super::disk::Disk;
-use super::record::{self, Place, Record};
-use super::summary::Outline;
+use super::record::{self, Position, Record};
+use super::summary::Summary;
 use crate::file::{durable, space};
 
 /// Where the first record of a segment begins.
@@ -37,25 +37,25 @@ pub(super) struct Segment {
     /// The file's length in bytes, fixed for life.
     pub(super) length: u64,
     /// The index at which the log went on when this segment began.
-    pub(super) opens_at: u64,
+    pub(super) start_index: u64,
 }
 
 /// What a new segment starts with.
-pub(super) struct Opening {
+pub(super) struct SegmentStart {
     number: u64,
-    opens_at: u64,
+    start_index: u64,
     head: Record,
     /// The head is a batch of its own.
     batch: u64,
 }
 
-impl Opening {
+impl SegmentStart {
     /// Of the segment that goes on from this outline.
-    pub(super) fn new(number: u64, outline: &Outline, batch: u64) -> Self {
+    pub(super) fn new(number: u64, summary: &Summary, batch: u64) -> Self {
         Self {
             number,
-            opens_at: outline.next,
-            head: outline.to_head(),
+            start_index: summary.next,
+            head: summary.to_head(),
             batch,
         }
     }
@@ -70,11 +70,11 @@ impl Segment {
     /// Makes a segment and returns once it is durable.
     pub(super) fn create(
         dir: &Path,
-        opening: &Opening,
+        start: &SegmentStart,
         length: u64,
         disk: &dyn Disk,
     ) -> io::Result<Self> {
-        let path = dir.join(format!("{:016x}.{EXTENSION}", opening.number));
+        let path = dir.join(format!("{:016x}.{EXTENSION}", start.number));
         let temp = durable::temp_path(&path);
         let file = OpenOptions::new()
             .read(true)
@@ -88,27 +88,29 @@ impl Segment {
             return Err(error);
         }
         let salt = rand::random();
-        let mut bytes = header(opening.number, salt, length).to_vec();
-        let place = Place {
+        let mut bytes = header(start.number, salt, length).to_vec();
+        let position = Position {
             salt,
             offset: FIRST_RECORD,
         };
-        record::encode(&mut bytes, &opening.head, opening.batch, true, place);
+        record::encode(&mut bytes, &start.head, start.batch, true, position);
         disk.write_all_at(&file, &bytes, 0)?;
         disk.sync_data(&file)?;
         // Once per file, and beyond `fdatasync`: the length is relied upon after a crash.
         file.sync_all()?;
         durable::publish(&temp, &path)?;
-        let Opening {
-            number, opens_at, ..
-        } = *opening;
+        let SegmentStart {
+            number,
+            start_index: opens_at,
+            ..
+        } = *start;
         Ok(Self {
             number,
             path,
             file,
             salt,
             length,
-            opens_at,
+            start_index: opens_at,
         })
     }
 
@@ -130,9 +132,9 @@ impl Segment {
             tracing::debug!(%error, "the log is read from the page cache");
         }
         let actual = file.metadata().map_err(fail)?.len();
-        let damaged = |offset, fault: String| WalError::damaged(&path, offset, fault);
+        let corrupt = |offset, reason: String| WalError::corrupt(&path, offset, reason);
         if actual < FIRST_RECORD {
-            return Err(damaged(
+            return Err(corrupt(
                 actual,
                 format!("the file ends after {actual} bytes"),
             ));
@@ -149,7 +151,7 @@ impl Segment {
         let version = u32::from_le_bytes(found[8..12].try_into().expect("four bytes"));
         let (salt, length) = (u64_at(24), u64_at(32));
         if &found[..8] != MAGIC || found[12..16] != checksum(&found).to_le_bytes() {
-            return Err(damaged(
+            return Err(corrupt(
                 0,
                 "the file's header does not match its checksum".to_owned(),
             ));
@@ -162,12 +164,12 @@ impl Segment {
             });
         }
         if u64_at(16) != number {
-            let fault = format!("the header is of segment {:x}, not {number:x}", u64_at(16));
-            return Err(damaged(0, fault));
+            let reason = format!("the header is of segment {:x}, not {number:x}", u64_at(16));
+            return Err(corrupt(0, reason));
         }
         // The length was durable before the first record, so no crash can shorten the file.
         if actual < length {
-            return Err(damaged(
+            return Err(corrupt(
                 actual,
                 format!("the file was cut: {length} bytes were made"),
             ));
@@ -178,13 +180,13 @@ impl Segment {
             file,
             salt,
             length,
-            opens_at: 0,
+            start_index: 0,
         })
     }
 
     /// The part of a record's checksum that binds it to this place.
-    pub(super) fn place(&self, offset: u64) -> Place {
-        Place {
+    pub(super) fn position(&self, offset: u64) -> Position {
+        Position {
             salt: self.salt,
             offset,
         }

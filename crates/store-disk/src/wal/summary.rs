@@ -25,7 +25,7 @@ pub struct Purged {
 
 /// The log in outline: the entries `first..next` and what is saved beside them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Outline {
+pub(super) struct Summary {
     pub(super) first: u64,
     pub(super) next: u64,
     pub(super) purged: Option<Purged>,
@@ -35,7 +35,7 @@ pub(super) struct Outline {
 
 /// A record that cannot follow the ones before it.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Misfit {
+pub(super) enum RecordError {
     #[error("entry {found} cannot follow entry {}; entries come without a gap", .expected.wrapping_sub(1))]
     Gap { expected: u64, found: u64 },
     #[error("{0} bytes are more than a record may have, {max}; split them", max = super::ENTRY_BYTES_MAX)]
@@ -55,26 +55,26 @@ struct HeadRecord {
     committed: Option<Vec<u8>>,
 }
 
-impl Outline {
+impl Summary {
     /// Whether the log holds no entries.
     pub(super) fn is_empty(&self) -> bool {
         self.first == self.next
     }
 
     /// Whether an entry with this index may be appended. The very first one may have any index.
-    pub(super) fn check_entry(&self, index: u64) -> Result<(), Misfit> {
-        let free = self.is_empty() && self.purged.is_none();
-        if index != u64::MAX && (free || index == self.next) {
+    pub(super) fn check_entry(&self, index: u64) -> Result<(), RecordError> {
+        let any_index = self.is_empty() && self.purged.is_none();
+        if index != u64::MAX && (any_index || index == self.next) {
             return Ok(());
         }
-        Err(Misfit::Gap {
+        Err(RecordError::Gap {
             expected: self.next,
             found: index,
         })
     }
 
     /// Takes one record into account.
-    pub(super) fn apply(&mut self, record: &Record) -> Result<(), Misfit> {
+    pub(super) fn apply(&mut self, record: &Record) -> Result<(), RecordError> {
         match record.kind {
             Kind::Entry => {
                 self.check_entry(record.index)?;
@@ -88,20 +88,20 @@ impl Outline {
             Kind::Truncate => self.next = self.next.min(record.index).max(self.first),
             Kind::Purge => self.purge(record.index, &record.payload),
             Kind::Head if Self::from_head(&record.payload)? == *self => {}
-            Kind::Head => return Err(Misfit::Head),
+            Kind::Head => return Err(RecordError::Head),
         }
         Ok(())
     }
 
     /// Whether purging up to `index` changes anything.
-    pub(super) fn is_purge_news(&self, index: u64) -> bool {
+    pub(super) fn advances_purge(&self, index: u64) -> bool {
         self.purged
             .as_ref()
             .is_none_or(|purged| purged.index < index)
     }
 
     fn purge(&mut self, index: u64, id: &Bytes) {
-        if self.is_purge_news(index) {
+        if self.advances_purge(index) {
             self.purged = Some(Purged {
                 index,
                 id: id.clone(),
@@ -137,8 +137,8 @@ impl Outline {
     pub(super) fn from_head(payload: &[u8]) -> Result<Self, CodecError> {
         let head: HeadRecord = codec::decode(HEAD_FORMAT, payload)?;
         if head.first > head.next {
-            let fault = format!("entry {} is after {}, the next one", head.first, head.next);
-            return Err(CodecError::Malformed(fault));
+            let reason = format!("entry {} is after {}, the next one", head.first, head.next);
+            return Err(CodecError::Malformed(reason));
         }
         Ok(Self {
             first: head.first,
@@ -165,22 +165,22 @@ mod tests {
         }
     }
 
-    fn outline(records: &[(Kind, u64)]) -> Outline {
-        let mut outline = Outline::default();
+    fn summary(records: &[(Kind, u64)]) -> Summary {
+        let mut summary = Summary::default();
         for (kind, index) in records {
-            outline.apply(&record(*kind, *index)).unwrap();
+            summary.apply(&record(*kind, *index)).unwrap();
         }
-        outline
+        summary
     }
 
     #[test]
     fn the_first_entry_may_have_any_index_and_none_may_be_skipped() {
-        let mut log = outline(&[(Kind::Entry, 5)]);
+        let mut log = summary(&[(Kind::Entry, 5)]);
         assert_eq!((log.first, log.next), (5, 6));
         let gap = log.apply(&record(Kind::Entry, 7)).unwrap_err();
         assert_eq!(
             gap,
-            Misfit::Gap {
+            RecordError::Gap {
                 expected: 6,
                 found: 7
             }
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn a_purge_beyond_the_end_empties_the_log_and_fixes_where_it_goes_on() {
-        let mut log = outline(&[(Kind::Entry, 0), (Kind::Entry, 1), (Kind::Purge, 9)]);
+        let mut log = summary(&[(Kind::Entry, 0), (Kind::Entry, 1), (Kind::Purge, 9)]);
         assert_eq!((log.first, log.next), (10, 10));
         assert!(log.apply(&record(Kind::Entry, 2)).is_err());
         log.apply(&record(Kind::Entry, 10)).unwrap();
@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn truncation_never_reaches_into_the_purged_part() {
-        let log = outline(&[
+        let log = summary(&[
             (Kind::Entry, 0),
             (Kind::Entry, 1),
             (Kind::Entry, 2),
@@ -211,23 +211,23 @@ mod tests {
 
     #[test]
     fn a_head_restores_the_outline() {
-        let log = outline(&[(Kind::Entry, 0), (Kind::Vote, 4), (Kind::Purge, 9)]);
-        assert_eq!(Outline::from_head(&log.to_head().payload), Ok(log.clone()));
+        let log = summary(&[(Kind::Entry, 0), (Kind::Vote, 4), (Kind::Purge, 9)]);
+        assert_eq!(Summary::from_head(&log.to_head().payload), Ok(log.clone()));
         let mut other = log.clone();
         other.apply(&log.to_head()).unwrap();
         other.apply(&record(Kind::Vote, 5)).unwrap();
-        assert_eq!(other.apply(&log.to_head()), Err(Misfit::Head));
+        assert_eq!(other.apply(&log.to_head()), Err(RecordError::Head));
     }
 
     #[test]
     fn a_head_whose_entries_end_before_they_begin_is_none() {
         let (first, next) = (2, 1);
-        let head = Outline {
+        let head = Summary {
             first,
             next,
-            ..Outline::default()
+            ..Summary::default()
         };
-        let read = Outline::from_head(&head.to_head().payload);
+        let read = Summary::from_head(&head.to_head().payload);
         assert!(matches!(read, Err(CodecError::Malformed(_))), "{read:?}");
     }
 }

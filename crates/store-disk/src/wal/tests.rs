@@ -16,7 +16,7 @@ mod group_commit;
 mod model;
 
 /// Long enough for any machine, short enough to end a hung test.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn small() -> WalOptions {
     WalOptions {
@@ -108,7 +108,7 @@ impl Log {
 }
 
 fn segments(temp: &tempfile::TempDir) -> Vec<PathBuf> {
-    let found = segment::list(&temp.path().join(FOLDER)).unwrap();
+    let found = segment::list(&temp.path().join(DIR_NAME)).unwrap();
     found.into_iter().map(|(_, path)| path).collect()
 }
 
@@ -126,7 +126,7 @@ fn entries(indices: Range<u64>, text: &str) -> Vec<(u64, Bytes)> {
 fn wait(operation: impl FnOnce(Done)) -> io::Result<()> {
     let (sender, receiver) = mpsc::channel();
     operation(Box::new(move |outcome| sender.send(outcome).unwrap()));
-    receiver.recv_timeout(PATIENCE).expect("an answer in time")
+    receiver.recv_timeout(TIMEOUT).expect("an answer in time")
 }
 
 /// An answer that nobody waits for.

@@ -18,8 +18,8 @@ use super::WalOptions;
 use super::index::Location;
 use super::queue::{BATCH_BYTES_MAX, Failure, Job, Queued, Shared};
 use super::record::{self, Kind};
-use super::segment::{Opening, Segment};
-use super::summary::Outline;
+use super::segment::{Segment, SegmentStart};
+use super::summary::Summary;
 use crate::data_dir::DataDir;
 use crate::file::durable;
 use crate::panics::describe;
@@ -32,7 +32,7 @@ const ZEROS_AHEAD: usize = 128 * 1024;
 const BUFFER_KEPT: usize = 256 * 1024;
 
 /// The segment that is being written.
-pub(super) struct Active {
+pub(super) struct ActiveSegment {
     pub(super) segment: Arc<Segment>,
     /// Where the next record goes; only zeros follow.
     pub(super) position: u64,
@@ -44,9 +44,9 @@ pub(super) struct Writer {
     pub(super) shared: Arc<Shared>,
     pub(super) dir: PathBuf,
     pub(super) options: WalOptions,
-    pub(super) active: Active,
+    pub(super) active: ActiveSegment,
     /// Of all that was written; the ledger's own is ahead of it.
-    pub(super) outline: Outline,
+    pub(super) summary: Summary,
     /// Number of the next batch.
     pub(super) batch: u64,
     pub(super) buffer: Vec<u8>,
@@ -54,17 +54,17 @@ pub(super) struct Writer {
     pub(super) _data_dir: DataDir,
 }
 
-impl Active {
+impl ActiveSegment {
     /// Makes a segment with room for at least one record of this size.
-    pub(super) fn begin(
+    pub(super) fn create(
         dir: &Path,
         options: &WalOptions,
-        opening: &Opening,
+        start: &SegmentStart,
         record_bytes: u64,
     ) -> io::Result<Self> {
-        let position = opening.position();
+        let position = start.position();
         let length = options.segment_bytes.max(position + record_bytes);
-        let segment = Segment::create(dir, opening, length, &*options.disk)?;
+        let segment = Segment::create(dir, start, length, &*options.disk)?;
         Ok(Self {
             segment: Arc::new(segment),
             position,
@@ -72,7 +72,7 @@ impl Active {
         })
     }
 
-    fn has_room(&self, bytes: u64) -> bool {
+    fn has_space(&self, bytes: u64) -> bool {
         self.position + bytes <= self.segment.length
     }
 }
@@ -109,13 +109,14 @@ impl Writer {
         let mut bytes = 0;
         for queued in jobs.iter().flat_map(|job| &job.records) {
             let more = record::stored_bytes(queued.record.payload.len());
-            let full = bytes + more > BATCH_BYTES_MAX as u64 || !self.active.has_room(bytes + more);
+            let full =
+                bytes + more > BATCH_BYTES_MAX as u64 || !self.active.has_space(bytes + more);
             if full && !batch.is_empty() {
                 self.commit(&batch)?;
                 batch.clear();
                 bytes = 0;
             }
-            if !self.active.has_room(bytes + more) {
+            if !self.active.has_space(bytes + more) {
                 self.rotate(more)?;
             }
             batch.push(queued);
@@ -135,7 +136,7 @@ impl Writer {
     fn commit(&mut self, batch: &[&Queued]) -> io::Result<()> {
         let start = self.active.position;
         let segment = Arc::clone(&self.active.segment);
-        let mut placed = Vec::with_capacity(batch.len());
+        let mut locations = Vec::with_capacity(batch.len());
         self.buffer.clear();
         for (at, queued) in batch.iter().enumerate() {
             let record = &queued.record;
@@ -146,31 +147,31 @@ impl Writer {
                 record,
                 self.batch,
                 ends,
-                segment.place(offset),
+                segment.position(offset),
             );
-            self.outline.apply(record).map_err(io::Error::other)?;
+            self.summary.apply(record).map_err(io::Error::other)?;
             if record.kind == Kind::Entry {
                 let location = Location {
                     segment: segment.number,
                     offset: u32::try_from(offset).map_err(io::Error::other)?,
                     payload_bytes: u32::try_from(record.payload.len()).map_err(io::Error::other)?,
                 };
-                placed.push((record.index, queued.ticket, location));
+                locations.push((record.index, queued.ticket, location));
             }
         }
-        self.put_buffer(batch.len())?;
+        self.write_buffer(batch.len())?;
         self.batch += 1;
 
         let mut state = self.shared.lock();
-        for (index, ticket, location) in placed {
-            state.ledger.place(index, ticket, location);
+        for (index, ticket, location) in locations {
+            state.log_index.set_location(index, ticket, location);
         }
-        state.ledger.evict();
+        state.log_index.evict();
         Ok(())
     }
 
     /// Writes the buffer behind the last record, and syncs it.
-    fn put_buffer(&mut self, records: usize) -> io::Result<()> {
+    fn write_buffer(&mut self, records: usize) -> io::Result<()> {
         let disk = &*self.options.disk;
         let file = &self.active.segment.file;
         let start = self.active.position;
@@ -183,43 +184,47 @@ impl Writer {
             self.active.zeroed_to = to;
         }
         disk.write_all_at(file, &self.buffer, start)?;
-        let begun = Instant::now();
+        let started = Instant::now();
         if !planted::is(Bug::AckBeforeSync) || self.batch.is_multiple_of(64) {
             disk.sync_data(file)?;
         }
-        let took = begun.elapsed();
+        let duration = started.elapsed();
         self.active.position = end;
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_KEPT);
-        let counting = &self.shared.counting;
-        counting.synced(took);
-        counting
+        let counters = &self.shared.counters;
+        counters.record_sync(duration);
+        counters
             .records
             .fetch_add(records as u64, Ordering::Relaxed);
-        counting.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        counters.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         Ok(())
     }
 
     /// Goes on in a new segment with room for a record of this size.
     fn rotate(&mut self, record_bytes: u64) -> io::Result<()> {
         let number = self.active.segment.number + 1;
-        let opening = Opening::new(number, &self.outline, self.batch);
-        self.active = Active::begin(&self.dir, &self.options, &opening, record_bytes)?;
+        let start = SegmentStart::new(number, &self.summary, self.batch);
+        self.active = ActiveSegment::create(&self.dir, &self.options, &start, record_bytes)?;
         self.batch += 1;
         self.shared
             .lock()
-            .ledger
+            .log_index
             .add_segment(Arc::clone(&self.active.segment));
         Ok(())
     }
 
     /// Removes the segments that a durable purge left without an entry, oldest first.
     pub(super) fn remove_purged(&self) -> io::Result<()> {
-        let Some(purged) = &self.outline.purged else {
+        let Some(purged) = &self.summary.purged else {
             return Ok(());
         };
         loop {
-            let segment = self.shared.lock().ledger.take_purged_segment(purged.index);
+            let segment = self
+                .shared
+                .lock()
+                .log_index
+                .take_purged_segment(purged.index);
             let Some(segment) = segment else {
                 return Ok(());
             };

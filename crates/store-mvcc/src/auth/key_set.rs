@@ -12,7 +12,7 @@ use crate::{KeyRange, RangeEnd};
 
 /// Where a span ends; those that never do are the last in order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum End {
+pub(super) enum SpanEnd {
     Before(Bytes),
     Never,
 }
@@ -20,21 +20,21 @@ pub(super) enum End {
 /// Spans by their first key; between two of them is a key that is in neither.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct KeySet {
-    spans: BTreeMap<Bytes, End>,
+    spans: BTreeMap<Bytes, SpanEnd>,
 }
 
 /// The keys of `range` from a first one on; `None` when there are none.
-fn span(range: &KeyRange) -> Option<(Bytes, End)> {
+fn span(range: &KeyRange) -> Option<(Bytes, SpanEnd)> {
     let start = range.start().clone();
     match range.end() {
         // The least key above it.
         RangeEnd::Only => {
             let end = [&start[..], &[0]].concat().into();
-            Some((start, End::Before(end)))
+            Some((start, SpanEnd::Before(end)))
         }
-        RangeEnd::Before(end) if *end > start => Some((start, End::Before(end.clone()))),
+        RangeEnd::Before(end) if *end > start => Some((start, SpanEnd::Before(end.clone()))),
         RangeEnd::Before(_) => None,
-        RangeEnd::Unbounded => Some((start, End::Never)),
+        RangeEnd::Unbounded => Some((start, SpanEnd::Never)),
     }
 }
 
@@ -45,10 +45,10 @@ impl KeySet {
             return;
         };
         let upto = match &end {
-            End::Before(key) => Bound::Included(key.clone()),
-            End::Never => Bound::Unbounded,
+            SpanEnd::Before(key) => Bound::Included(key.clone()),
+            SpanEnd::Never => Bound::Unbounded,
         };
-        let from = End::Before(start.clone());
+        let from = SpanEnd::Before(start.clone());
         let touching: Vec<Bytes> = self
             .spans
             .range((Bound::Unbounded, upto))
@@ -67,19 +67,22 @@ impl KeySet {
     }
 
     /// Where the span ends that `key` is in.
-    fn end_of(&self, key: &[u8]) -> Option<&End> {
+    fn end_of(&self, key: &[u8]) -> Option<&SpanEnd> {
         let below = (Bound::Unbounded, Bound::Included(key));
         let (_, end) = self.spans.range::<[u8], _>(below).next_back()?;
         let within = match end {
-            End::Before(end) => key < &end[..],
-            End::Never => true,
+            SpanEnd::Before(end) => key < &end[..],
+            SpanEnd::Never => true,
         };
         within.then_some(end)
     }
 }
 
 /// Where the furthest span ends that `key` is in; `None` if it is in none of the sets.
-pub(super) fn reach<'a>(sets: impl Iterator<Item = &'a KeySet>, key: &[u8]) -> Option<&'a End> {
+pub(super) fn covered_until<'a>(
+    sets: impl Iterator<Item = &'a KeySet>,
+    key: &[u8],
+) -> Option<&'a SpanEnd> {
     sets.filter_map(|set| set.end_of(key)).max()
 }
 
@@ -91,12 +94,12 @@ pub(super) fn cover<'a>(sets: impl Iterator<Item = &'a KeySet> + Clone, range: &
         return false;
     };
     loop {
-        match reach(sets.clone(), &at) {
+        match covered_until(sets.clone(), &at) {
             None => return false,
             Some(reached) if *reached >= end => return true,
             // Further than before, so this ends.
-            Some(End::Before(next)) => at = next.clone(),
-            Some(End::Never) => return true,
+            Some(SpanEnd::Before(next)) => at = next.clone(),
+            Some(SpanEnd::Never) => return true,
         }
     }
 }
@@ -150,7 +153,7 @@ mod tests {
             }
             let spans: Vec<_> = set.spans.iter().collect();
             for pair in spans.windows(2) {
-                prop_assert!(*pair[0].1 < End::Before(pair[1].0.clone()), "{:?}", spans);
+                prop_assert!(*pair[0].1 < SpanEnd::Before(pair[1].0.clone()), "{:?}", spans);
             }
         }
 
@@ -158,7 +161,7 @@ mod tests {
         fn a_range_is_covered_if_every_key_in_it_is(
             first in prop::collection::vec(range(), 0..6),
             second in prop::collection::vec(range(), 0..6),
-            asked in range(),
+            requested in range(),
         ) {
             let sets = [&first, &second].map(|ranges| {
                 let mut set = KeySet::default();
@@ -169,16 +172,16 @@ mod tests {
             // of some range.
             let ends = first.iter().chain(&second).filter_map(span);
             let ends = ends.filter_map(|(_, end)| match end {
-                End::Before(key) => Some(key),
-                End::Never => None,
+                SpanEnd::Before(key) => Some(key),
+                SpanEnd::Never => None,
             });
-            let mut suspects: Vec<Bytes> = ends.filter(|key| asked.contains(key)).collect();
-            suspects.push(asked.start().clone());
-            suspects.extend(keys().into_iter().filter(|key| asked.contains(key)).map(Bytes::from));
-            let naive = suspects.iter().all(|key| {
+            let mut candidates: Vec<Bytes> = ends.filter(|key| requested.contains(key)).collect();
+            candidates.push(requested.start().clone());
+            candidates.extend(keys().into_iter().filter(|key| requested.contains(key)).map(Bytes::from));
+            let naive = candidates.iter().all(|key| {
                 first.iter().chain(&second).any(|range| range.contains(key))
             });
-            prop_assert_eq!(cover(sets.iter(), &asked), naive);
+            prop_assert_eq!(cover(sets.iter(), &requested), naive);
         }
     }
 

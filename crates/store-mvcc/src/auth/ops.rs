@@ -21,7 +21,7 @@ pub enum AuthOp {
         /// Its name.
         name: String,
         /// The hash of its password; `None`: it has none.
-        hash: Option<Hash>,
+        hash: Option<PasswordHash>,
     },
     /// Removes a user.
     DeleteUser {
@@ -33,7 +33,7 @@ pub enum AuthOp {
         /// The user.
         name: String,
         /// The hash of the password.
-        hash: Hash,
+        hash: PasswordHash,
     },
     /// Gives a role to a user. Does nothing if it has it.
     GrantRole {
@@ -77,9 +77,9 @@ pub enum AuthOp {
 
 /// The hash of a password. Not shown.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Hash(pub String);
+pub struct PasswordHash(pub String);
 
-impl std::fmt::Debug for Hash {
+impl std::fmt::Debug for PasswordHash {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Hash")
     }
@@ -131,9 +131,9 @@ impl Auth {
             }
             AuthOp::RevokePermission { role, range } => {
                 let mut changed = self.role_to_change(role)?;
-                let place = changed.place(range);
-                let place = place.map_err(|_| AuthError::PermissionNotGranted)?;
-                changed.permissions.remove(place);
+                let position = changed.position(range);
+                let position = position.map_err(|_| AuthError::PermissionNotGranted)?;
+                changed.permissions.remove(position);
                 self.replace_role(role, changed);
                 Ok(())
             }
@@ -153,7 +153,7 @@ impl Auth {
         Ok(())
     }
 
-    fn add_user(&mut self, name: &str, hash: Option<&Hash>) -> Result<(), AuthError> {
+    fn add_user(&mut self, name: &str, hash: Option<&PasswordHash>) -> Result<(), AuthError> {
         if name.is_empty() {
             return Err(AuthError::UserEmpty);
         }
@@ -182,7 +182,7 @@ impl Auth {
         Ok(())
     }
 
-    fn change_password(&mut self, name: &str, hash: &Hash) -> Result<(), AuthError> {
+    fn change_password(&mut self, name: &str, hash: &PasswordHash) -> Result<(), AuthError> {
         let mut user = self.user_to_change(name)?;
         self.revision += 1;
         if user.password_hash.is_some() {
@@ -238,12 +238,12 @@ impl Auth {
             return Err(AuthError::RoleNotFound);
         }
         self.revision += 1;
-        let had: Vec<(String, User)> = self
+        let holders: Vec<(String, User)> = self
             .users()
             .filter(|(_, user)| user.roles.contains(name))
             .map(|(user_name, user)| (user_name.to_owned(), user.clone()))
             .collect();
-        for (user_name, mut user) in had {
+        for (user_name, mut user) in holders {
             user.roles.remove(name);
             self.put_user(&user_name, user);
         }

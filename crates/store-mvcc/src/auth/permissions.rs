@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::key_set::{End, KeySet, cover, reach};
+use super::key_set::{KeySet, SpanEnd, cover, covered_until};
 use super::{Auth, AuthError, ROOT, Role, User};
 use crate::lease::Leases;
 use crate::{Command, Image, KeyRange, Op, PutOp, TxnOp};
@@ -16,7 +16,7 @@ use crate::{Command, Image, KeyRange, Op, PutOp, TxnOp};
 pub enum Caller {
     /// A client that did not say who it is.
     #[default]
-    Nobody,
+    Anonymous,
     /// A client that proved to be a user.
     User {
         /// The user's name.
@@ -25,7 +25,7 @@ pub enum Caller {
         revision: u64,
     },
     /// The mesh itself, looking after its store.
-    Own,
+    Internal,
 }
 
 impl Caller {
@@ -40,20 +40,20 @@ impl Caller {
 }
 
 /// What somebody may do.
-pub(super) enum Rights<'a> {
+pub(super) enum Privileges<'a> {
     All,
-    Of(&'a Auth, &'a User),
+    OfUser(&'a Auth, &'a User),
 }
 
 impl Auth {
     /// What the caller may do at all.
-    pub(super) fn rights(&self, caller: &Caller) -> Result<Rights<'_>, AuthError> {
+    pub(super) fn privileges(&self, caller: &Caller) -> Result<Privileges<'_>, AuthError> {
         if !self.is_enabled() {
-            return Ok(Rights::All);
+            return Ok(Privileges::All);
         }
         let (name, revision) = match caller {
-            Caller::Own => return Ok(Rights::All),
-            Caller::Nobody => return Err(AuthError::UserEmpty),
+            Caller::Internal => return Ok(Privileges::All),
+            Caller::Anonymous => return Err(AuthError::UserEmpty),
             Caller::User { name, revision } => (name, *revision),
         };
         let user = self.user(name).ok_or(AuthError::InvalidToken)?;
@@ -61,9 +61,9 @@ impl Auth {
             return Err(AuthError::InvalidToken);
         }
         if user.roles.contains(ROOT) {
-            return Ok(Rights::All);
+            return Ok(Privileges::All);
         }
-        Ok(Rights::Of(self, user))
+        Ok(Privileges::OfUser(self, user))
     }
 
     /// Whether the caller is somebody, if that is asked.
@@ -71,7 +71,7 @@ impl Auth {
     /// # Errors
     /// [`AuthError::UserEmpty`] and [`AuthError::InvalidToken`].
     pub fn check_user(&self, caller: &Caller) -> Result<(), AuthError> {
-        self.rights(caller).map(drop)
+        self.privileges(caller).map(drop)
     }
 
     /// Whether the caller may do everything.
@@ -79,7 +79,7 @@ impl Auth {
     /// # Errors
     /// As [`Auth::check_user`], and [`AuthError::Denied`].
     pub fn check_root(&self, caller: &Caller) -> Result<(), AuthError> {
-        self.rights(caller)?.everything()
+        self.privileges(caller)?.require_all()
     }
 
     /// Whether the caller may read all keys of a range.
@@ -87,7 +87,7 @@ impl Auth {
     /// # Errors
     /// As [`Auth::check_root`].
     pub fn check_read(&self, caller: &Caller, range: &KeyRange) -> Result<(), AuthError> {
-        self.rights(caller)?.to_read(range)
+        self.privileges(caller)?.require_read(range)
     }
 
     /// Whether the caller may know what a user may do: it is that user, or root.
@@ -95,9 +95,13 @@ impl Auth {
     /// # Errors
     /// As [`Auth::check_root`].
     pub fn check_see_user(&self, caller: &Caller, user: &str) -> Result<(), AuthError> {
-        let own = matches!(caller, Caller::User { name, .. } if name == user);
-        let rights = self.rights(caller)?;
-        if own { Ok(()) } else { rights.everything() }
+        let is_self = matches!(caller, Caller::User { name, .. } if name == user);
+        let privileges = self.privileges(caller)?;
+        if is_self {
+            Ok(())
+        } else {
+            privileges.require_all()
+        }
     }
 
     /// Whether the caller may know what a role may do: it has it, or is root.
@@ -105,31 +109,31 @@ impl Auth {
     /// # Errors
     /// As [`Auth::check_root`].
     pub fn check_see_role(&self, caller: &Caller, role: &str) -> Result<(), AuthError> {
-        match self.rights(caller)? {
-            Rights::Of(_, user) if user.roles.contains(role) => Ok(()),
-            rights => rights.everything(),
+        match self.privileges(caller)? {
+            Privileges::OfUser(_, user) if user.roles.contains(role) => Ok(()),
+            privileges => privileges.require_all(),
         }
     }
 }
 
-impl Rights<'_> {
-    fn everything(&self) -> Result<(), AuthError> {
+impl Privileges<'_> {
+    fn require_all(&self) -> Result<(), AuthError> {
         match self {
             Self::All => Ok(()),
-            Self::Of(..) => Err(AuthError::Denied),
+            Self::OfUser(..) => Err(AuthError::Denied),
         }
     }
 
-    fn to_read(&self, range: &KeyRange) -> Result<(), AuthError> {
+    fn require_read(&self, range: &KeyRange) -> Result<(), AuthError> {
         self.cover(|role| &role.readable, range)
     }
 
-    fn to_write(&self, range: &KeyRange) -> Result<(), AuthError> {
+    fn require_write(&self, range: &KeyRange) -> Result<(), AuthError> {
         self.cover(|role| &role.writable, range)
     }
 
     fn cover(&self, keys: fn(&Role) -> &KeySet, range: &KeyRange) -> Result<(), AuthError> {
-        let Self::Of(auth, user) = self else {
+        let Self::OfUser(auth, user) = self else {
             return Ok(());
         };
         let roles = user.roles.iter().filter_map(|name| auth.role(name));
@@ -148,16 +152,16 @@ impl Rights<'_> {
         leases: &Leases,
         lease: i64,
     ) -> Result<(), AuthError> {
-        let Self::Of(auth, user) = self else {
+        let Self::OfUser(auth, user) = self else {
             return Ok(());
         };
         let mut from = Bytes::new();
         while let Some(key) = leases.keys_from(lease, from).next() {
             let roles = user.roles.iter().filter_map(|name| auth.role(name));
-            match reach(roles.map(keys), key) {
+            match covered_until(roles.map(keys), key) {
                 None => return Err(AuthError::Denied),
-                Some(End::Before(end)) => from = end.clone(),
-                Some(End::Never) => break,
+                Some(SpanEnd::Before(end)) => from = end.clone(),
+                Some(SpanEnd::Never) => break,
             }
         }
         Ok(())
@@ -175,18 +179,18 @@ impl Image {
             Command::Tick(_) | Command::KeepAlive(_) => return Ok(()),
             _ => {}
         }
-        let rights = self.auth().rights(caller)?;
-        if matches!(rights, Rights::All) {
+        let privileges = self.auth().privileges(caller)?;
+        if matches!(privileges, Privileges::All) {
             return Ok(());
         }
         match command {
-            Command::Put(put) => self.check_put(&rights, put),
-            Command::Delete(delete) => check_delete(&rights, delete.prev_kv, &delete.range),
-            Command::Txn(txn) => self.check_txn(&rights, txn),
-            Command::Revoke { lease } => self.check_lease_writes(&rights, *lease),
+            Command::Put(put) => self.check_put(&privileges, put),
+            Command::Delete(delete) => check_delete(&privileges, delete.prev_kv, &delete.range),
+            Command::Txn(txn) => self.check_txn(&privileges, txn),
+            Command::Revoke { lease } => self.check_lease_writes(&privileges, *lease),
             Command::Grant(_) | Command::KeepAlive(_) | Command::Tick(_) => Ok(()),
             Command::Compact { .. } | Command::SetClusterVersion(_) | Command::Auth(_) => {
-                rights.everything()
+                privileges.require_all()
             }
         }
     }
@@ -196,44 +200,48 @@ impl Image {
     /// # Errors
     /// As [`Auth::check_root`].
     pub fn check_lease_read(&self, caller: &Caller, lease: i64) -> Result<(), AuthError> {
-        let rights = self.auth().rights(caller)?;
-        rights.cover_lease(|role| &role.readable, &self.leases, lease)
+        let privileges = self.auth().privileges(caller)?;
+        privileges.cover_lease(|role| &role.readable, &self.leases, lease)
     }
 
-    fn check_put(&self, rights: &Rights<'_>, put: &PutOp) -> Result<(), AuthError> {
+    fn check_put(&self, privileges: &Privileges<'_>, put: &PutOp) -> Result<(), AuthError> {
         let key = KeyRange::key(put.key.clone());
-        rights.to_write(&key)?;
+        privileges.require_write(&key)?;
         if put.prev_kv {
-            rights.to_read(&key)?;
+            privileges.require_read(&key)?;
         }
         // Who could not end the lease must not hang a key on it.
-        self.check_lease_writes(rights, put.lease)
+        self.check_lease_writes(privileges, put.lease)
     }
 
-    fn check_lease_writes(&self, rights: &Rights<'_>, lease: i64) -> Result<(), AuthError> {
-        rights.cover_lease(|role| &role.writable, &self.leases, lease)
+    fn check_lease_writes(&self, privileges: &Privileges<'_>, lease: i64) -> Result<(), AuthError> {
+        privileges.cover_lease(|role| &role.writable, &self.leases, lease)
     }
 
     /// Both branches count, whichever would be taken.
-    fn check_txn(&self, rights: &Rights<'_>, txn: &TxnOp) -> Result<(), AuthError> {
+    fn check_txn(&self, privileges: &Privileges<'_>, txn: &TxnOp) -> Result<(), AuthError> {
         for compare in &txn.compares {
-            rights.to_read(&compare.range)?;
+            privileges.require_read(&compare.range)?;
         }
         for op in txn.success.iter().chain(&txn.failure) {
             match op {
-                Op::Range(range) => rights.to_read(&range.range)?,
-                Op::Put(put) => self.check_put(rights, put)?,
-                Op::Delete(delete) => check_delete(rights, delete.prev_kv, &delete.range)?,
-                Op::Txn(inner) => self.check_txn(rights, inner)?,
+                Op::Range(range) => privileges.require_read(&range.range)?,
+                Op::Put(put) => self.check_put(privileges, put)?,
+                Op::Delete(delete) => check_delete(privileges, delete.prev_kv, &delete.range)?,
+                Op::Txn(inner) => self.check_txn(privileges, inner)?,
             }
         }
         Ok(())
     }
 }
 
-fn check_delete(rights: &Rights<'_>, prev_kv: bool, range: &KeyRange) -> Result<(), AuthError> {
+fn check_delete(
+    privileges: &Privileges<'_>,
+    prev_kv: bool,
+    range: &KeyRange,
+) -> Result<(), AuthError> {
     if prev_kv {
-        rights.to_read(range)?;
+        privileges.require_read(range)?;
     }
-    rights.to_write(range)
+    privileges.require_write(range)
 }

@@ -10,7 +10,7 @@ use crate::{
 
 fn change(machine: &mut Machine, op: AuthOp) -> Result<(), AuthError> {
     let before = machine.image();
-    let outcome = machine.apply(&Proposal::own(Command::Auth(op)));
+    let outcome = machine.apply(&Proposal::internal(Command::Auth(op)));
     assert_eq!(outcome.revision, before.revision(), "no key changed");
     match outcome.result {
         Ok(_) => Ok(()),
@@ -25,7 +25,7 @@ fn change(machine: &mut Machine, op: AuthOp) -> Result<(), AuthError> {
 fn add_user(name: &str) -> AuthOp {
     AuthOp::AddUser {
         name: name.to_owned(),
-        hash: Some(Hash(format!("hash of {name}"))),
+        hash: Some(PasswordHash(format!("hash of {name}"))),
     }
 }
 
@@ -171,15 +171,15 @@ fn by_key() -> Vec<(Command, bool)> {
 fn changes_are_refused_as_etcd_refuses_them_and_counted_as_it_counts() {
     use AuthError::*;
     let mut machine = Machine::new();
-    let none = |name: &str| AuthOp::DeleteRole {
+    let delete_role = |name: &str| AuthOp::DeleteRole {
         name: name.to_owned(),
     };
-    let user_gone = |name: &str| AuthOp::DeleteUser {
+    let delete_user = |name: &str| AuthOp::DeleteUser {
         name: name.to_owned(),
     };
     let passwd = |name: &str| AuthOp::ChangePassword {
         name: name.to_owned(),
-        hash: Hash("new".to_owned()),
+        hash: PasswordHash("new".to_owned()),
     };
     let disallow = |role: &str, range| AuthOp::RevokePermission {
         role: role.to_owned(),
@@ -221,15 +221,15 @@ fn changes_are_refused_as_etcd_refuses_them_and_counted_as_it_counts() {
         (passwd("root"), Ok(()), 9),
         (ENABLE, Ok(()), 9),
         (ENABLE, Ok(()), 9),
-        (user_gone("root"), Err(InvalidManagement), 9),
+        (delete_user("root"), Err(InvalidManagement), 9),
         (revoke("root", "root"), Err(InvalidManagement), 9),
-        (none("root"), Err(InvalidManagement), 9),
+        (delete_role("root"), Err(InvalidManagement), 9),
         (revoke("root", "r"), Ok(()), 10),
-        (none("r"), Ok(()), 11),
-        (none("r"), Err(RoleNotFound), 11),
-        (user_gone("no"), Err(UserNotFound), 11),
+        (delete_role("r"), Ok(()), 11),
+        (delete_role("r"), Err(RoleNotFound), 11),
+        (delete_user("no"), Err(UserNotFound), 11),
         (AuthOp::Disable, Ok(()), 12),
-        (user_gone("root"), Ok(()), 13),
+        (delete_user("root"), Ok(()), 13),
     ] {
         assert_eq!(change(&mut machine, op.clone()), result, "{op:?}");
         assert_eq!(machine.image().auth().revision(), revision, "{op:?}");
@@ -269,10 +269,10 @@ fn every_key_of_every_branch_is_judged() {
             "{command:?}"
         );
         assert_eq!(image.check_command(&root, &command), Ok(()), "{command:?}");
-        assert_eq!(image.check_command(&Caller::Own, &command), Ok(()));
-        let nobody = image.check_command(&Caller::Nobody, &command);
-        assert_eq!(nobody, Err(AuthError::UserEmpty), "{command:?}");
-        let off = Image::default().check_command(&Caller::Nobody, &command);
+        assert_eq!(image.check_command(&Caller::Internal, &command), Ok(()));
+        let anonymous = image.check_command(&Caller::Anonymous, &command);
+        assert_eq!(anonymous, Err(AuthError::UserEmpty), "{command:?}");
+        let off = Image::default().check_command(&Caller::Anonymous, &command);
         assert_eq!(off, Ok(()), "auth is off");
     }
 }
@@ -305,15 +305,15 @@ fn what_names_no_key_is_roots_or_anybodys() {
             "{command:?}"
         );
         assert_eq!(image.check_command(&root, &command), Ok(()));
-        let nobody = image.check_command(&Caller::Nobody, &command);
-        assert_eq!(nobody, Err(AuthError::UserEmpty), "{command:?}");
+        let anonymous = image.check_command(&Caller::Anonymous, &command);
+        assert_eq!(anonymous, Err(AuthError::UserEmpty), "{command:?}");
     }
     // The clock of leases goes on, and keep-alives of many callers are one command.
     for command in [
         Command::Tick(TickOp::default()),
         Command::KeepAlive(KeepAliveOp::default()),
     ] {
-        assert_eq!(image.check_command(&Caller::Nobody, &command), Ok(()));
+        assert_eq!(image.check_command(&Caller::Anonymous, &command), Ok(()));
     }
 }
 
@@ -342,7 +342,7 @@ fn a_lease_is_as_closed_as_its_keys() {
             name: "u".to_owned(),
             revision: u64::MAX,
         },
-        Caller::Own,
+        Caller::Internal,
     );
     by(&plain, Command::Grant(op)).unwrap();
     by(&plain, Command::Put(leased("w/1"))).unwrap();
@@ -365,11 +365,11 @@ fn a_lease_is_as_closed_as_its_keys() {
 }
 
 thread_local! {
-    static ASKED: Cell<usize> = const { Cell::new(0) };
+    static LOOKUPS: Cell<usize> = const { Cell::new(0) };
 }
 
 fn counted(role: &Role) -> &KeySet {
-    ASKED.set(ASKED.get() + 1);
+    LOOKUPS.set(LOOKUPS.get() + 1);
     &role.writable
 }
 
@@ -377,7 +377,7 @@ fn counted(role: &Role) -> &KeySet {
 fn all_keys_of_a_lease_in_one_span_are_one_question() {
     let mut machine = machine();
     let (id, ttl, age_ms) = (7, 60, 0);
-    let mut done = |command| machine.apply(&Proposal::own(command)).result.unwrap();
+    let mut done = |command| machine.apply(&Proposal::internal(command)).result.unwrap();
     done(Command::Grant(GrantOp { id, ttl, age_ms }));
     for prefix in ["b", "w"] {
         for n in 0..100 {
@@ -386,10 +386,10 @@ fn all_keys_of_a_lease_in_one_span_are_one_question() {
         }
     }
     let (image, plain) = (machine.image(), user(&machine, "u"));
-    let rights = image.auth().rights(&plain).unwrap();
-    let covered = rights.cover_lease(counted, &image.leases, id);
+    let privileges = image.auth().privileges(&plain).unwrap();
+    let covered = privileges.cover_lease(counted, &image.leases, id);
     // Both roles, for each of two spans.
-    assert_eq!((covered, ASKED.get()), (Ok(()), 4));
+    assert_eq!((covered, LOOKUPS.get()), (Ok(()), 4));
 }
 
 #[test]
@@ -414,7 +414,7 @@ fn a_right_that_was_taken_away_is_gone_when_the_command_comes() {
     );
 
     let name = "u".to_owned();
-    let hash = Hash("new".to_owned());
+    let hash = PasswordHash("new".to_owned());
     change(&mut machine, AuthOp::ChangePassword { name, hash }).unwrap();
     let outcome = machine.apply(&proposal);
     assert_eq!(outcome.result, Err(AuthError::InvalidToken.into()));
@@ -449,7 +449,10 @@ fn everybody_may_see_themselves_and_root_sees_all() {
     assert_eq!(auth.check_root(&plain), Err(AuthError::Denied));
     assert_eq!(auth.check_root(&root), Ok(()));
     assert_eq!(auth.check_user(&plain), Ok(()));
-    assert_eq!(auth.check_user(&Caller::Nobody), Err(AuthError::UserEmpty));
+    assert_eq!(
+        auth.check_user(&Caller::Anonymous),
+        Err(AuthError::UserEmpty)
+    );
 }
 
 #[test]
@@ -473,7 +476,7 @@ fn a_reset_gives_root_a_password_and_invalidates_tokens_but_not_certificates() {
         name: name.to_owned(),
         revision: 5,
     };
-    auth.reset_root_password(Hash("new".to_owned()), TokenKey([2; 32]));
+    auth.reset_root_password(PasswordHash("new".to_owned()), TokenKey([2; 32]));
     assert!(auth.token_key == Some(TokenKey([2; 32])));
     let root = auth.user("root").unwrap();
     assert_eq!(root.password_hash.as_deref(), Some("new"));

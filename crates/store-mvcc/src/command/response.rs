@@ -4,7 +4,7 @@
 
 use model::ConfigRevision;
 
-use crate::{CommandError, Row};
+use crate::{CommandError, SharedKeyValue};
 
 /// What became of a proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub enum Response {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RangeResult {
     /// The rows, sorted as asked.
-    pub rows: Vec<Row>,
+    pub kvs: Vec<SharedKeyValue>,
     /// Whether the limit cut rows off.
     pub more: bool,
     /// How many keys are in the range, whatever the limit and the revision filters.
@@ -59,7 +59,7 @@ pub struct RangeResult {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PutResult {
     /// The row that was replaced, if one was and it was asked for.
-    pub prev: Option<Row>,
+    pub prev: Option<SharedKeyValue>,
 }
 
 /// What a delete removed.
@@ -68,7 +68,7 @@ pub struct DeleteResult {
     /// How many keys.
     pub deleted: usize,
     /// The rows, by key, if they were asked for.
-    pub prev: Vec<Row>,
+    pub prev: Vec<SharedKeyValue>,
 }
 
 /// What a transaction did.
@@ -104,7 +104,7 @@ pub struct TickResult {
     /// The reading of the lease clock after it.
     pub clock_ms: u64,
     /// How many leases ended.
-    pub ended: usize,
+    pub expired: usize,
     /// Whether further ones are over, and wait for the next tick.
     pub more: bool,
 }

@@ -12,19 +12,19 @@ use crate::{KeyRange, Op, RangeEnd};
 
 /// Some key is written twice.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct WrittenTwice;
+pub(crate) struct DuplicateKey;
 
 /// The keys that a list of operations puts, and those that it deletes.
 #[derive(Debug, Default)]
-pub(crate) struct Written<'a> {
+pub(crate) struct WriteSet<'a> {
     puts: BTreeSet<&'a [u8]>,
     /// Disjoint, by start.
-    deletes: BTreeMap<Cut<'a>, Cut<'a>>,
+    deletes: BTreeMap<Boundary<'a>, Boundary<'a>>,
 }
 
 /// A place between keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Cut<'a> {
+enum Boundary<'a> {
     At(&'a [u8], Side),
     End,
 }
@@ -35,9 +35,9 @@ enum Side {
     After,
 }
 
-impl<'a> Written<'a> {
+impl<'a> WriteSet<'a> {
     /// What `ops` write, whichever branches their nested transactions take.
-    pub(crate) fn by(ops: &'a [Op]) -> Result<Self, WrittenTwice> {
+    pub(crate) fn of(ops: &'a [Op]) -> Result<Self, DuplicateKey> {
         let mut all = Self::default();
         for op in ops {
             let mut more = Self::default();
@@ -48,12 +48,12 @@ impl<'a> Written<'a> {
                 }
                 Op::Delete(delete) => more.cover(span(&delete.range)),
                 Op::Txn(txn) => {
-                    more = Self::by(&txn.success)?;
-                    more.add(Self::by(&txn.failure)?);
+                    more = Self::of(&txn.success)?;
+                    more.add(Self::of(&txn.failure)?);
                 }
             }
             if all.conflicts(&more) {
-                return Err(WrittenTwice);
+                return Err(DuplicateKey);
             }
             all.add(more);
         }
@@ -78,25 +78,25 @@ impl<'a> Written<'a> {
     }
 
     fn deletes(&self, key: &'a [u8]) -> bool {
-        let cut = Cut::At(key, Side::Before);
+        let boundary = Boundary::At(key, Side::Before);
         self.deletes
-            .range(..=cut)
+            .range(..=boundary)
             .next_back()
-            .is_some_and(|(_, &end)| cut < end)
+            .is_some_and(|(_, &end)| boundary < end)
     }
 
-    fn puts_within(&self, start: Cut<'a>, end: Cut<'a>) -> bool {
-        let Cut::At(start, _) = start else {
+    fn puts_within(&self, start: Boundary<'a>, end: Boundary<'a>) -> bool {
+        let Boundary::At(start, _) = start else {
             return false;
         };
         self.puts
             .range(start..)
             .next()
-            .is_some_and(|put| Cut::At(put, Side::Before) < end)
+            .is_some_and(|put| Boundary::At(put, Side::Before) < end)
     }
 
     /// Adds a span to the deletes, merging it with those that it meets.
-    fn cover(&mut self, (mut start, mut end): (Cut<'a>, Cut<'a>)) {
+    fn cover(&mut self, (mut start, mut end): (Boundary<'a>, Boundary<'a>)) {
         if start >= end {
             return;
         }
@@ -111,12 +111,12 @@ impl<'a> Written<'a> {
     }
 }
 
-fn span(range: &KeyRange) -> (Cut<'_>, Cut<'_>) {
+fn span(range: &KeyRange) -> (Boundary<'_>, Boundary<'_>) {
     let start = &range.start()[..];
     let end = match range.end() {
-        RangeEnd::Only => Cut::At(start, Side::After),
-        RangeEnd::Before(end) => Cut::At(end, Side::Before),
-        RangeEnd::Unbounded => Cut::End,
+        RangeEnd::Only => Boundary::At(start, Side::After),
+        RangeEnd::Before(end) => Boundary::At(end, Side::Before),
+        RangeEnd::Unbounded => Boundary::End,
     };
-    (Cut::At(start, Side::Before), end)
+    (Boundary::At(start, Side::Before), end)
 }

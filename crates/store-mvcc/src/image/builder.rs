@@ -7,48 +7,43 @@
 use crc32fast::Hasher;
 
 use crate::image::edit::Edit;
-use crate::{Auth, Image, ImageMeta, Lease, Row, RowsError};
+use crate::{Auth, Image, ImageMeta, Lease, RebuildError, SharedKeyValue};
 
 impl Image {
     /// All rows that this image holds, current and past: the base first, then the history in the
     /// order of writing. The order is the same for equal images.
-    pub fn rows(&self) -> impl Iterator<Item = &Row> {
+    pub fn key_values(&self) -> impl Iterator<Item = &SharedKeyValue> {
         self.base().chain(self.written())
     }
 
     /// The rows that are older than all kept history.
-    fn base(&self) -> impl Iterator<Item = &Row> {
+    fn base(&self) -> impl Iterator<Item = &SharedKeyValue> {
         let start = self.meta.history_start();
-        let in_base = move |row: &&Row| row.mod_revision < start;
-        let changes = self.history.iter().flat_map(|changes| &changes.rows);
+        let in_base = move |kv: &&SharedKeyValue| kv.mod_revision < start;
+        let changes = self.history.iter().flat_map(|changes| &changes.events);
         let replaced = changes.filter_map(|change| change.prev.as_ref());
         self.live.values().chain(replaced).filter(in_base)
     }
 
     /// The rows that the history wrote, in that order.
-    fn written(&self) -> impl Iterator<Item = &Row> {
-        let changes = self.history.iter().flat_map(|changes| &changes.rows);
-        changes.map(|change| &change.row)
+    fn written(&self) -> impl Iterator<Item = &SharedKeyValue> {
+        let changes = self.history.iter().flat_map(|changes| &changes.events);
+        changes.map(|change| &change.kv)
     }
 
     /// A checksum of all rows up to `revision`, equal on members with the same history, whatever they
     /// wrote since. Takes the room of a few numbers for each row of the base meanwhile.
     pub fn hash(&self, revision: i64) -> u32 {
-        let is_asked = |row: &&Row| row.mod_revision <= revision;
+        let is_included = |kv: &&SharedKeyValue| kv.mod_revision <= revision;
         // Where a row is found in the base changes when a later write replaces it.
-        let mut base: Vec<&Row> = self.base().filter(is_asked).collect();
-        base.sort_by_cached_key(|row| row.id());
+        let mut base: Vec<&SharedKeyValue> = self.base().filter(is_included).collect();
+        base.sort_by_cached_key(|kv| kv.id());
         let mut hasher = Hasher::new();
-        for row in base.into_iter().chain(self.written().filter(is_asked)) {
-            for number in [
-                row.create_revision,
-                row.mod_revision,
-                row.version,
-                row.lease,
-            ] {
+        for kv in base.into_iter().chain(self.written().filter(is_included)) {
+            for number in [kv.create_revision, kv.mod_revision, kv.version, kv.lease] {
                 hasher.update(&number.to_le_bytes());
             }
-            for bytes in [&row.key, &row.value] {
+            for bytes in [&kv.key, &kv.value] {
                 hasher.update(&(bytes.len() as u64).to_le_bytes());
                 hasher.update(bytes);
             }
@@ -66,14 +61,14 @@ impl Image {
     ///
     /// # Errors
     /// The rows are not those of an image with these counters.
-    pub fn from_rows<R: Into<Row>>(
+    pub fn from_key_values<R: Into<SharedKeyValue>>(
         meta: ImageMeta,
-        rows: impl IntoIterator<Item = R>,
+        kvs: impl IntoIterator<Item = R>,
         leases: impl IntoIterator<Item = Lease>,
-    ) -> Result<Self, RowsError> {
+    ) -> Result<Self, RebuildError> {
         let mut builder = ImageBuilder::new(meta);
-        for row in rows {
-            builder.push(row)?;
+        for kv in kvs {
+            builder.push(kv)?;
         }
         for lease in leases {
             builder.push_lease(lease)?;
@@ -89,7 +84,7 @@ pub struct ImageBuilder {
     /// Its revision is the last one that is whole.
     image: Image,
     /// The rows of the revision after it.
-    pending: Vec<Row>,
+    pending: Vec<SharedKeyValue>,
 }
 
 impl ImageBuilder {
@@ -109,36 +104,36 @@ impl ImageBuilder {
     ///
     /// # Errors
     /// The row cannot come here.
-    pub fn push(&mut self, row: impl Into<Row>) -> Result<(), RowsError> {
-        let row = row.into();
-        let misplaced = RowsError::OutOfPlace {
-            revision: row.mod_revision,
-            sub: row.sub,
+    pub fn push(&mut self, kv: impl Into<SharedKeyValue>) -> Result<(), RebuildError> {
+        let kv = kv.into();
+        let misplaced = RebuildError::OutOfOrder {
+            revision: kv.mod_revision,
+            sub: kv.sub,
         };
-        if row.key.is_empty() || row.mod_revision > self.meta.revision {
+        if kv.key.is_empty() || kv.mod_revision > self.meta.revision {
             return Err(misplaced);
         }
-        if row.mod_revision < self.meta.history_start() {
-            return if self.push_base(row) {
+        if kv.mod_revision < self.meta.history_start() {
+            return if self.push_base(kv) {
                 Ok(())
             } else {
                 Err(misplaced)
             };
         }
-        if row.mod_revision > self.image.meta.revision + 1 {
+        if kv.mod_revision > self.image.meta.revision + 1 {
             self.close_revision();
         }
-        if row.mod_revision > self.image.meta.revision + 1 {
-            return Err(RowsError::Missing {
+        if kv.mod_revision > self.image.meta.revision + 1 {
+            return Err(RebuildError::Missing {
                 revision: self.image.meta.revision + 1,
             });
         }
-        let in_place = row.mod_revision == self.image.meta.revision + 1
-            && row.sub as usize == self.pending.len();
+        let in_place = kv.mod_revision == self.image.meta.revision + 1
+            && kv.sub as usize == self.pending.len();
         if !in_place {
             return Err(misplaced);
         }
-        self.pending.push(row);
+        self.pending.push(kv);
         Ok(())
     }
 
@@ -146,10 +141,10 @@ impl ImageBuilder {
     ///
     /// # Errors
     /// There cannot be such a lease.
-    pub fn push_lease(&mut self, lease: Lease) -> Result<(), RowsError> {
+    pub fn push_lease(&mut self, lease: Lease) -> Result<(), RebuildError> {
         let leases = &mut self.image.leases;
         if lease.id == 0 || leases.get(lease.id).is_some() {
-            return Err(RowsError::Lease { id: lease.id });
+            return Err(RebuildError::Lease { id: lease.id });
         }
         leases.set(lease);
         Ok(())
@@ -164,39 +159,39 @@ impl ImageBuilder {
     ///
     /// # Errors
     /// Rows or leases are missing.
-    pub fn finish(mut self) -> Result<Image, RowsError> {
+    pub fn finish(mut self) -> Result<Image, RebuildError> {
         self.close_revision();
-        let whole = self.image.meta.revision == self.meta.revision
+        let complete = self.image.meta.revision == self.meta.revision
             && self.meta.compact_revision <= self.meta.revision;
-        if !whole {
-            return Err(RowsError::Missing {
+        if !complete {
+            return Err(RebuildError::Missing {
                 revision: self.image.meta.revision + 1,
             });
         }
         if let Some(id) = self.image.leases.missing() {
-            return Err(RowsError::Lease { id });
+            return Err(RebuildError::Lease { id });
         }
         self.image.meta = self.meta;
         Ok(self.image)
     }
 
-    fn push_base(&mut self, row: Row) -> bool {
+    fn push_base(&mut self, kv: SharedKeyValue) -> bool {
         let history_began = !self.pending.is_empty() || !self.image.history.is_empty();
-        if history_began || row.is_tombstone() || self.image.get(&row.key).is_some() {
+        if history_began || kv.is_tombstone() || self.image.get(&kv.key).is_some() {
             return false;
         }
-        self.image.resident_bytes += row.resident_bytes();
-        self.image.live_bytes += row.resident_bytes();
-        if row.lease != 0 {
-            self.image.leases.attach(row.lease, &row.key);
+        self.image.resident_bytes += kv.resident_bytes();
+        self.image.live_bytes += kv.resident_bytes();
+        if kv.lease != 0 {
+            self.image.leases.attach(kv.lease, &kv.key);
         }
-        self.image.live.insert(row.key.clone(), row);
+        self.image.live.insert(kv.key.clone(), kv);
         true
     }
 
     fn close_revision(&mut self) {
         let mut edit = Edit::begin(&mut self.image);
-        self.pending.drain(..).for_each(|row| edit.replace(row));
+        self.pending.drain(..).for_each(|kv| edit.replace(kv));
         edit.commit();
     }
 }
@@ -208,7 +203,7 @@ impl PartialEq for Image {
             && self.resident_bytes == other.resident_bytes
             && self.live_bytes == other.live_bytes
             && self.live == other.live
-            && self.graves == other.graves
+            && self.tombstones == other.tombstones
             && self.milestones == other.milestones
             && self.history == other.history
             && self.leases == other.leases

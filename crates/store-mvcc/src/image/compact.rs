@@ -32,36 +32,39 @@ impl Image {
             .is_some_and(|changes| changes.revision < to)
             && let Some(changes) = self.history.pop_front()
         {
-            self.forget_replaced(&changes);
+            self.drop_replaced(&changes);
             self.resident_bytes -= changes.resident_bytes();
             let tombstones = changes
-                .rows
+                .events
                 .iter()
-                .filter(|change| change.row.is_tombstone());
-            let buried: u64 = tombstones.map(|change| change.row.resident_bytes()).sum();
-            self.resident_bytes -= buried;
+                .filter(|change| change.kv.is_tombstone());
+            let tombstone_bytes: u64 = tombstones.map(|change| change.kv.resident_bytes()).sum();
+            self.resident_bytes -= tombstone_bytes;
         }
         if let Some(changes) = self.history.front().cloned()
             && changes.revision == to
         {
-            self.forget_replaced(&changes);
+            self.drop_replaced(&changes);
             let mut first = Changes::clone(&changes);
-            first.rows.iter_mut().for_each(|change| change.prev = None);
+            first
+                .events
+                .iter_mut()
+                .for_each(|change| change.prev = None);
             self.history.set(0, Arc::new(first));
         }
         Ok(())
     }
 
     /// Gives up the versions that `changes` replaced, its graves and its milestones.
-    fn forget_replaced(&mut self, changes: &Changes) {
-        for change in &changes.rows {
+    fn drop_replaced(&mut self, changes: &Changes) {
+        for change in &changes.events {
             if let Some(prev) = &change.prev {
                 self.resident_bytes -= prev.resident_bytes();
             }
-            if change.row.is_tombstone() {
-                self.graves.remove(&KeyAt::of(&change.row));
-            } else if change.row.is_milestone() {
-                self.milestones.remove(&KeyAt::of(&change.row));
+            if change.kv.is_tombstone() {
+                self.tombstones.remove(&KeyAt::of(&change.kv));
+            } else if change.kv.is_milestone() {
+                self.milestones.remove(&KeyAt::of(&change.kv));
             }
         }
     }

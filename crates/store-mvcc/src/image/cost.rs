@@ -6,84 +6,86 @@
 use crate::{Command, Image, KeyRange, Lease, Op, RangeEnd, RangeOp, TxnOp};
 
 /// Looking at more rows than this takes a millisecond and more.
-pub const LONG_ROWS: usize = 2_000;
+pub const SCAN_BUDGET: usize = 2_000;
 
 /// How many more rows may be looked at after something; `None`: it had too many.
-type Left = Option<usize>;
+type Budget = Option<usize>;
 
-fn look<T>(left: usize, rows: impl Iterator<Item = T>) -> Left {
-    left.checked_sub(rows.take(left + 1).count())
+fn charge<T>(budget: usize, kvs: impl Iterator<Item = T>) -> Budget {
+    budget.checked_sub(kvs.take(budget + 1).count())
 }
 
 impl Image {
     /// Whether [`Image::range`] would look at so many rows that others should not wait for it. Looks
     /// at a part of them only.
-    pub fn is_long(&self, op: &RangeOp) -> bool {
-        self.after_range(LONG_ROWS, op).is_none()
+    pub fn is_expensive(&self, op: &RangeOp) -> bool {
+        self.charge_range(SCAN_BUDGET, op).is_none()
     }
 
     /// The same of [`Image::read_txn`].
-    pub fn is_long_txn(&self, txn: &TxnOp) -> bool {
-        self.after_txn(LONG_ROWS, txn).is_none()
+    pub fn is_expensive_txn(&self, txn: &TxnOp) -> bool {
+        self.charge_txn(SCAN_BUDGET, txn).is_none()
     }
 
     /// The same of going through all of [`Image::changes_since`].
-    pub fn is_long_since(&self, from_revision: i64) -> bool {
+    pub fn is_expensive_since(&self, from_revision: i64) -> bool {
         let changes = self.changes_since(from_revision).into_iter().flatten();
-        look(LONG_ROWS, changes.flat_map(|changes| &changes.rows)).is_none()
+        charge(SCAN_BUDGET, changes.flat_map(|changes| &changes.events)).is_none()
     }
 
-    pub(crate) fn after_command(&self, left: usize, command: &Command) -> Left {
+    pub(crate) fn charge_command(&self, budget: usize, command: &Command) -> Budget {
         match command {
-            Command::Delete(delete) => self.after_rows(left, &delete.range),
-            Command::Txn(txn) => self.after_txn(left, txn),
+            Command::Delete(delete) => self.charge_keys(budget, &delete.range),
+            Command::Txn(txn) => self.charge_txn(budget, txn),
             Command::Compact { revision } => {
                 let changes = self.history.iter();
-                let gone = changes.take_while(|changes| changes.revision <= *revision);
-                look(left, gone.flat_map(|changes| &changes.rows))
+                let removed = changes.take_while(|changes| changes.revision <= *revision);
+                charge(budget, removed.flat_map(|changes| &changes.events))
             }
-            Command::Revoke { lease } => look(left, self.lease_keys(*lease)),
-            Command::KeepAlive(op) => look(left, op.ids.iter()),
+            Command::Revoke { lease } => charge(budget, self.lease_keys(*lease)),
+            Command::KeepAlive(op) => charge(budget, op.ids.iter()),
             Command::Tick(op) => {
                 let clock_ms = self.meta.lease_clock_ms.saturating_add(op.advance_ms);
                 let leases = self.leases();
                 let due = leases.take_while(|lease| lease.expires_at_ms <= clock_ms);
                 let keys = |lease: &Lease| self.lease_keys(lease.id).map(Some);
-                look(left, due.flat_map(|lease| keys(lease).chain([None])))
+                charge(budget, due.flat_map(|lease| keys(lease).chain([None])))
             }
             Command::Put(_)
             | Command::SetClusterVersion(_)
             | Command::Grant(_)
-            | Command::Auth(_) => left.checked_sub(1),
+            | Command::Auth(_) => budget.checked_sub(1),
         }
     }
 
-    fn after_rows(&self, left: usize, range: &KeyRange) -> Left {
+    fn charge_keys(&self, budget: usize, range: &KeyRange) -> Budget {
         match range.end() {
             // The most frequent range: it is not worth a look-up.
-            RangeEnd::Only => left.checked_sub(1),
-            _ => look(left, self.live(range)),
+            RangeEnd::Only => budget.checked_sub(1),
+            _ => charge(budget, self.live(range)),
         }
     }
 
-    fn after_range(&self, left: usize, op: &RangeOp) -> Left {
+    fn charge_range(&self, budget: usize, op: &RangeOp) -> Budget {
         let is_past = op.revision > 0 && op.revision != self.meta.revision;
         match op.range.end() {
             // The past is put together from the history.
             RangeEnd::Before(_) | RangeEnd::Unbounded if is_past => None,
-            _ => self.after_rows(left, &op.range),
+            _ => self.charge_keys(budget, &op.range),
         }
     }
 
     /// Both branches count, whichever would be taken.
-    fn after_txn(&self, left: usize, txn: &TxnOp) -> Left {
+    fn charge_txn(&self, budget: usize, txn: &TxnOp) -> Budget {
         let mut compares = txn.compares.iter();
-        let left = compares.try_fold(left, |left, one| self.after_rows(left, &one.range))?;
+        let left = compares.try_fold(budget, |left, compare| {
+            self.charge_keys(left, &compare.range)
+        })?;
         txn.ops().try_fold(left, |left, op| match op {
-            Op::Range(range) => self.after_range(left, range),
+            Op::Range(range) => self.charge_range(left, range),
             Op::Put(_) => left.checked_sub(1),
-            Op::Delete(delete) => self.after_rows(left, &delete.range),
-            Op::Txn(inner) => self.after_txn(left, inner),
+            Op::Delete(delete) => self.charge_keys(left, &delete.range),
+            Op::Txn(inner) => self.charge_txn(left, inner),
         })
     }
 }
@@ -97,7 +99,7 @@ mod tests {
     };
 
     fn apply(machine: &mut Machine, command: Command) {
-        let outcome = machine.apply(&Proposal::own(command));
+        let outcome = machine.apply(&Proposal::internal(command));
         outcome.result.expect("nothing here is refused");
     }
 
@@ -108,10 +110,10 @@ mod tests {
             let (ttl, age_ms) = (1, 0);
             apply(&mut machine, Command::Grant(GrantOp { id, ttl, age_ms }));
         }
-        for row in 0..=LONG_ROWS {
+        for n in 0..=SCAN_BUDGET {
             let put = PutOp {
                 lease: 1,
-                ..PutOp::new(format!("many/{row}"), "")
+                ..PutOp::new(format!("many/{n}"), "")
             };
             apply(&mut machine, Command::Put(put));
         }
@@ -128,30 +130,30 @@ mod tests {
         let machine = machine();
         let many = || KeyRange::prefix("many/");
         let few = || KeyRange::prefix("many/1");
-        let left = |rows, command| machine.left_after(rows, &command);
-        let is_long = |command| left(LONG_ROWS, command).is_none();
-        assert!(is_long(Command::Delete(DeleteOp::new(many()))));
-        assert!(!is_long(Command::Delete(DeleteOp::new(few()))));
-        assert!(is_long(Command::Revoke { lease: 1 }));
-        assert!(!is_long(Command::Revoke { lease: 2 }));
+        let remaining = |budget, command| machine.budget_after(budget, &command);
+        let is_expensive = |command| remaining(SCAN_BUDGET, command).is_none();
+        assert!(is_expensive(Command::Delete(DeleteOp::new(many()))));
+        assert!(!is_expensive(Command::Delete(DeleteOp::new(few()))));
+        assert!(is_expensive(Command::Revoke { lease: 1 }));
+        assert!(!is_expensive(Command::Revoke { lease: 2 }));
         let newest = machine.image().revision();
-        assert!(is_long(Command::Compact { revision: newest }));
-        assert!(machine.image().is_long_since(2) && !machine.image().is_long_since(9));
-        assert!(!is_long(Command::Compact { revision: 9 }));
+        assert!(is_expensive(Command::Compact { revision: newest }));
+        assert!(machine.image().is_expensive_since(2) && !machine.image().is_expensive_since(9));
+        assert!(!is_expensive(Command::Compact { revision: 9 }));
         let tick = |advance_ms| TickOp {
             advance_ms,
             ..TickOp::default()
         };
-        assert!(is_long(Command::Tick(tick(1_000))));
-        assert!(!is_long(Command::Tick(tick(999))));
+        assert!(is_expensive(Command::Tick(tick(1_000))));
+        assert!(!is_expensive(Command::Tick(tick(999))));
         let keep = |leases: usize| KeepAliveOp {
             ids: vec![1; leases],
             age_ms: 0,
         };
-        assert!(is_long(Command::KeepAlive(keep(LONG_ROWS + 1))));
-        assert!(!is_long(Command::KeepAlive(keep(LONG_ROWS))));
+        assert!(is_expensive(Command::KeepAlive(keep(SCAN_BUDGET + 1))));
+        assert!(!is_expensive(Command::KeepAlive(keep(SCAN_BUDGET))));
         let put = || Command::Put(PutOp::new("many/", ""));
-        assert_eq!((left(1, put()), left(0, put())), (Some(0), None));
+        assert_eq!((remaining(1, put()), remaining(0, put())), (Some(0), None));
     }
 
     #[test]
@@ -166,16 +168,16 @@ mod tests {
             compares,
             ..TxnOp::default()
         };
-        assert!(image.is_long_txn(&compares(vec![compare(KeyRange::prefix("many/"))])));
+        assert!(image.is_expensive_txn(&compares(vec![compare(KeyRange::prefix("many/"))])));
         // 1,111 keys each.
         let few = || compare(KeyRange::prefix("many/1"));
-        assert!(!image.is_long_txn(&compares(vec![few()])));
-        assert!(image.is_long_txn(&compares(vec![few(), few()])));
+        assert!(!image.is_expensive_txn(&compares(vec![few()])));
+        assert!(image.is_expensive_txn(&compares(vec![few(), few()])));
         let delete = Op::Delete(DeleteOp::new(KeyRange::prefix("many/1")));
         let both = TxnOp {
             failure: vec![delete],
             ..compares(vec![few()])
         };
-        assert!(image.is_long_txn(&both));
+        assert!(image.is_expensive_txn(&both));
     }
 }

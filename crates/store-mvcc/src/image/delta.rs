@@ -3,7 +3,7 @@
 //! Owns the comparison. Its cost follows the changes, unless compaction went beyond the older
 //! image, when all rows are looked at.
 
-use crate::{Image, ImageMeta, Row, RowId};
+use crate::{Image, ImageMeta, KeyValueId, SharedKeyValue};
 
 /// The way from one image's rows to a later one's.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -11,9 +11,9 @@ pub struct Delta {
     /// The later image's counters.
     pub meta: ImageMeta,
     /// The rows that only the later image has, as they were written.
-    pub added: Vec<Row>,
+    pub added: Vec<SharedKeyValue>,
     /// The rows that only the older image has.
-    pub removed: Vec<RowId>,
+    pub removed: Vec<KeyValueId>,
 }
 
 impl Image {
@@ -27,7 +27,7 @@ impl Image {
         } else {
             self.compare(older)
         };
-        added.sort_unstable_by_key(|row| row.id());
+        added.sort_unstable_by_key(|kv| kv.id());
         Delta {
             meta: self.meta(),
             added,
@@ -35,48 +35,48 @@ impl Image {
         }
     }
 
-    fn added_since(&self, older: &Self) -> Vec<Row> {
+    fn added_since(&self, older: &Self) -> Vec<SharedKeyValue> {
         let newer = self.changes_since(older.revision() + 1);
         let changes = newer
             .into_iter()
             .flatten()
-            .flat_map(|changes| &changes.rows);
-        changes.map(|change| change.row.clone()).collect()
+            .flat_map(|changes| &changes.events);
+        changes.map(|change| change.kv.clone()).collect()
     }
 
     /// The rows of this image that a compaction to `compact_revision` takes.
-    fn removed_until(&self, compact_revision: i64) -> Vec<RowId> {
+    fn removed_until(&self, compact_revision: i64) -> Vec<KeyValueId> {
         let mut removed = Vec::new();
         for changes in self
             .history
             .iter()
             .take_while(|it| it.revision <= compact_revision)
         {
-            for change in &changes.rows {
+            for change in &changes.events {
                 removed.extend(change.prev.iter().map(|prev| prev.id()));
-                if change.row.is_tombstone() && changes.revision < compact_revision {
-                    removed.push(change.row.id());
+                if change.kv.is_tombstone() && changes.revision < compact_revision {
+                    removed.push(change.kv.id());
                 }
             }
         }
         removed
     }
 
-    fn compare(&self, older: &Self) -> (Vec<Row>, Vec<RowId>) {
+    fn compare(&self, older: &Self) -> (Vec<SharedKeyValue>, Vec<KeyValueId>) {
         let since = older.revision();
         let added = self
-            .rows()
-            .filter(|row| row.mod_revision > since)
+            .key_values()
+            .filter(|kv| kv.mod_revision > since)
             .cloned()
             .collect();
-        let kept: std::collections::HashSet<RowId> = self
-            .rows()
-            .filter(|row| row.mod_revision <= since)
-            .map(|row| row.id())
+        let kept: std::collections::HashSet<KeyValueId> = self
+            .key_values()
+            .filter(|kv| kv.mod_revision <= since)
+            .map(|kv| kv.id())
             .collect();
         let removed = older
-            .rows()
-            .map(|row| row.id())
+            .key_values()
+            .map(|kv| kv.id())
             .filter(|id| !kept.contains(id))
             .collect();
         (added, removed)

@@ -14,8 +14,8 @@ use smallvec::SmallVec;
 use crate::image::KeyAt;
 use crate::image::query;
 use crate::{
-    ChangedRow, Changes, DeleteOp, DeleteResult, Image, KeyValue, Op, PutOp, PutResult, RangeOp,
-    RangeResult, Response, Row, TxnOp, TxnResult,
+    Changes, DeleteOp, DeleteResult, Image, KeyEvent, KeyValue, Op, PutOp, PutResult, RangeOp,
+    RangeResult, Response, SharedKeyValue, TxnOp, TxnResult,
 };
 
 /// One revision in the making.
@@ -23,7 +23,7 @@ pub(crate) struct Edit<'a> {
     image: &'a mut Image,
     /// The revision that this becomes.
     revision: i64,
-    rows: SmallVec<[ChangedRow; 1]>,
+    events: SmallVec<[KeyEvent; 1]>,
 }
 
 impl<'a> Edit<'a> {
@@ -32,20 +32,20 @@ impl<'a> Edit<'a> {
         Self {
             image,
             revision,
-            rows: SmallVec::new(),
+            events: SmallVec::new(),
         }
     }
 
     /// Makes the changes a revision, if there are any.
     pub(crate) fn commit(self) {
-        if self.rows.is_empty() {
+        if self.events.is_empty() {
             return;
         }
-        let in_config = |change: &ChangedRow| change.row.key.starts_with(CONFIG_PREFIX.as_bytes());
-        let config_changed = self.rows.iter().any(in_config);
+        let in_config = |change: &KeyEvent| change.kv.key.starts_with(CONFIG_PREFIX.as_bytes());
+        let config_changed = self.events.iter().any(in_config);
         let changes = Changes {
             revision: self.revision,
-            rows: self.rows,
+            events: self.events,
         };
         self.image.resident_bytes += changes.resident_bytes();
         self.image.history.push_back(Arc::new(changes));
@@ -59,19 +59,19 @@ impl<'a> Edit<'a> {
     pub(crate) fn put(&mut self, op: &PutOp) -> PutResult {
         let current = self.image.live.get(&op.key[..]);
         let value = match current {
-            Some(row) if op.ignore_value => row.value.clone(),
+            Some(kv) if op.ignore_value => kv.value.clone(),
             _ => Bytes::copy_from_slice(&op.value),
         };
         let lease = match current {
-            Some(row) if op.ignore_lease => row.lease,
+            Some(kv) if op.ignore_lease => kv.lease,
             _ => op.lease,
         };
         let (key, create_revision, version) = match current {
-            Some(row) => (row.key.clone(), row.create_revision, row.version + 1),
+            Some(kv) => (kv.key.clone(), kv.create_revision, kv.version + 1),
             None => (Bytes::copy_from_slice(&op.key), self.revision, 1),
         };
         let (mod_revision, sub) = (self.revision, self.next_sub());
-        let row = KeyValue {
+        let kv = KeyValue {
             key,
             value,
             create_revision,
@@ -80,27 +80,27 @@ impl<'a> Edit<'a> {
             lease,
             sub,
         };
-        self.replace(Arc::new(row));
-        let prev = self.rows.last().and_then(|change| change.prev.clone());
+        self.replace(Arc::new(kv));
+        let prev = self.events.last().and_then(|change| change.prev.clone());
         PutResult {
             prev: prev.filter(|_| op.prev_kv),
         }
     }
 
     pub(crate) fn delete(&mut self, op: &DeleteOp) -> DeleteResult {
-        let doomed: Vec<Row> = self.image.live(&op.range).cloned().collect();
-        for row in &doomed {
-            self.bury(row.key.clone());
+        let matching: Vec<SharedKeyValue> = self.image.live(&op.range).cloned().collect();
+        for kv in &matching {
+            self.delete_key(kv.key.clone());
         }
-        let deleted = doomed.len();
+        let deleted = matching.len();
         DeleteResult {
             deleted,
-            prev: if op.prev_kv { doomed } else { Vec::new() },
+            prev: if op.prev_kv { matching } else { Vec::new() },
         }
     }
 
     /// Deletes a key that exists.
-    pub(crate) fn bury(&mut self, key: Bytes) {
+    pub(crate) fn delete_key(&mut self, key: Bytes) {
         let (mod_revision, sub) = (self.revision, self.next_sub());
         self.replace(Arc::new(KeyValue {
             key,
@@ -114,7 +114,10 @@ impl<'a> Edit<'a> {
         if op.revision <= 0 {
             query::run(op, self.image.live(&op.range))
         } else {
-            query::run(op, self.image.past(op.revision, &self.rows).rows(&op.range))
+            query::run(
+                op,
+                self.image.view_at(op.revision, &self.events).kvs(&op.range),
+            )
         }
     }
 
@@ -143,36 +146,36 @@ impl<'a> Edit<'a> {
 
     /// Makes `row` its key's current version. One at or below the compact revision (which only a
     /// rebuild sees) gets neither grave nor milestone: nobody can read what it replaced.
-    pub(crate) fn replace(&mut self, row: Row) {
+    pub(crate) fn replace(&mut self, kv: SharedKeyValue) {
         let image = &mut *self.image;
-        image.resident_bytes += row.resident_bytes();
+        image.resident_bytes += kv.resident_bytes();
         if self.revision > image.meta.compact_revision {
-            if row.is_tombstone() {
-                image.graves.insert(KeyAt::of(&row), row.clone());
-            } else if row.is_milestone() {
-                image.milestones.insert(KeyAt::of(&row), row.clone());
+            if kv.is_tombstone() {
+                image.tombstones.insert(KeyAt::of(&kv), kv.clone());
+            } else if kv.is_milestone() {
+                image.milestones.insert(KeyAt::of(&kv), kv.clone());
             }
         }
-        let prev = if row.is_tombstone() {
-            image.live.remove(&row.key[..])
+        let prev = if kv.is_tombstone() {
+            image.live.remove(&kv.key[..])
         } else {
-            image.live_bytes += row.resident_bytes();
-            image.live.insert(row.key.clone(), row.clone())
+            image.live_bytes += kv.resident_bytes();
+            image.live.insert(kv.key.clone(), kv.clone())
         };
         image.live_bytes -= prev.as_ref().map_or(0, |prev| prev.resident_bytes());
         let old_lease = prev.as_ref().map_or(0, |prev| prev.lease);
-        if old_lease != row.lease {
+        if old_lease != kv.lease {
             if old_lease != 0 {
-                image.leases.detach(old_lease, &row.key);
+                image.leases.detach(old_lease, &kv.key);
             }
-            if row.lease != 0 {
-                image.leases.attach(row.lease, &row.key);
+            if kv.lease != 0 {
+                image.leases.attach(kv.lease, &kv.key);
             }
         }
-        self.rows.push(ChangedRow { row, prev });
+        self.events.push(KeyEvent { kv, prev });
     }
 
     fn next_sub(&self) -> u32 {
-        u32::try_from(self.rows.len()).expect("memory ends long before 4 G changes in a revision")
+        u32::try_from(self.events.len()).expect("memory ends long before 4 G changes in a revision")
     }
 }

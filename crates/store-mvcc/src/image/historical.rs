@@ -11,23 +11,23 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use crate::image::KeyAt;
-use crate::image::cost::LONG_ROWS;
-use crate::{ChangedRow, Image, KeyRange, KeyValue, RangeEnd, Row};
+use crate::image::cost::SCAN_BUDGET;
+use crate::{Image, KeyEvent, KeyRange, KeyValue, RangeEnd, SharedKeyValue};
 
 /// An image's rows as of the revision `at`, which must not be compacted.
 #[derive(Clone, Copy)]
-pub(crate) struct Past<'a> {
+pub(crate) struct HistoricalView<'a> {
     image: &'a Image,
     /// The changes of the revision that is in the making, which the history does not have yet.
-    pending: &'a [ChangedRow],
+    pending: &'a [KeyEvent],
     at: i64,
 }
 
 impl Image {
     /// The rows as of `at`. `pending` are the changes since the newest revision that are already in
     /// `live` and `graves`.
-    pub(crate) fn past<'a>(&'a self, at: i64, pending: &'a [ChangedRow]) -> Past<'a> {
-        Past {
+    pub(crate) fn view_at<'a>(&'a self, at: i64, pending: &'a [KeyEvent]) -> HistoricalView<'a> {
+        HistoricalView {
             image: self,
             pending,
             at,
@@ -36,48 +36,52 @@ impl Image {
 
     /// Whether surely no key of `range` changed at the revision `from` or later. Asks the keys, of which it looks at no
     /// more than the history has revisions since: with more of them it is not sure.
-    pub fn is_quiet_since(&self, range: &KeyRange, from: i64) -> bool {
+    pub fn is_unchanged_since(&self, range: &KeyRange, from: i64) -> bool {
         // Tombstones up to there have no grave.
         if from <= self.compact_revision() {
             return false;
         }
         let revisions = usize::try_from(self.revision() - from + 1).unwrap_or(0);
-        let rows = self.live(range).map(|row| row.mod_revision);
-        let graves = self.graves.range(grave_bounds(range, from));
-        let mut written = rows.chain(graves.map(|(grave, _)| grave.revision));
-        let mut most = written.by_ref().take(revisions.min(LONG_ROWS));
-        most.all(|revision| revision < from) && written.next().is_none()
+        let live_revisions = self.live(range).map(|kv| kv.mod_revision);
+        let tombstones = self.tombstones.range(tombstone_bounds(range, from));
+        let mut written =
+            live_revisions.chain(tombstones.map(|(tombstone_key, _)| tombstone_key.revision));
+        let mut checked = written.by_ref().take(revisions.min(SCAN_BUDGET));
+        checked.all(|revision| revision < from) && written.next().is_none()
     }
 }
 
-impl<'a> Past<'a> {
+impl<'a> HistoricalView<'a> {
     /// The rows of `range`, by key.
-    pub(crate) fn rows(self, range: &KeyRange) -> impl Iterator<Item = &'a Row> + use<'a> {
-        let mut kept = self.kept(range).peekable();
-        let mut gone = self.gone(range).peekable();
+    pub(crate) fn kvs(
+        self,
+        range: &KeyRange,
+    ) -> impl Iterator<Item = &'a SharedKeyValue> + use<'a> {
+        let mut surviving = self.surviving(range).peekable();
+        let mut deleted = self.deleted(range).peekable();
         // At most one incarnation of a key existed then, so the two never have the same key.
-        std::iter::from_fn(move || match (kept.peek(), gone.peek()) {
+        std::iter::from_fn(move || match (surviving.peek(), deleted.peek()) {
             (Some(left), Some(right)) => match left.key.cmp(&right.key) {
-                Ordering::Less | Ordering::Equal => kept.next(),
-                Ordering::Greater => gone.next(),
+                Ordering::Less | Ordering::Equal => surviving.next(),
+                Ordering::Greater => deleted.next(),
             },
-            (Some(_), None) => kept.next(),
-            (None, _) => gone.next(),
+            (Some(_), None) => surviving.next(),
+            (None, _) => deleted.next(),
         })
     }
 
     /// The rows of the keys that exist now and did then, without a delete in between.
-    fn kept(self, range: &KeyRange) -> impl Iterator<Item = &'a Row> + use<'a> {
-        let rows = range
+    fn surviving(self, range: &KeyRange) -> impl Iterator<Item = &'a SharedKeyValue> + use<'a> {
+        let kvs = range
             .bounds()
             .map(|bounds| self.image.live.range::<_, [u8]>(bounds));
-        rows.into_iter()
+        kvs.into_iter()
             .flatten()
-            .filter_map(move |(_, row)| self.version_of(row))
+            .filter_map(move |(_, kv)| self.version_of(kv))
     }
 
     /// The rows of the keys that existed then and were deleted since.
-    fn gone(self, range: &KeyRange) -> impl Iterator<Item = &'a Row> + use<'a> {
+    fn deleted(self, range: &KeyRange) -> impl Iterator<Item = &'a SharedKeyValue> + use<'a> {
         self.tombstones(range)
             .filter(move |tombstone| tombstone.mod_revision > self.at)
             .filter_map(move |tombstone| self.version_of(self.before(tombstone)?))
@@ -85,82 +89,85 @@ impl<'a> Past<'a> {
 
     /// The tombstones that are looked at for that. Of each key these are the first since then, as later ones end what
     /// did not exist then, and perhaps one of before.
-    fn tombstones(self, range: &KeyRange) -> impl Iterator<Item = &'a Row> + use<'a> {
-        let graves = &self.image.graves;
-        let (start, end) = grave_bounds(range, self.at + 1);
-        let mut rest = graves.range((start, end.clone())).peekable();
+    fn tombstones(self, range: &KeyRange) -> impl Iterator<Item = &'a SharedKeyValue> + use<'a> {
+        let tombstones = &self.image.tombstones;
+        let (start, end) = tombstone_bounds(range, self.at + 1);
+        let mut rest = tombstones.range((start, end.clone())).peekable();
         std::iter::from_fn(move || {
-            let (grave, tombstone) = rest.next()?;
+            let (tombstone_key, tombstone) = rest.next()?;
             // A lock may have thousands of graves: those that say nothing are passed over at once.
-            if rest.peek().is_some_and(|(next, _)| next.key == grave.key) {
-                let is_since = grave.revision > self.at;
-                let passed = KeyAt {
-                    key: grave.key.clone(),
+            if rest
+                .peek()
+                .is_some_and(|(next, _)| next.key == tombstone_key.key)
+            {
+                let is_since = tombstone_key.revision > self.at;
+                let skip_to = KeyAt {
+                    key: tombstone_key.key.clone(),
                     revision: if is_since { i64::MAX } else { self.at },
                 };
-                let after = (Bound::Excluded(passed), end.clone());
-                rest = graves.range(after).peekable();
+                let after = (Bound::Excluded(skip_to), end.clone());
+                rest = tombstones.range(after).peekable();
             }
             Some(tombstone)
         })
     }
 
     /// The version that was valid then, of the incarnation that `newer` belongs to.
-    fn version_of(self, newer: &'a Row) -> Option<&'a Row> {
+    fn version_of(self, newer: &'a SharedKeyValue) -> Option<&'a SharedKeyValue> {
         if newer.create_revision > self.at {
             return None;
         }
         let last = self.versions(newer).last();
-        last.filter(|row| row.mod_revision <= self.at)
+        last.filter(|kv| kv.mod_revision <= self.at)
     }
 
     /// The versions that are looked at for that, from `newer` on.
-    fn versions(self, newer: &'a Row) -> impl Iterator<Item = &'a Row> {
-        std::iter::successors(Some(newer), move |&row| {
-            if row.mod_revision <= self.at {
+    fn versions(self, newer: &'a SharedKeyValue) -> impl Iterator<Item = &'a SharedKeyValue> {
+        std::iter::successors(Some(newer), move |&kv| {
+            if kv.mod_revision <= self.at {
                 return None;
             }
-            let is_milestone = row.is_milestone();
+            let is_milestone = kv.is_milestone();
             self.before(if is_milestone {
-                self.first_milestone(&row.key)?
+                self.first_milestone(&kv.key)?
             } else {
-                row
+                kv
             })
         })
     }
 
     /// The first milestone since then of a key that has one.
-    fn first_milestone(self, key: &Bytes) -> Option<&'a Row> {
+    fn first_milestone(self, key: &Bytes) -> Option<&'a SharedKeyValue> {
         let first = KeyAt {
             key: key.clone(),
             revision: self.at + 1,
         };
-        let (_, row) = self.image.milestones.get_next(&first)?;
-        Some(row)
+        let (_, kv) = self.image.milestones.get_next(&first)?;
+        Some(kv)
     }
 
     /// The version that `row` replaced.
-    fn before(self, row: &KeyValue) -> Option<&'a Row> {
-        let rows = if row.mod_revision > self.image.revision() {
+    fn before(self, kv: &KeyValue) -> Option<&'a SharedKeyValue> {
+        let events = if kv.mod_revision > self.image.revision() {
             self.pending
         } else {
-            &self.image.changes(row.mod_revision)?.rows
+            &self.image.changes(kv.mod_revision)?.events
         };
-        rows.get(row.sub as usize)?.prev.as_ref()
+        events.get(kv.sub as usize)?.prev.as_ref()
     }
 }
 
 /// Where the tombstones of `range` are found; those of its first key from a revision on.
-fn grave_bounds(range: &KeyRange, from: i64) -> (Bound<KeyAt>, Bound<KeyAt>) {
-    let place = |key: &Bytes, revision| KeyAt {
+fn tombstone_bounds(range: &KeyRange, from: i64) -> (Bound<KeyAt>, Bound<KeyAt>) {
+    let key_at = |key: &Bytes, revision| KeyAt {
         key: key.clone(),
         revision,
     };
-    let start = place(range.start(), from);
+    let start = key_at(range.start(), from);
     let end = match range.end() {
-        RangeEnd::Only => Bound::Included(place(range.start(), i64::MAX)),
+        RangeEnd::Only => Bound::Included(key_at(range.start(), i64::MAX)),
         // An inverted range is empty, but a tree refuses inverted bounds.
-        RangeEnd::Before(end) => Bound::Excluded(place(end, i64::MIN).max(start.clone())),
+        RangeEnd::Before(end) => Bound::Excluded(key_at(end, i64::MIN).max(start.clone())),
         RangeEnd::Unbounded => Bound::Unbounded,
     };
     (Bound::Included(start), end)
@@ -169,7 +176,7 @@ fn grave_bounds(range: &KeyRange, from: i64) -> (Bound<KeyAt>, Bound<KeyAt>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::image::MILESTONE_VERSIONS;
+    use crate::image::MILESTONE_INTERVAL;
     use crate::{Command, DeleteOp, Machine, Proposal, PutOp, RangeOp};
 
     fn put(machine: &mut Machine, key: impl Into<Bytes>) -> i64 {
@@ -190,8 +197,8 @@ mod tests {
             revision,
             ..RangeOp::new(range)
         };
-        let rows = image.range(&op).expect("it can be read").rows;
-        rows.iter().map(|row| row.mod_revision).collect()
+        let kvs = image.range(&op).expect("it can be read").kvs;
+        kvs.iter().map(|kv| kv.mod_revision).collect()
     }
 
     #[test]
@@ -200,24 +207,24 @@ mod tests {
         put(&mut machine, "hot");
         delete(&mut machine, "hot");
         let created = put(&mut machine, "hot");
-        let written = (1..10 * MILESTONE_VERSIONS).map(|_| put(&mut machine, "hot"));
+        let written = (1..10 * MILESTONE_INTERVAL).map(|_| put(&mut machine, "hot"));
         let newest = written.last().unwrap();
         put(&mut machine, "hotter");
         // On either side of the milestones.
-        let most = 2 * usize::try_from(MILESTONE_VERSIONS).unwrap();
+        let max_steps = 2 * usize::try_from(MILESTONE_INTERVAL).unwrap();
         let compact = |revision| Proposal::new(Command::Compact { revision });
-        for oldest in [created, created + 3 * MILESTONE_VERSIONS - 1, newest] {
+        for oldest in [created, created + 3 * MILESTONE_INTERVAL - 1, newest] {
             machine.apply(&compact(oldest)).result.unwrap();
             let image = machine.image();
             for at in oldest..=newest {
                 assert_eq!(read(&image, KeyRange::key("hot"), at), [at]);
-                let versions = image.past(at, &[]).versions(&image.live[&b"hot"[..]]);
+                let versions = image.view_at(at, &[]).versions(&image.live[&b"hot"[..]]);
                 let steps = versions.count();
-                assert!(steps <= most, "{steps} to {at}");
+                assert!(steps <= max_steps, "{steps} to {at}");
             }
-            let rebuilt = Image::from_rows(image.meta(), image.rows().cloned(), []);
+            let rebuilt = Image::from_key_values(image.meta(), image.key_values().cloned(), []);
             assert_eq!(rebuilt.as_ref(), Ok(&image));
-            let kept = (newest - oldest + MILESTONE_VERSIONS - 1) / MILESTONE_VERSIONS;
+            let kept = (newest - oldest + MILESTONE_INTERVAL - 1) / MILESTONE_INTERVAL;
             assert_eq!(i64::try_from(image.milestones.len()), Ok(kept));
         }
     }
@@ -226,20 +233,20 @@ mod tests {
     fn of_a_key_that_is_deleted_all_the_time_one_tombstone_counts() {
         let mut machine = Machine::new();
         let keys = ["a", "lock", "z"];
-        let mut lives = Vec::new();
+        let mut lifetimes = Vec::new();
         for _ in 0..20 {
-            let made = keys.map(|key| put(&mut machine, key));
+            let created = keys.map(|key| put(&mut machine, key));
             let gone = keys.map(|key| delete(&mut machine, key));
-            lives.extend(made.into_iter().zip(gone));
+            lifetimes.extend(created.into_iter().zip(gone));
         }
         let image = machine.image();
         for at in 1..=image.revision() {
-            let alive = lives
+            let alive = lifetimes
                 .iter()
                 .filter(|(made, gone)| (*made..*gone).contains(&at));
             let alive: Vec<i64> = alive.map(|(made, _)| *made).collect();
             assert_eq!(read(&image, KeyRange::all(), at), alive, "at {at}");
-            let past = image.past(at, &[]);
+            let past = image.view_at(at, &[]);
             assert!(past.tombstones(&KeyRange::all()).count() <= 2 * keys.len());
             assert!(past.tombstones(&KeyRange::key("lock")).count() <= 1);
         }
@@ -254,25 +261,27 @@ mod tests {
         for _ in 0..9 {
             put(&mut machine, "other");
         }
-        let quiet = |machine: &Machine, key: &'static str, from| {
-            machine.image().is_quiet_since(&KeyRange::prefix(key), from)
+        let unchanged = |machine: &Machine, key: &'static str, from| {
+            machine
+                .image()
+                .is_unchanged_since(&KeyRange::prefix(key), from)
         };
         for (key, last) in [("a", deleted), ("b", written)] {
-            assert!(!quiet(&machine, key, last), "{key}");
-            assert!(quiet(&machine, key, last + 1), "{key}");
+            assert!(!unchanged(&machine, key, last), "{key}");
+            assert!(unchanged(&machine, key, last + 1), "{key}");
         }
-        assert!(quiet(&machine, "never", 2));
-        assert!(!quiet(&machine, "o", written + 1));
+        assert!(unchanged(&machine, "never", 2));
+        assert!(!unchanged(&machine, "o", written + 1));
         let compact = Command::Compact { revision: deleted };
         machine.apply(&Proposal::new(compact)).result.unwrap();
         // Its grave is gone.
-        assert!(!quiet(&machine, "a", deleted));
-        assert!(quiet(&machine, "a", deleted + 1));
+        assert!(!unchanged(&machine, "a", deleted));
+        assert!(unchanged(&machine, "a", deleted + 1));
     }
 
     #[test]
     fn a_range_is_not_quiet_however_many_keys_come_before_the_one_that_changed() {
-        for others in [1, LONG_ROWS + 1] {
+        for others in [1, SCAN_BUDGET + 1] {
             let mut machine = Machine::new();
             for key in 0..others {
                 put(&mut machine, format!("p/a{key}"));
@@ -284,8 +293,8 @@ mod tests {
             }
             put(&mut machine, "p/b");
             let image = machine.image();
-            assert!(!image.is_quiet_since(&KeyRange::prefix("p/"), seen + 1));
-            assert!(image.is_quiet_since(&KeyRange::prefix("q/"), seen + 1));
+            assert!(!image.is_unchanged_since(&KeyRange::prefix("p/"), seen + 1));
+            assert!(image.is_unchanged_since(&KeyRange::prefix("q/"), seen + 1));
         }
     }
 }

@@ -8,10 +8,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::{KeyValue, RangeOp, RangeResult, Row, SortOrder, SortTarget};
+use crate::{KeyValue, RangeOp, RangeResult, SharedKeyValue, SortOrder, SortTarget};
 
 /// Answers `op` from the visible rows of its range, which come by key.
-pub(crate) fn run<'a>(op: &RangeOp, visible: impl Iterator<Item = &'a Row>) -> RangeResult {
+pub(crate) fn run<'a>(
+    op: &RangeOp,
+    visible: impl Iterator<Item = &'a SharedKeyValue>,
+) -> RangeResult {
     if op.count_only {
         return RangeResult {
             count: visible.count(),
@@ -19,23 +22,23 @@ pub(crate) fn run<'a>(op: &RangeOp, visible: impl Iterator<Item = &'a Row>) -> R
         };
     }
     let wanted = fetch_limit(op);
-    let mut rows = Vec::new();
+    let mut kvs = Vec::new();
     let mut count = 0;
-    for row in visible {
+    for kv in visible {
         count += 1;
-        if rows.len() < wanted && passes(op, row) {
-            rows.push(row.clone());
+        if kvs.len() < wanted && passes(op, kv) {
+            kvs.push(kv.clone());
         }
     }
-    sort(op, &mut rows);
-    let more = op.limit > 0 && rows.len() > op.limit;
+    sort(op, &mut kvs);
+    let more = op.limit > 0 && kvs.len() > op.limit;
     if more {
-        rows.truncate(op.limit);
+        kvs.truncate(op.limit);
     }
     if op.keys_only {
-        rows.iter_mut().for_each(strip_value);
+        kvs.iter_mut().for_each(strip_value);
     }
-    RangeResult { rows, more, count }
+    RangeResult { kvs, more, count }
 }
 
 /// How many rows to collect: all if sorting or filters may still choose among them, else one above
@@ -56,26 +59,26 @@ fn fetch_limit(op: &RangeOp) -> usize {
     }
 }
 
-fn passes(op: &RangeOp, row: &KeyValue) -> bool {
+fn passes(op: &RangeOp, kv: &KeyValue) -> bool {
     let within =
         |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
-    within(row.mod_revision, op.min_mod_revision, op.max_mod_revision)
+    within(kv.mod_revision, op.min_mod_revision, op.max_mod_revision)
         && within(
-            row.create_revision,
+            kv.create_revision,
             op.min_create_revision,
             op.max_create_revision,
         )
 }
 
-fn sort(op: &RangeOp, rows: &mut [Row]) {
+fn sort(op: &RangeOp, kvs: &mut [SharedKeyValue]) {
     match op.order {
         None | Some((SortTarget::Key, SortOrder::None | SortOrder::Ascend)) => {}
-        Some((SortTarget::Key, SortOrder::Descend)) => rows.reverse(),
+        Some((SortTarget::Key, SortOrder::Descend)) => kvs.reverse(),
         Some((target, SortOrder::None | SortOrder::Ascend)) => {
-            rows.sort_by(|left, right| by_target(target, left, right));
+            kvs.sort_by(|left, right| by_target(target, left, right));
         }
         Some((target, SortOrder::Descend)) => {
-            rows.sort_by(|left, right| by_target(target, right, left));
+            kvs.sort_by(|left, right| by_target(target, right, left));
         }
     }
 }
@@ -90,11 +93,11 @@ fn by_target(target: SortTarget, left: &KeyValue, right: &KeyValue) -> Ordering 
     }
 }
 
-fn strip_value(row: &mut Row) {
-    if !row.value.is_empty() {
-        *row = Arc::new(KeyValue {
+fn strip_value(kv: &mut SharedKeyValue) {
+    if !kv.value.is_empty() {
+        *kv = Arc::new(KeyValue {
             value: Bytes::new(),
-            ..KeyValue::clone(row)
+            ..KeyValue::clone(kv)
         });
     }
 }

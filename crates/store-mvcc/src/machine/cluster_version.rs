@@ -12,14 +12,14 @@ impl Image {
     /// The step does not begin at the current version: somebody else was faster.
     pub(crate) fn set_version(&mut self, op: SetVersionOp) -> Result<(), CommandError> {
         let now = self.cluster_version();
-        let held = self.meta.version.is_some_and(|agreed| agreed.downgrade);
-        let can = match (held, op.downgrade) {
+        let downgrading = self.meta.version.is_some_and(|agreed| agreed.downgrade);
+        let allowed = match (downgrading, op.downgrade) {
             (false, false) => op.version >= now,
-            (false, true) => now.before() == Some(op.version),
+            (false, true) => now.previous() == Some(op.version),
             (true, _) => op.version == now,
         };
-        if !can {
-            return Err(CommandError::VersionMoved { now });
+        if !allowed {
+            return Err(CommandError::VersionConflict { now });
         }
         self.meta.version = Some(AgreedVersion {
             version: op.version,
@@ -88,7 +88,8 @@ mod tests {
         assert!(step(&mut machine, 2, false));
         assert!(step(&mut machine, 1, true));
         let image = machine.image();
-        let rebuilt = Image::from_rows(image.meta(), image.rows().cloned(), []).unwrap();
+        let rebuilt =
+            Image::from_key_values(image.meta(), image.key_values().cloned(), []).unwrap();
         assert_eq!(rebuilt, image);
     }
 }

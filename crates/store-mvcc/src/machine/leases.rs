@@ -27,7 +27,7 @@ const TICK_KEYS: usize = 10_000;
 
 impl GrantOp {
     /// Checks the request's form.
-    pub fn check(&self) -> Result<(), CommandError> {
+    pub fn validate(&self) -> Result<(), CommandError> {
         if self.ttl > LEASE_TTL_MAX {
             Err(CommandError::LeaseTtlTooLarge)
         } else {
@@ -60,7 +60,7 @@ impl Image {
 
     /// All leases, the next to end first.
     pub fn leases(&self) -> impl Iterator<Item = &Lease> {
-        self.leases.by_end()
+        self.leases.by_expiry()
     }
 
     /// How many leases there are.
@@ -69,8 +69,8 @@ impl Image {
     }
 
     /// The lease that ends next.
-    pub fn first_lease_to_end(&self) -> Option<&Lease> {
-        self.leases.first_to_end()
+    pub fn first_lease_to_expire(&self) -> Option<&Lease> {
+        self.leases.first_to_expire()
     }
 
     /// The keys that hang on the lease `id`, in order.
@@ -84,7 +84,7 @@ impl Image {
     }
 
     pub(crate) fn grant(&mut self, op: &GrantOp) -> Result<GrantResult, CommandError> {
-        op.check()?;
+        op.validate()?;
         if op.id == 0 {
             return Err(CommandError::LeaseNotFound);
         }
@@ -115,7 +115,7 @@ impl Image {
         if self.lease(id).is_none() {
             return Err(CommandError::LeaseNotFound);
         }
-        self.end_lease(id);
+        self.remove_lease(id);
         Ok(())
     }
 
@@ -132,18 +132,18 @@ impl Image {
         };
         let mut keys = 0;
         while let Some(id) = self.due_lease() {
-            if result.ended == TICK_LEASES_MAX || keys >= TICK_KEYS {
+            if result.expired == TICK_LEASES_MAX || keys >= TICK_KEYS {
                 result.more = true;
                 break;
             }
-            keys += self.end_lease(id);
-            result.ended += 1;
+            keys += self.remove_lease(id);
+            result.expired += 1;
         }
         result
     }
 
     fn due_lease(&self) -> Option<i64> {
-        let first = self.first_lease_to_end()?;
+        let first = self.first_lease_to_expire()?;
         (first.expires_at_ms <= self.meta.lease_clock_ms).then_some(first.id)
     }
 
@@ -154,10 +154,10 @@ impl Image {
     }
 
     /// Deletes the keys of a lease, as one revision, and forgets it. Returns how many they were.
-    fn end_lease(&mut self, id: i64) -> usize {
+    fn remove_lease(&mut self, id: i64) -> usize {
         let keys: Vec<Bytes> = self.lease_keys(id).cloned().collect();
         let mut edit = Edit::begin(self);
-        keys.iter().for_each(|key| edit.bury(key.clone()));
+        keys.iter().for_each(|key| edit.delete_key(key.clone()));
         edit.commit();
         self.leases.remove(id);
         keys.len()

@@ -6,18 +6,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use model::{CONFIG_PREFIX, ConfigRevision, Version};
 use store_mvcc::{
-    ChangedRow, Changes, Command, CommandError, Compacted, Compare, CompareResult, CompareTarget,
-    DeleteResult, GrantResult, KeepAliveResult, KeyRange, KeyValue, Lease, Op, Outcome, Proposal,
-    PutOp, PutResult, RangeOp, RangeResult, Response, Row, SetVersionOp, SortOrder, SortTarget,
-    TickResult, TxnOp, TxnResult,
+    Changes, Command, CommandError, Compacted, Compare, CompareResult, CompareTarget, DeleteResult,
+    GrantResult, KeepAliveResult, KeyEvent, KeyRange, KeyValue, Lease, Op, Outcome, Proposal,
+    PutOp, PutResult, RangeOp, RangeResult, Response, SetVersionOp, SharedKeyValue, SortOrder,
+    SortTarget, TickResult, TxnOp, TxnResult,
 };
 
-type State = BTreeMap<Bytes, Row>;
+type State = BTreeMap<Bytes, SharedKeyValue>;
 
 /// Every state that ever was. Index = revision; 0 and 1 are empty.
 pub(crate) struct Model {
     states: Vec<State>,
-    changes: Vec<Vec<Row>>,
+    changes: Vec<Vec<SharedKeyValue>>,
     compact_revision: i64,
     config_revision: u64,
     /// The minor version, and whether it is held.
@@ -31,7 +31,7 @@ pub(crate) struct Model {
 struct Draft<'a> {
     model: &'a Model,
     state: State,
-    changed: Vec<Row>,
+    changed: Vec<SharedKeyValue>,
 }
 
 impl Model {
@@ -75,12 +75,12 @@ impl Model {
     }
 
     fn keys_of(&self, lease: i64) -> Vec<Bytes> {
-        let rows = self.now().values().filter(|row| row.lease == lease);
-        rows.map(|row| row.key.clone()).collect()
+        let kvs = self.now().values().filter(|kv| kv.lease == lease);
+        kvs.map(|kv| kv.key.clone()).collect()
     }
 
     pub(crate) fn apply(&mut self, proposal: &Proposal) -> Outcome {
-        let result = self.judge(proposal);
+        let result = self.execute(proposal);
         Outcome {
             revision: self.revision(),
             config_revision: ConfigRevision(self.config_revision),
@@ -112,11 +112,11 @@ impl Model {
         };
         kept.map(|revision| Changes {
             revision,
-            rows: self.changes[revision as usize]
+            events: self.changes[revision as usize]
                 .iter()
-                .map(|row| ChangedRow {
-                    row: row.clone(),
-                    prev: before(revision, &row.key),
+                .map(|kv| KeyEvent {
+                    kv: kv.clone(),
+                    prev: before(revision, &kv.key),
                 })
                 .collect(),
         })
@@ -146,7 +146,7 @@ impl Model {
         Ok(())
     }
 
-    fn judge(&mut self, proposal: &Proposal) -> Result<Response, CommandError> {
+    fn execute(&mut self, proposal: &Proposal) -> Result<Response, CommandError> {
         let now = ConfigRevision(self.config_revision);
         let wrong = proposal.config_guard.is_some_and(|guard| guard != now);
         if wrong || (proposal.config_guard.is_none() && touches(&proposal.command)) {
@@ -166,7 +166,7 @@ impl Model {
         if let Command::SetClusterVersion(op) = proposal.command {
             return self.set_version(op);
         }
-        if let Some(answer) = self.judge_lease(&proposal.command) {
+        if let Some(answer) = self.execute_lease(&proposal.command) {
             return answer;
         }
         let op = match &proposal.command {
@@ -197,16 +197,16 @@ impl Model {
     }
 
     /// Makes the changes a revision, if there are any.
-    fn keep(&mut self, state: State, changed: Vec<Row>) {
+    fn keep(&mut self, state: State, changed: Vec<SharedKeyValue>) {
         if !changed.is_empty() {
-            let config = |row: &Row| row.key.starts_with(CONFIG_PREFIX.as_bytes());
+            let config = |kv: &SharedKeyValue| kv.key.starts_with(CONFIG_PREFIX.as_bytes());
             self.config_revision += u64::from(changed.iter().any(config));
             self.states.push(state);
             self.changes.push(changed);
         }
     }
 
-    fn judge_lease(&mut self, command: &Command) -> Option<Result<Response, CommandError>> {
+    fn execute_lease(&mut self, command: &Command) -> Option<Result<Response, CommandError>> {
         let end = |clock_ms: u64, age_ms: u64, ttl: i64| {
             clock_ms + age_ms.min(1_000) + 1_000 * ttl.max(1) as u64
         };
@@ -254,7 +254,7 @@ impl Model {
                 Ok(Response::Tick(TickResult {
                     moved,
                     clock_ms: self.clock_ms,
-                    ended: over.len(),
+                    expired: over.len(),
                     more: false,
                 }))
             }
@@ -269,7 +269,7 @@ impl Model {
             changed: Vec::new(),
         };
         for key in self.keys_of(id) {
-            draft.bury(key);
+            draft.delete_key(key);
         }
         let Draft { state, changed, .. } = draft;
         self.keep(state, changed);
@@ -288,7 +288,7 @@ impl Model {
                 major: 0,
                 minor: now,
             };
-            return Err(CommandError::VersionMoved { now });
+            return Err(CommandError::VersionConflict { now });
         }
         self.version = (version.minor, downgrade);
         Ok(Response::SetClusterVersion)
@@ -309,9 +309,9 @@ impl Model {
                     _ => Some(CommandError::LeaseNotFound),
                 };
                 match (missing, wrong_lease) {
-                    (true, Some(_)) if in_txn => Err(CommandError::KeyMissing),
+                    (true, Some(_)) if in_txn => Err(CommandError::KeyNotFound),
                     (_, Some(wrong)) => Err(wrong),
-                    (true, None) => Err(CommandError::KeyMissing),
+                    (true, None) => Err(CommandError::KeyNotFound),
                     (false, None) => Ok(()),
                 }
             }
@@ -324,14 +324,15 @@ impl Model {
 
     fn succeeds(&self, txn: &TxnOp) -> bool {
         txn.compares.iter().all(|compare| {
-            let mut rows: Vec<Row> = within(self.now(), &compare.range).cloned().collect();
-            if rows.is_empty() {
+            let mut kvs: Vec<SharedKeyValue> =
+                within(self.now(), &compare.range).cloned().collect();
+            if kvs.is_empty() {
                 if matches!(compare.target, CompareTarget::Value(_)) {
                     return false;
                 }
-                rows.push(Row::default());
+                kvs.push(SharedKeyValue::default());
             }
-            rows.iter().all(|row| relates(compare, row))
+            kvs.iter().all(|kv| relates(compare, kv))
         })
     }
 
@@ -354,8 +355,9 @@ impl Draft<'_> {
             }
             Op::Put(put) => Response::Put(self.put(put)),
             Op::Delete(delete) => {
-                let prev: Vec<Row> = within(&self.state, &delete.range).cloned().collect();
-                prev.iter().for_each(|row| self.bury(row.key.clone()));
+                let prev: Vec<SharedKeyValue> =
+                    within(&self.state, &delete.range).cloned().collect();
+                prev.iter().for_each(|kv| self.delete_key(kv.key.clone()));
                 let deleted = prev.len();
                 Response::Delete(DeleteResult {
                     deleted,
@@ -378,7 +380,7 @@ impl Draft<'_> {
         let prev = self.state.get(&put.key).cloned();
         let old = prev.clone().unwrap_or_default();
         let next = self.model.revision() + 1;
-        let row = self.change(KeyValue {
+        let kv = self.change(KeyValue {
             key: put.key.clone(),
             value: if put.ignore_value {
                 old.value.clone()
@@ -398,13 +400,13 @@ impl Draft<'_> {
             },
             ..KeyValue::default()
         });
-        self.state.insert(put.key.clone(), row);
+        self.state.insert(put.key.clone(), kv);
         PutResult {
             prev: prev.filter(|_| put.prev_kv),
         }
     }
 
-    fn bury(&mut self, key: Bytes) {
+    fn delete_key(&mut self, key: Bytes) {
         self.state.remove(&key);
         self.change(KeyValue {
             key,
@@ -412,35 +414,35 @@ impl Draft<'_> {
         });
     }
 
-    fn change(&mut self, row: KeyValue) -> Row {
+    fn change(&mut self, kv: KeyValue) -> SharedKeyValue {
         let mod_revision = self.model.revision() + 1;
-        let row = Arc::new(KeyValue {
+        let kv = Arc::new(KeyValue {
             mod_revision,
             sub: self.changed.len() as u32,
-            ..row
+            ..kv
         });
-        self.changed.push(row.clone());
-        row
+        self.changed.push(kv.clone());
+        kv
     }
 }
 
-fn within<'a>(state: &'a State, range: &'a KeyRange) -> impl Iterator<Item = &'a Row> {
+fn within<'a>(state: &'a State, range: &'a KeyRange) -> impl Iterator<Item = &'a SharedKeyValue> {
     let (start, end) = range.to_etcd();
-    state.values().filter(move |row| match &end[..] {
-        b"" => row.key == start,
-        b"\0" => row.key >= start,
-        _ => row.key >= start && row.key < end,
+    state.values().filter(move |kv| match &end[..] {
+        b"" => kv.key == start,
+        b"\0" => kv.key >= start,
+        _ => kv.key >= start && kv.key < end,
     })
 }
 
-fn relates(compare: &Compare, row: &KeyValue) -> bool {
+fn relates(compare: &Compare, kv: &KeyValue) -> bool {
     use std::cmp::Ordering::{Equal, Greater, Less};
     let order = match &compare.target {
-        CompareTarget::Version(it) => row.version.cmp(it),
-        CompareTarget::Create(it) => row.create_revision.cmp(it),
-        CompareTarget::Mod(it) => row.mod_revision.cmp(it),
-        CompareTarget::Value(it) => row.value.cmp(it),
-        CompareTarget::Lease(it) => row.lease.cmp(it),
+        CompareTarget::Version(it) => kv.version.cmp(it),
+        CompareTarget::Create(it) => kv.create_revision.cmp(it),
+        CompareTarget::Mod(it) => kv.mod_revision.cmp(it),
+        CompareTarget::Value(it) => kv.value.cmp(it),
+        CompareTarget::Lease(it) => kv.lease.cmp(it),
     };
     match compare.result {
         CompareResult::Equal => order == Equal,
@@ -451,7 +453,7 @@ fn relates(compare: &Compare, row: &KeyValue) -> bool {
 }
 
 fn select(state: &State, op: &RangeOp) -> RangeResult {
-    let all: Vec<Row> = within(state, &op.range).cloned().collect();
+    let all: Vec<SharedKeyValue> = within(state, &op.range).cloned().collect();
     let count = all.len();
     let filters = [
         op.min_mod_revision,
@@ -460,16 +462,16 @@ fn select(state: &State, op: &RangeOp) -> RangeResult {
         op.max_create_revision,
     ];
     let unsorted = op.order.is_none_or(|(_, order)| order == SortOrder::None);
-    let mut rows = if op.count_only { Vec::new() } else { all };
+    let mut kvs = if op.count_only { Vec::new() } else { all };
     if op.limit > 0 && unsorted && filters == [0; 4] {
-        rows.truncate(op.limit.saturating_add(1));
+        kvs.truncate(op.limit.saturating_add(1));
     }
-    rows.retain(|row| filters[0] == 0 || row.mod_revision >= filters[0]);
-    rows.retain(|row| filters[1] == 0 || row.mod_revision <= filters[1]);
-    rows.retain(|row| filters[2] == 0 || row.create_revision >= filters[2]);
-    rows.retain(|row| filters[3] == 0 || row.create_revision <= filters[3]);
+    kvs.retain(|kv| filters[0] == 0 || kv.mod_revision >= filters[0]);
+    kvs.retain(|kv| filters[1] == 0 || kv.mod_revision <= filters[1]);
+    kvs.retain(|kv| filters[2] == 0 || kv.create_revision >= filters[2]);
+    kvs.retain(|kv| filters[3] == 0 || kv.create_revision <= filters[3]);
     if let Some((target, order)) = op.order {
-        rows.sort_by(|left, right| {
+        kvs.sort_by(|left, right| {
             let ascending = match target {
                 SortTarget::Key => left.key.cmp(&right.key),
                 SortTarget::Version => left.version.cmp(&right.version),
@@ -484,20 +486,20 @@ fn select(state: &State, op: &RangeOp) -> RangeResult {
             }
         });
     }
-    let more = op.limit > 0 && rows.len() > op.limit;
+    let more = op.limit > 0 && kvs.len() > op.limit;
     if more {
-        rows.truncate(op.limit);
+        kvs.truncate(op.limit);
     }
     if op.keys_only {
-        let strip = |row: &Row| {
+        let strip = |kv: &SharedKeyValue| {
             Arc::new(KeyValue {
                 value: Bytes::new(),
-                ..(**row).clone()
+                ..(**kv).clone()
             })
         };
-        rows = rows.iter().map(strip).collect();
+        kvs = kvs.iter().map(strip).collect();
     }
-    RangeResult { rows, more, count }
+    RangeResult { kvs, more, count }
 }
 
 fn touches(command: &Command) -> bool {

@@ -14,17 +14,17 @@ use crate::convert::auth::{auth_from_pb, auth_to_pb};
 const KEY: &[u8] = &[0xfe];
 
 /// Whether this is the key of the row.
-pub(crate) fn is(key: &[u8]) -> bool {
+pub(crate) fn is_key(key: &[u8]) -> bool {
     key == KEY
 }
 
 /// The row, if there ever was a user or a role.
-pub(crate) fn tell(image: &Image) -> Option<(Bytes, Bytes)> {
-    follow(&Image::default(), image)
+pub(crate) fn encode(image: &Image) -> Option<(Bytes, Bytes)> {
+    encode_if_changed(&Image::default(), image)
 }
 
 /// The row, if it changed from one image to a later one.
-pub(crate) fn follow(from: &Image, to: &Image) -> Option<(Bytes, Bytes)> {
+pub(crate) fn encode_if_changed(from: &Image, to: &Image) -> Option<(Bytes, Bytes)> {
     let changed = from.auth() != to.auth();
     changed.then(|| {
         let value = auth_to_pb(to.auth()).encode_to_vec();

@@ -13,7 +13,7 @@ use prost::Message;
 use store_api::skeinpb as pb;
 use store_mvcc::{Image, Lease};
 
-use crate::convert::leases::{PAGE_LEASES, leases_from_pb, leases_to_pb};
+use crate::convert::leases::{LEASES_PER_PAGE, leases_from_pb, leases_to_pb};
 
 /// The first byte of a page's key. Rows are keyed by revisions, which are positive, so that theirs
 /// is below 0x80.
@@ -21,7 +21,7 @@ const PAGE_PREFIX: u8 = 0xff;
 
 /// Pages are told anew once they hold so many times the leases that there are, and some more.
 const GROWTH: usize = 3;
-const GROWTH_FREE: usize = PAGE_LEASES;
+const GROWTH_FREE: usize = LEASES_PER_PAGE;
 
 /// The pages that are in the rows, once what is queued is written.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -47,27 +47,27 @@ impl LeasePages {
     }
 
     /// The way from one image's leases to a later one's.
-    pub(crate) fn follow(&mut self, from: &Image, to: &Image) -> PageChanges {
+    pub(crate) fn update(&mut self, from: &Image, to: &Image) -> PageChanges {
         let delta = to.leases_since(from);
-        let entries = delta.renewed.len() + delta.ended.len();
+        let entries = delta.renewed.len() + delta.removed.len();
         if entries == 0 {
             return PageChanges::default();
         }
         if self.entries + entries > GROWTH * to.lease_count() + GROWTH_FREE {
-            return self.tell_anew(to);
+            return self.rewrite(to);
         }
         PageChanges {
-            puts: vec![self.page(&delta.renewed, &delta.ended)],
+            puts: vec![self.page(&delta.renewed, &delta.removed)],
             deletes: Vec::new(),
         }
     }
 
     /// All of an image's leases, in place of all pages there are.
-    pub(crate) fn tell_anew(&mut self, image: &Image) -> PageChanges {
+    pub(crate) fn rewrite(&mut self, image: &Image) -> PageChanges {
         let deletes = (self.first..self.next).map(key).collect();
         (self.first, self.entries) = (self.next, 0);
         let leases: Vec<Lease> = image.leases().copied().collect();
-        let pages = leases.chunks(PAGE_LEASES);
+        let pages = leases.chunks(LEASES_PER_PAGE);
         PageChanges {
             puts: pages.map(|some| self.page(some, &[])).collect(),
             deletes,
@@ -185,7 +185,7 @@ mod tests {
         }
         let (mut disk, mut pages) = (Disk::new(), LeasePages::default());
         let mut written = machine.image();
-        write(&mut disk, pages.tell_anew(&written));
+        write(&mut disk, pages.rewrite(&written));
         for step in 0..200_i64 {
             tick(&mut machine);
             let ids = (0..100).map(|n| (step * 37 + n * 7) % 1_000 + 1).collect();
@@ -200,12 +200,12 @@ mod tests {
                 }
             }
             let image = machine.image();
-            write(&mut disk, pages.follow(&written, &image));
+            write(&mut disk, pages.update(&written, &image));
             let (leases, found) = read(&disk).unwrap();
             assert!(leases.iter().eq(image.leases()), "step {step}");
             assert_eq!(found, pages, "a restart goes on with the same pages");
-            let told: usize = disk.values().map(Bytes::len).sum();
-            assert!(told < 40 * (3 * 1_000 + 4_096), "{told} bytes");
+            let total: usize = disk.values().map(Bytes::len).sum();
+            assert!(total < 40 * (3 * 1_000 + 4_096), "{total} bytes");
             written = image;
         }
         assert!(pages.first > 0, "they were told anew");
@@ -218,7 +218,7 @@ mod tests {
         let before = machine.image();
         tick(&mut machine);
         let mut pages = LeasePages::default();
-        let changes = pages.follow(&before, &machine.image());
+        let changes = pages.update(&before, &machine.image());
         assert_eq!(changes, PageChanges::default());
     }
 
@@ -229,7 +229,7 @@ mod tests {
         for id in 1..=3 {
             let before = machine.image();
             grant(&mut machine, id);
-            write(&mut disk, pages.follow(&before, &machine.image()));
+            write(&mut disk, pages.update(&before, &machine.image()));
         }
         assert_eq!(disk.len(), 3);
         let mut holed = disk.clone();

@@ -22,9 +22,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::{Store, convert, snapshot};
 
 /// Bytes of a piece that is sent.
-const PIECE_BYTES: usize = 256 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 /// Pieces that wait for the receiver.
-const PIECES_AHEAD: usize = 2;
+const CHUNKS_BUFFERED: usize = 2;
 
 /// What an archive says about itself, and what checking it tells.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,12 +52,12 @@ pub enum ArchiveReadError {
     #[error(transparent)]
     File(#[from] ArchiveError),
     /// Whole, and of a mesh that knew more than this binary.
-    #[error("it is of a mesh of version {needs}, and this is version {own}; run version {needs}")]
+    #[error("it is of a mesh of version {needs}, and this is version {local}; run version {needs}")]
     Newer {
         /// The mesh's version.
         needs: Version,
         /// This binary's.
-        own: Version,
+        local: Version,
     },
 }
 
@@ -67,23 +67,23 @@ pub enum ArchiveReadError {
 /// [`ArchiveReadError`] says what is wrong, and where.
 pub fn read_archive(path: &Path) -> Result<(ArchiveInfo, Image), ArchiveReadError> {
     let archive = Archive::open(path)?;
-    let held = archive.snapshot();
-    let damaged = |error: &dyn std::fmt::Display| ArchiveError::Damaged(error.to_string());
-    let meta = pb::ArchiveMeta::decode(held.meta().clone()).map_err(|error| damaged(&error))?;
-    let own = Version::THIS;
+    let contents = archive.snapshot();
+    let corrupt = |error: &dyn std::fmt::Display| ArchiveError::Corrupt(error.to_string());
+    let meta = pb::ArchiveMeta::decode(contents.meta().clone()).map_err(|error| corrupt(&error))?;
+    let local = Version::CURRENT;
     if let Some(needs) = meta.needs {
-        let needs = convert::version_from_pb(needs).map_err(|error| damaged(&error))?;
-        if needs > own {
-            return Err(ArchiveReadError::Newer { needs, own });
+        let needs = convert::version_from_pb(needs).map_err(|error| corrupt(&error))?;
+        if needs > local {
+            return Err(ArchiveReadError::Newer { needs, local });
         }
     }
-    let image = snapshot::read(held).map_err(|error| damaged(&error))?;
+    let image = snapshot::read(contents).map_err(|error| corrupt(&error))?;
     let info = ArchiveInfo {
         written_by: meta.written_by,
         taken: UNIX_EPOCH + Duration::from_millis(meta.taken_ms),
         mesh_id: (meta.mesh_id != 0).then_some(MeshId(meta.mesh_id)),
         node_id: NodeId(meta.node_id),
-        index: held.index(),
+        index: contents.index(),
         bytes: archive.bytes(),
         sha256: archive.sha256(),
     };
@@ -92,7 +92,7 @@ pub fn read_archive(path: &Path) -> Result<(ArchiveInfo, Image), ArchiveReadErro
 
 /// An archive that is ready to be sent or written: nothing of it is made before.
 #[derive(Debug, Clone)]
-pub struct Outgoing {
+pub struct PendingArchive {
     image: Image,
     index: u64,
     meta: Bytes,
@@ -101,25 +101,27 @@ pub struct Outgoing {
 
 impl Store {
     /// This node's newest state as an archive.
-    pub async fn archive(&self) -> Outgoing {
+    pub async fn archive(&self) -> PendingArchive {
         let state = self.state();
         let (mesh, node) = (self.mesh_id(), self.id());
         let taken = SystemTime::now();
         // Measuring a large store takes a moment.
         let measured = tokio::task::spawn_blocking(move || {
             let index = state.applied_index();
-            lifecycle::background(|| Outgoing::of(state.image, index, mesh, node, taken))
+            lifecycle::run_low_priority(|| {
+                PendingArchive::new(state.image, index, mesh, node, taken)
+            })
         });
         match measured.await {
-            Ok(outgoing) => outgoing,
-            Err(ended) => std::panic::resume_unwind(ended.into_panic()),
+            Ok(archive) => archive,
+            Err(error) => std::panic::resume_unwind(error.into_panic()),
         }
     }
 }
 
-impl Outgoing {
+impl PendingArchive {
     /// An archive of `image`, the state of `node` at log entry `index`.
-    pub fn of(
+    pub fn new(
         image: Image,
         index: u64,
         mesh: Option<MeshId>,
@@ -167,22 +169,22 @@ impl Outgoing {
 
     /// Its bytes, made as they are taken. Ends early, which the length shows, when nothing was
     /// taken for as long as `stall`: the state is held in memory until then.
-    pub fn pieces(self, stall: Duration) -> BoxStream<'static, Bytes> {
+    pub fn chunks(self, stall: Duration) -> BoxStream<'static, Bytes> {
         ReceiverStream::new(self.send(stall)).boxed()
     }
 
     fn send(self, stall: Duration) -> mpsc::Receiver<Bytes> {
-        let (pieces, receiver) = mpsc::channel(PIECES_AHEAD);
+        let (chunks, receiver) = mpsc::channel(CHUNKS_BUFFERED);
         let runtime = Handle::current();
         tokio::task::spawn_blocking(move || {
-            let out = PieceWriter {
-                pieces,
+            let out = ChunkWriter {
+                chunks,
                 runtime,
                 stall,
-                piece: Vec::with_capacity(PIECE_BYTES),
+                chunk: Vec::with_capacity(CHUNK_BYTES),
             };
             // A large store keeps a core busy for long, which those who write shall not feel.
-            if let Err(error) = lifecycle::background(|| self.write(out)) {
+            if let Err(error) = lifecycle::run_low_priority(|| self.write(out)) {
                 tracing::info!(%error, "a snapshot was not taken to its end");
             }
         });
@@ -191,31 +193,31 @@ impl Outgoing {
 }
 
 /// Hands what is written to a receiver, piece by piece.
-struct PieceWriter {
-    pieces: mpsc::Sender<Bytes>,
+struct ChunkWriter {
+    chunks: mpsc::Sender<Bytes>,
     runtime: Handle,
     stall: Duration,
-    piece: Vec<u8>,
+    chunk: Vec<u8>,
 }
 
-impl Write for PieceWriter {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let taken = bytes.len().min(PIECE_BYTES - self.piece.len());
-        self.piece.extend_from_slice(&bytes[..taken]);
-        if self.piece.len() == PIECE_BYTES {
+        let taken = bytes.len().min(CHUNK_BYTES - self.chunk.len());
+        self.chunk.extend_from_slice(&bytes[..taken]);
+        if self.chunk.len() == CHUNK_BYTES {
             self.flush()?;
         }
         Ok(taken)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        if self.piece.is_empty() {
+        if self.chunk.is_empty() {
             return Ok(());
         }
-        let next = Vec::with_capacity(PIECE_BYTES);
-        let piece = Bytes::from(std::mem::replace(&mut self.piece, next));
-        let sent = self.pieces.send_timeout(piece, self.stall);
-        self.runtime.block_on(sent).map_err(|fault| match fault {
+        let next = Vec::with_capacity(CHUNK_BYTES);
+        let chunk = Bytes::from(std::mem::replace(&mut self.chunk, next));
+        let sent = self.chunks.send_timeout(chunk, self.stall);
+        self.runtime.block_on(sent).map_err(|error| match error {
             mpsc::error::SendTimeoutError::Timeout(_) => io::ErrorKind::TimedOut.into(),
             mpsc::error::SendTimeoutError::Closed(_) => io::ErrorKind::BrokenPipe.into(),
         })
@@ -242,19 +244,19 @@ mod tests {
         machine.image()
     }
 
-    fn outgoing(values: usize) -> Outgoing {
+    fn pending_archive(values: usize) -> PendingArchive {
         let taken = UNIX_EPOCH + Duration::from_millis(1_234_567);
-        Outgoing::of(image(values), 3, Some(MeshId(7)), NodeId(9), taken)
+        PendingArchive::new(image(values), 3, Some(MeshId(7)), NodeId(9), taken)
     }
 
     #[tokio::test]
     async fn what_is_sent_is_what_is_written_and_is_read_back() {
-        let outgoing = outgoing(3);
+        let outgoing = pending_archive(3);
         let written = outgoing.write(Vec::new()).unwrap();
         assert_eq!(written.len() as u64, outgoing.bytes());
-        let pieces = outgoing.clone().pieces(Duration::from_secs(60));
-        let sent: Vec<Bytes> = pieces.collect().await;
-        assert!(sent.iter().all(|piece| piece.len() <= PIECE_BYTES));
+        let chunks = outgoing.clone().chunks(Duration::from_secs(60));
+        let sent: Vec<Bytes> = chunks.collect().await;
+        assert!(sent.iter().all(|chunk| chunk.len() <= CHUNK_BYTES));
         assert_eq!(sent.concat(), written);
 
         let dir = tempfile::tempdir().unwrap();
@@ -269,29 +271,29 @@ mod tests {
 
     #[tokio::test]
     async fn a_reader_that_takes_nothing_gets_less_than_was_told() {
-        let outgoing = outgoing(4);
+        let outgoing = pending_archive(4);
         let bytes = outgoing.bytes();
-        let mut pieces = outgoing.send(Duration::from_millis(5));
-        let first = pieces.recv().await.unwrap();
+        let mut chunks = outgoing.send(Duration::from_millis(5));
+        let first = chunks.recv().await.unwrap();
         // The writer gives up by itself; then there is only what was on its way.
         let deadline = std::time::Instant::now() + Duration::from_secs(60);
-        while !pieces.is_closed() {
+        while !chunks.is_closed() {
             assert!(std::time::Instant::now() < deadline, "it never gives up");
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        let rest: Vec<Bytes> = ReceiverStream::new(pieces).collect().await;
+        let rest: Vec<Bytes> = ReceiverStream::new(chunks).collect().await;
         let got = first.len() + rest.iter().map(Bytes::len).sum::<usize>();
         assert!((got as u64) < bytes, "{got} of {bytes}");
     }
 
     #[test]
     fn records_of_a_newer_mesh_are_not_guessed_at() {
-        let own = Version::THIS;
+        let own = Version::CURRENT;
         let newer = Version {
             minor: own.minor + 1,
             ..own
         };
-        let mut outgoing = outgoing(0);
+        let mut outgoing = pending_archive(0);
         let meta = pb::ArchiveMeta {
             needs: Some(convert::version_to_pb(newer)),
             ..pb::ArchiveMeta::default()

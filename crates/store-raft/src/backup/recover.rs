@@ -17,11 +17,13 @@ use openraft::EntryPayload;
 use openraft::storage::RaftLogStorage;
 use prost::Message;
 use store_api::skeinpb as pb;
-use store_disk::{DataDir, FreshError, OpenError, Rows, SnapshotStore, Wal, WalError, WalOptions};
+use store_disk::{
+    Backend, DataDir, OpenError, SnapshotStore, StagingError, Wal, WalError, WalOptions,
+};
 use store_mvcc::{Auth, Image};
 
-use crate::backup::restore::{RenewError, Renewed, found_from};
-use crate::log::{LogStore, cut_short};
+use crate::backup::restore::{NewCluster, RestoreError, create_cluster};
+use crate::log::{LogStore, truncated_at};
 use crate::recovery;
 use crate::state_machine::{Published, State, StateMachine};
 use crate::status::{Member, members};
@@ -29,10 +31,10 @@ use crate::store::{StartError, open_snapshots};
 use crate::types::Entry;
 
 /// How long what was opened may take to end before the disk is changed.
-const END_WAIT: Duration = Duration::from_secs(30);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Entries that are read at one time.
-const PIECE_ENTRIES: u64 = 1_000;
+const READ_ENTRIES: u64 = 1_000;
 
 /// Why a disk cannot be recovered from.
 #[derive(Debug, thiserror::Error)]
@@ -45,24 +47,24 @@ pub enum RecoverError {
     NoMember(PathBuf),
     /// All that could tell is damaged.
     #[error(
-        "nothing in {path} can be used: the log is damaged ({fault}), and so are rows and snapshots, or there \
+        "nothing in {path} can be used: the log is damaged ({reason}), and so are rows and snapshots, or there \
          are none; make the mesh from a file: `skein snapshot restore`"
     )]
     Lost {
         /// The data directory.
         path: PathBuf,
         /// What is wrong with the log.
-        fault: String,
+        reason: String,
     },
     /// Log or state cannot be read.
     #[error(transparent)]
     State(#[from] StartError),
     /// The new state cannot be written. The old one still stands.
     #[error(transparent)]
-    Renew(#[from] RenewError),
+    Restore(#[from] RestoreError),
     /// The content was not exchanged to the end.
     #[error(transparent)]
-    Exchange(#[from] FreshError),
+    Swap(#[from] StagingError),
     /// Something else still holds the directory.
     #[error("{0} is still in use within this process; nothing was changed, try again")]
     Busy(PathBuf),
@@ -70,7 +72,7 @@ pub enum RecoverError {
 
 /// What a stopped node has on its disk.
 #[derive(Debug)]
-pub struct Left {
+pub struct SurvivingState {
     data: DataDir,
     image: Image,
     /// The node.
@@ -82,21 +84,21 @@ pub struct Left {
     /// The last entry that it knew to be committed; 0 for none.
     pub committed: u64,
     /// The entries after that one.
-    pub uncertain: Vec<Uncertain>,
+    pub uncommitted: Vec<UncommittedEntry>,
     /// Who voted, as far as the log tells.
     pub voters: Arc<[Member]>,
     /// Who only followed.
     pub learners: Arc<[Member]>,
     /// What is wrong with the log, if it cannot be used: then all of this is of rows and snapshots
     /// alone, and this node does not start by itself.
-    pub log_fault: Option<String>,
+    pub log_error: Option<String>,
     /// An exchange was interrupted and is finished now: the folder with what was there before it.
     pub resumed: Option<String>,
 }
 
 /// An entry that the node does not know to be committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Uncertain {
+pub struct UncommittedEntry {
     /// Its place in the log.
     pub index: u64,
     /// The term of the leader that wrote it.
@@ -105,13 +107,13 @@ pub struct Uncertain {
     pub writes: usize,
 }
 
-impl Left {
+impl SurvivingState {
     /// Looks at a stopped node's data directory, and goes on with an exchange in it that was
     /// interrupted. Blocks.
     ///
     /// # Errors
     /// [`RecoverError`]; the node runs, or what it has cannot be used.
-    pub fn find(path: &Path) -> Result<Self, RecoverError> {
+    pub fn open(path: &Path) -> Result<Self, RecoverError> {
         let resumed = DataDir::finish_replacement(path)?;
         if !path.join("identity").exists() {
             return Err(RecoverError::NoMember(path.to_owned()));
@@ -119,17 +121,17 @@ impl Left {
         let data = DataDir::open(path)?;
         let none = || RecoverError::NoMember(path.to_owned());
         let mesh_id = data.mesh().ok_or_else(none)?;
-        let left = Self {
+        let state = Self {
             resumed,
             ..read(&data, mesh_id)?
         };
-        match left.log_fault {
-            Some(fault) if left.voters.is_empty() => Err(RecoverError::Lost {
+        match state.log_error {
+            Some(reason) if state.voters.is_empty() => Err(RecoverError::Lost {
                 path: path.to_owned(),
-                fault,
+                reason,
             }),
-            None if left.voters.is_empty() => Err(none()),
-            _ => Ok(left),
+            None if state.voters.is_empty() => Err(none()),
+            _ => Ok(state),
         }
     }
 
@@ -138,7 +140,7 @@ impl Left {
         &self.image
     }
 
-    /// Replaces the users and roles of the state that [`Left::renew`] writes.
+    /// Replaces the users and roles of the state that [`SurvivingState::force_new_cluster`] writes.
     pub fn set_auth(&mut self, auth: Auth) {
         self.image = self.image.clone().with_auth(auth);
     }
@@ -148,57 +150,57 @@ impl Left {
     ///
     /// # Errors
     /// [`RecoverError`]. Before the exchange begins, the old content stands.
-    pub fn renew(self, keep: &str) -> Result<Renewed, RecoverError> {
-        let replacement = self.data.replacement();
-        let replacement = replacement.map_err(|error| RecoverError::Renew(error.into()))?;
-        let renewed = found_from(&self.image, self.last.0, &replacement, |_| Ok(()))?;
-        if !self.data.is_alone(END_WAIT) {
+    pub fn force_new_cluster(self, backup_dir: &str) -> Result<NewCluster, RecoverError> {
+        let replacement = self.data.replacement_dir();
+        let replacement = replacement.map_err(|error| RecoverError::Restore(error.into()))?;
+        let created = create_cluster(&self.image, self.last.0, &replacement, |_| Ok(()))?;
+        if !self.data.wait_until_exclusive(RELEASE_TIMEOUT) {
             return Err(RecoverError::Busy(self.data.path().to_owned()));
         }
-        self.data.replace(keep)?;
-        Ok(renewed)
+        self.data.replace(backup_dir)?;
+        Ok(created)
     }
 }
 
-fn read(data: &DataDir, mesh_id: MeshId) -> Result<Left, StartError> {
+fn read(data: &DataDir, mesh_id: MeshId) -> Result<SurvivingState, StartError> {
     let opened = match Wal::open(data, WalOptions::default()) {
         Ok((wal, _)) => Ok(wal),
-        Err(WalError::Damaged {
+        Err(WalError::Corrupt {
             path,
             offset,
-            fault,
-        }) => Err(format!("{} at offset {offset}: {fault}", path.display())),
+            reason,
+        }) => Err(format!("{} at offset {offset}: {reason}", path.display())),
         Err(error) => return Err(error.into()),
     };
     let snapshots = open_snapshots(data)?;
     // Whoever gave up an earlier look must not have cost the rows, which may be all that is left.
-    Rows::try_again(data)?;
+    Backend::allow_open_retry(data)?;
     let recovered = recovery::recover(data, &snapshots, opened.as_ref().ok())?;
     let applied = recovered.state.applied_index();
-    let ((state, committed, uncertain), log_fault) = match opened {
+    let ((state, committed, uncommitted), log_error) = match opened {
         Ok(wal) => {
-            recovered.check_reach(&wal)?;
-            let end = cut_short(&wal, applied)?;
-            let fault = end.map(|end| format!("it ends at entry {end}"));
-            (replay(recovered.state, wal, snapshots)?, fault)
+            recovered.check_no_gap(&wal)?;
+            let end = truncated_at(&wal, applied)?;
+            let reason = end.map(|end| format!("it ends at entry {end}"));
+            (replay(recovered.state, wal, snapshots)?, reason)
         }
-        Err(fault) => ((recovered.state, applied, Vec::new()), Some(fault)),
+        Err(reason) => ((recovered.state, applied, Vec::new()), Some(reason)),
     };
     let last = state
         .applied
         .map_or((0, 0), |id| (id.index, id.leader_id.term));
     let (voters, learners) = members(&state.membership);
-    Ok(Left {
+    Ok(SurvivingState {
         data: data.clone(),
         image: state.image,
         node_id: data.identity().node_id,
         mesh_id,
         last,
         committed,
-        uncertain,
+        uncommitted,
         voters,
         learners,
-        log_fault,
+        log_error,
         resumed: None,
     })
 }
@@ -208,7 +210,7 @@ fn replay(
     state: State,
     wal: Wal,
     snapshots: SnapshotStore,
-) -> Result<(State, u64, Vec<Uncertain>), StartError> {
+) -> Result<(State, u64, Vec<UncommittedEntry>), StartError> {
     let applied = state.applied_index();
     let published = Published::new(&state);
     let mut log = LogStore::new(wal, snapshots.clone());
@@ -217,8 +219,9 @@ fn replay(
     let committed = log.read_committed().now_or_never();
     let committed = committed.transpose().map_err(raft)?.flatten();
     let committed = committed.map_or(0, |id| id.index).max(applied);
-    let mut machine = StateMachine::new(Version::THIS, state, published, snapshots, log.clone())?;
-    let mut uncertain = Vec::new();
+    let mut machine =
+        StateMachine::new(Version::CURRENT, state, published, snapshots, log.clone())?;
+    let mut uncommitted = Vec::new();
     let end = log.last_index().unwrap_or(applied);
     let mut next = applied + 1;
     // The very first entry is at 0.
@@ -226,20 +229,20 @@ fn replay(
         next = 0;
     }
     while next <= end {
-        let piece = next..(end + 1).min(next + PIECE_ENTRIES);
-        next = piece.end;
-        for entry in log.entries(piece).map_err(raft)? {
+        let range = next..(end + 1).min(next + READ_ENTRIES);
+        next = range.end;
+        for entry in log.entries(range).map_err(raft)? {
             if entry.log_id.index > committed {
-                uncertain.push(doubtful(&entry));
+                uncommitted.push(describe_uncommitted(&entry));
             }
             let applied = machine.apply_entry(entry.log_id, entry.payload);
             applied.map_err(raft)?;
         }
     }
-    Ok((machine.state(), committed, uncertain))
+    Ok((machine.state(), committed, uncommitted))
 }
 
-fn doubtful(entry: &Entry) -> Uncertain {
+fn describe_uncommitted(entry: &Entry) -> UncommittedEntry {
     let writes = match &entry.payload {
         EntryPayload::Normal(batch) => {
             let batch = pb::Batch::decode(batch.0.clone());
@@ -247,7 +250,7 @@ fn doubtful(entry: &Entry) -> Uncertain {
         }
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     };
-    Uncertain {
+    UncommittedEntry {
         index: entry.log_id.index,
         term: entry.log_id.leader_id.term,
         writes,

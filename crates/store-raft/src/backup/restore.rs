@@ -10,11 +10,11 @@ use std::path::Path;
 
 use model::{MeshId, NodeId, Version};
 use openraft::LogId as RaftLogId;
-use store_disk::{DataDir, FreshError, SnapshotStore, Wal, WalOptions};
-use store_mvcc::{Image, ImageMeta, KeyRange, KeyValue, Row};
+use store_disk::{DataDir, SnapshotStore, StagingError, Wal, WalOptions};
+use store_mvcc::{Image, ImageMeta, KeyRange, KeyValue, SharedKeyValue};
 
 use crate::backup::archive::{ArchiveInfo, ArchiveReadError, read_archive};
-use crate::log::begin_after;
+use crate::log::start_after;
 use crate::snapshot;
 use crate::state_machine::check_version;
 use crate::types::{LeaderId, MemberInfo, Membership, SnapshotMeta, StoredMembership};
@@ -24,7 +24,7 @@ const RESTORED_KEY: &str = "/skein/restored";
 
 /// Why there is no new mesh.
 #[derive(Debug, thiserror::Error)]
-pub enum RenewError {
+pub enum RestoreError {
     /// The archive cannot be used. Nothing was changed.
     #[error(transparent)]
     Archive(#[from] ArchiveReadError),
@@ -33,7 +33,7 @@ pub enum RenewError {
     Version(String),
     /// The directory cannot be made.
     #[error(transparent)]
-    Directory(#[from] FreshError),
+    Directory(#[from] StagingError),
     /// The disk refused in between.
     #[error("cannot write the state: {0}; see to the disk, and do it again")]
     Io(#[from] io::Error),
@@ -44,7 +44,7 @@ pub enum RenewError {
 
 /// A mesh that was made.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Renewed {
+pub struct NewCluster {
     /// The new mesh.
     pub mesh_id: MeshId,
     /// Its only node.
@@ -60,42 +60,42 @@ pub struct Renewed {
 /// belongs there besides; until it is done, no node starts on it.
 ///
 /// # Errors
-/// [`RenewError`].
+/// [`RestoreError`].
 pub fn restore(
     archive: &Path,
     data_dir: &Path,
     bump: Option<NonZeroU32>,
     add: impl FnOnce(&Path) -> io::Result<()>,
-) -> Result<(Renewed, ArchiveInfo, Image), RenewError> {
+) -> Result<(NewCluster, ArchiveInfo, Image), RestoreError> {
     restore_with(archive, data_dir, bump, |image| image, add)
 }
 
 /// As [`restore`], with the archive's state changed by `edit` first.
 ///
 /// # Errors
-/// [`RenewError`].
+/// [`RestoreError`].
 pub fn restore_with(
     archive: &Path,
     data_dir: &Path,
     bump: Option<NonZeroU32>,
     edit: impl FnOnce(Image) -> Image,
     add: impl FnOnce(&Path) -> io::Result<()>,
-) -> Result<(Renewed, ArchiveInfo, Image), RenewError> {
+) -> Result<(NewCluster, ArchiveInfo, Image), RestoreError> {
     let (info, image) = read_archive(archive)?;
     let image = edit(image);
     let image = match bump {
         Some(bump) => bumped(&image, bump)?,
         None => image,
     };
-    check_version(Version::THIS, &image)
-        .map_err(|misfit| RenewError::Version(misfit.to_string()))?;
-    let renewed = found_from(&image, info.index, data_dir, add)?;
-    Ok((renewed, info, image))
+    check_version(Version::CURRENT, &image)
+        .map_err(|error| RestoreError::Version(error.to_string()))?;
+    let created = create_cluster(&image, info.index, data_dir, add)?;
+    Ok((created, info, image))
 }
 
 /// The current rows alone, at a later revision. That one must have written something: it is the key
 /// that tells of the restoring.
-fn bumped(image: &Image, bump: NonZeroU32) -> Result<Image, RenewError> {
+fn bumped(image: &Image, bump: NonZeroU32) -> Result<Image, RestoreError> {
     let before = image.meta();
     let revision = before.revision.saturating_add(i64::from(bump.get()));
     let meta = ImageMeta {
@@ -103,37 +103,35 @@ fn bumped(image: &Image, bump: NonZeroU32) -> Result<Image, RenewError> {
         compact_revision: revision,
         ..before
     };
-    let told = format!("{{\"from_revision\":{}}}", before.revision);
+    let value = format!("{{\"from_revision\":{}}}", before.revision);
     let marker = KeyValue {
         key: RESTORED_KEY.into(),
-        value: told.into(),
+        value: value.into(),
         create_revision: revision,
         mod_revision: revision,
         version: 1,
         ..KeyValue::default()
     };
     let everything = KeyRange::all();
-    let current = image
-        .live(&everything)
-        .filter(|row| row.key != RESTORED_KEY);
-    let rows = current.cloned().chain([Row::from(marker)]);
+    let current = image.live(&everything).filter(|kv| kv.key != RESTORED_KEY);
+    let kvs = current.cloned().chain([SharedKeyValue::from(marker)]);
     let leases = image.leases().copied();
-    let bumped = Image::from_rows(meta, rows, leases);
-    let bumped = bumped.map_err(|error| RenewError::from(io::Error::other(error)))?;
+    let bumped = Image::from_key_values(meta, kvs, leases);
+    let bumped = bumped.map_err(|error| RestoreError::from(io::Error::other(error)))?;
     // Who was asked before is asked in the new mesh, too.
     Ok(bumped.with_auth(image.auth().clone()))
 }
 
 /// Makes `data_dir` that of the only node of a new mesh, whose state is `image`, of log entry
 /// `index`. Blocks.
-pub(crate) fn found_from(
+pub(crate) fn create_cluster(
     image: &Image,
     index: u64,
     data_dir: &Path,
     add: impl FnOnce(&Path) -> io::Result<()>,
-) -> Result<Renewed, RenewError> {
-    let fresh = DataDir::begin(data_dir)?;
-    let data = fresh.data();
+) -> Result<NewCluster, RestoreError> {
+    let staged = DataDir::stage(data_dir)?;
+    let data = staged.data();
     let node_id = data.identity().node_id;
     let mesh_id = MeshId(rand::random_range(1..=u64::MAX));
     data.save_mesh(mesh_id)?;
@@ -143,12 +141,12 @@ pub(crate) fn found_from(
     drop(snapshots);
     let (wal, _) = Wal::open(data, WalOptions::default()).map_err(io::Error::other)?;
     if let Some(last) = &meta.last_log_id {
-        begin_after(&wal, last)?;
+        start_after(&wal, last)?;
     }
     drop(wal);
     add(data_dir)?;
-    fresh.finish()?;
-    Ok(Renewed { mesh_id, node_id })
+    staged.finish()?;
+    Ok(NewCluster { mesh_id, node_id })
 }
 
 /// Where the log of the new mesh begins: after an entry that nobody led, as the first entry of

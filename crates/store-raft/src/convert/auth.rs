@@ -5,19 +5,21 @@
 use bytes::Bytes;
 use store_api::authpb;
 use store_api::skeinpb as pb;
-use store_mvcc::{Access, Auth, AuthOp, Caller, Hash, KeyRange, Permission, Role, TokenKey, User};
+use store_mvcc::{
+    Access, Auth, AuthOp, Caller, KeyRange, PasswordHash, Permission, Role, TokenKey, User,
+};
 
-use super::Misread;
+use super::ConvertError;
 
 pub(super) fn caller_to_pb(caller: &Caller) -> Option<pb::Caller> {
     match caller {
-        Caller::Nobody => None,
+        Caller::Anonymous => None,
         Caller::User { name, revision } => Some(pb::Caller {
             user: name.clone(),
             auth_revision: *revision,
             own: false,
         }),
-        Caller::Own => Some(pb::Caller {
+        Caller::Internal => Some(pb::Caller {
             own: true,
             ..pb::Caller::default()
         }),
@@ -26,8 +28,8 @@ pub(super) fn caller_to_pb(caller: &Caller) -> Option<pb::Caller> {
 
 pub(super) fn caller_from_pb(caller: Option<pb::Caller>) -> Caller {
     match caller {
-        None => Caller::Nobody,
-        Some(caller) if caller.own => Caller::Own,
+        None => Caller::Anonymous,
+        Some(caller) if caller.own => Caller::Internal,
         Some(caller) => Caller::User {
             name: caller.user,
             revision: caller.auth_revision,
@@ -37,15 +39,15 @@ pub(super) fn caller_from_pb(caller: Option<pb::Caller>) -> Caller {
 
 pub(super) fn change_to_pb(op: &AuthOp) -> pb::AuthChange {
     use pb::auth_change::Change;
-    let hashed = |name: &str, hash: Option<&Hash>| pb::UserHash {
+    let hashed = |name: &str, hash: Option<&PasswordHash>| pb::UserHash {
         user: name.to_owned(),
         hash: hash.map(|hash| hash.0.clone()),
     };
-    let had = |user: &str, role: &str| pb::UserRole {
+    let user_role = |user: &str, role: &str| pb::UserRole {
         user: user.to_owned(),
         role: role.to_owned(),
     };
-    let may = |role: &str, permission: &Permission| pb::RolePermission {
+    let role_permission = |role: &str, permission: &Permission| pb::RolePermission {
         role: role.to_owned(),
         permission: Some(permission_to_pb(permission)),
     };
@@ -55,16 +57,16 @@ pub(super) fn change_to_pb(op: &AuthOp) -> pb::AuthChange {
         AuthOp::AddUser { name, hash } => Change::AddUser(hashed(name, hash.as_ref())),
         AuthOp::DeleteUser { name } => Change::DeleteUser(name.clone()),
         AuthOp::ChangePassword { name, hash } => Change::ChangePassword(hashed(name, Some(hash))),
-        AuthOp::GrantRole { user, role } => Change::GrantRole(had(user, role)),
-        AuthOp::RevokeRole { user, role } => Change::RevokeRole(had(user, role)),
+        AuthOp::GrantRole { user, role } => Change::GrantRole(user_role(user, role)),
+        AuthOp::RevokeRole { user, role } => Change::RevokeRole(user_role(user, role)),
         AuthOp::AddRole { name } => Change::AddRole(name.clone()),
         AuthOp::DeleteRole { name } => Change::DeleteRole(name.clone()),
         AuthOp::GrantPermission { role, permission } => {
-            Change::GrantPermission(may(role, permission))
+            Change::GrantPermission(role_permission(role, permission))
         }
         AuthOp::RevokePermission { role, range } => {
             let (access, range) = (Access::Read, range.clone());
-            Change::RevokePermission(may(role, &Permission { access, range }))
+            Change::RevokePermission(role_permission(role, &Permission { access, range }))
         }
     };
     pb::AuthChange {
@@ -72,25 +74,28 @@ pub(super) fn change_to_pb(op: &AuthOp) -> pb::AuthChange {
     }
 }
 
-pub(super) fn change_from_pb(change: pb::AuthChange) -> Result<AuthOp, Misread> {
+pub(super) fn change_from_pb(change: pb::AuthChange) -> Result<AuthOp, ConvertError> {
     use pb::auth_change::Change;
     let permission = |permission: Option<authpb::Permission>| {
-        permission_from_pb(permission.ok_or(Misread::Unknown("permission"))?)
+        permission_from_pb(permission.ok_or(ConvertError::Unknown("permission"))?)
     };
     Ok(
-        match change.change.ok_or(Misread::Unknown("change of users"))? {
+        match change
+            .change
+            .ok_or(ConvertError::Unknown("change of users"))?
+        {
             Change::Enable(key) => AuthOp::Enable {
                 key: token_key(&key)?,
             },
             Change::Disable(_) => AuthOp::Disable,
             Change::AddUser(user) => AuthOp::AddUser {
                 name: user.user,
-                hash: user.hash.map(Hash),
+                hash: user.hash.map(PasswordHash),
             },
             Change::DeleteUser(name) => AuthOp::DeleteUser { name },
             Change::ChangePassword(user) => AuthOp::ChangePassword {
                 name: user.user,
-                hash: Hash(user.hash.ok_or(Misread::Unknown("hash"))?),
+                hash: PasswordHash(user.hash.ok_or(ConvertError::Unknown("hash"))?),
             },
             Change::GrantRole(pb::UserRole { user, role }) => AuthOp::GrantRole { user, role },
             Change::RevokeRole(pb::UserRole { user, role }) => AuthOp::RevokeRole { user, role },
@@ -128,13 +133,13 @@ pub fn permission_to_pb(permission: &Permission) -> authpb::Permission {
 ///
 /// # Errors
 /// The type is unknown.
-pub fn permission_from_pb(permission: authpb::Permission) -> Result<Permission, Misread> {
+pub fn permission_from_pb(permission: authpb::Permission) -> Result<Permission, ConvertError> {
     use authpb::permission::Type;
     let access = match Type::try_from(permission.perm_type) {
         Ok(Type::Read) => Access::Read,
         Ok(Type::Write) => Access::Write,
         Ok(Type::Readwrite) => Access::ReadWrite,
-        Err(_) => return Err(Misread::Unknown("type of permission")),
+        Err(_) => return Err(ConvertError::Unknown("type of permission")),
     };
     // Copies, so that the state does not pin the message that it came in.
     let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
@@ -164,7 +169,7 @@ pub(crate) fn auth_to_pb(auth: &Auth) -> pb::AuthState {
 }
 
 /// The inverse of [`auth_to_pb`].
-pub(crate) fn auth_from_pb(state: pb::AuthState) -> Result<Auth, Misread> {
+pub(crate) fn auth_from_pb(state: pb::AuthState) -> Result<Auth, ConvertError> {
     let key = match &state.token_key[..] {
         [] => None,
         key => Some(token_key(key)?),
@@ -186,7 +191,9 @@ pub(crate) fn auth_from_pb(state: pb::AuthState) -> Result<Auth, Misread> {
     Ok(auth)
 }
 
-fn token_key(key: &[u8]) -> Result<TokenKey, Misread> {
-    let key = key.try_into().map_err(|_| Misread::Unknown("token key"))?;
+fn token_key(key: &[u8]) -> Result<TokenKey, ConvertError> {
+    let key = key
+        .try_into()
+        .map_err(|_| ConvertError::Unknown("token key"))?;
     Ok(TokenKey(key))
 }

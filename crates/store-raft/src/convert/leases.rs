@@ -6,10 +6,10 @@
 use store_api::skeinpb as pb;
 use store_mvcc::{GrantOp, KeepAliveOp, Lease, TickOp};
 
-use super::Misread;
+use super::ConvertError;
 
 /// The most leases that are written in one page.
-pub(crate) const PAGE_LEASES: usize = 4_096;
+pub(crate) const LEASES_PER_PAGE: usize = 4_096;
 
 pub(super) fn grant_to_pb(op: GrantOp) -> pb::LeaseGrant {
     let GrantOp { id, ttl, age_ms } = op;
@@ -70,10 +70,10 @@ pub(crate) fn leases_to_pb(leases: &[Lease], ended: &[i64]) -> pb::LeasePage {
 }
 
 /// The leases of a page that are there.
-pub(crate) fn leases_from_pb(page: &pb::LeasePage) -> Result<Vec<Lease>, Misread> {
+pub(crate) fn leases_from_pb(page: &pb::LeasePage) -> Result<Vec<Lease>, ConvertError> {
     let count = page.ids.len();
     if (page.ttls.len(), page.expires_at_ms.len()) != (count, count) {
-        return Err(Misread::Unknown("part of a lease"));
+        return Err(ConvertError::Unknown("part of a lease"));
     }
     let parts = page.ids.iter().zip(&page.ttls).zip(&page.expires_at_ms);
     let lease = |((&id, &ttl), &expires_at_ms): ((&i64, &i64), &u64)| Lease {

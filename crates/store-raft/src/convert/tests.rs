@@ -2,8 +2,8 @@
 
 use prost::Message;
 use store_mvcc::{
-    Access, Auth, AuthOp, Caller, GrantOp, Hash, KeepAliveOp, Lease, Permission, Role, TickOp,
-    TokenKey, User,
+    Access, Auth, AuthOp, Caller, GrantOp, KeepAliveOp, Lease, PasswordHash, Permission, Role,
+    TickOp, TokenKey, User,
 };
 
 use super::leases::{leases_from_pb, leases_to_pb};
@@ -56,7 +56,7 @@ fn every_change_of_users() -> impl Iterator<Item = AuthOp> {
     };
     let (user, role) = ("u".to_owned(), "r".to_owned());
     let name = user.clone();
-    let hash = Hash("$2b$".to_owned());
+    let hash = PasswordHash("$2b$".to_owned());
     [
         AuthOp::Enable {
             key: TokenKey([7; 32]),
@@ -130,7 +130,7 @@ fn proposals_survive_the_wire() {
     };
     for command in commands {
         for config_guard in [None, Some(ConfigRevision(0)), Some(ConfigRevision(4))] {
-            for caller in [Caller::Nobody, Caller::Own, user.clone()] {
+            for caller in [Caller::Anonymous, Caller::Internal, user.clone()] {
                 let proposal = Proposal {
                     command: command.clone(),
                     caller,
@@ -148,7 +148,10 @@ fn proposals_survive_the_wire() {
 fn a_command_of_a_newer_version_is_an_error() {
     // Field 14 does not exist here: it decodes as a proposal without a command.
     let newer = pb::Proposal::decode(&b"\x72\x03abc"[..]).unwrap();
-    assert_eq!(proposal_from_pb(newer), Err(Misread::Unknown("command")));
+    assert_eq!(
+        proposal_from_pb(newer),
+        Err(ConvertError::Unknown("command"))
+    );
 }
 
 #[test]
@@ -158,15 +161,15 @@ fn unknown_kinds_inside_a_transaction_are_errors() {
         ..Default::default()
     };
     assert!(txn_from_pb(no_op).is_err());
-    let strange = etcd::Compare {
+    let unknown = etcd::Compare {
         result: 99,
         ..Default::default()
     };
-    let strange = etcd::TxnRequest {
-        compare: vec![strange],
+    let unknown = etcd::TxnRequest {
+        compare: vec![unknown],
         ..Default::default()
     };
-    assert!(txn_from_pb(strange).is_err());
+    assert!(txn_from_pb(unknown).is_err());
     let order = etcd::RangeRequest {
         sort_order: 99,
         ..Default::default()
@@ -184,9 +187,9 @@ fn transactions_nest_only_so_deep() {
     };
     for (depth, fits) in [(1, true), (TXN_DEPTH_MAX, true), (TXN_DEPTH_MAX + 1, false)] {
         let txn = nest(depth);
-        let fault = txn_from_pb(txn_to_pb(&txn)).err();
-        assert_eq!(fault, (!fits).then_some(Misread::TooDeep), "{depth}");
-        assert_eq!(is_shallow(&Command::Txn(txn)), fits, "{depth}");
+        let error = txn_from_pb(txn_to_pb(&txn)).err();
+        assert_eq!(error, (!fits).then_some(ConvertError::TooDeep), "{depth}");
+        assert_eq!(is_within_depth_limit(&Command::Txn(txn)), fits, "{depth}");
     }
 }
 

@@ -7,8 +7,8 @@
 use model::{CONFIG_PREFIX, ConfigRevision, Version};
 use store_mvcc::{
     Access, AuthOp, Caller, Command, Compare, CompareResult, CompareTarget, DeleteOp, GrantOp,
-    Hash, KeepAliveOp, KeyRange, Machine, Op, Permission, Proposal, PutOp, SetVersionOp, TickOp,
-    TokenKey, TxnOp,
+    KeepAliveOp, KeyRange, Machine, Op, PasswordHash, Permission, Proposal, PutOp, SetVersionOp,
+    TickOp, TokenKey, TxnOp,
 };
 
 use super::digest::Digest;
@@ -17,10 +17,10 @@ use crate::state_machine::State;
 #[test]
 fn a_log_comes_to_the_same_end_in_every_build() {
     let mut machine = Machine::new();
-    let passages = [leases, transactions, compares, config, rights, history];
+    let phases = [leases, transactions, compares, config, permissions, history];
     // One for each, so that the first one that differs tells where to look.
-    let ends = passages.map(|play| {
-        play(&mut machine);
+    let digests = phases.map(|phase| {
+        phase(&mut machine);
         let state = State {
             image: machine.image(),
             ..State::empty()
@@ -28,7 +28,7 @@ fn a_log_comes_to_the_same_end_in_every_build() {
         Digest::of(&state, || Ok(())).unwrap().to_string()
     });
     assert_eq!(
-        ends,
+        digests,
         [
             "7b8a48bd of 547522 bytes",
             "493a90af of 547643 bytes",
@@ -41,22 +41,22 @@ fn a_log_comes_to_the_same_end_in_every_build() {
 }
 
 /// Applies what is done, or refused.
-fn apply(machine: &mut Machine, is_done: bool, proposal: Proposal) {
+fn apply(machine: &mut Machine, succeeds: bool, proposal: Proposal) {
     let result = machine.apply(&proposal).result;
     assert_eq!(
         result.is_ok(),
-        is_done,
+        succeeds,
         "{:?}: {result:?}",
         proposal.command
     );
 }
 
-fn done(machine: &mut Machine, command: Command) {
-    apply(machine, true, Proposal::own(command));
+fn accepted(machine: &mut Machine, command: Command) {
+    apply(machine, true, Proposal::internal(command));
 }
 
-fn refused(machine: &mut Machine, command: Command) {
-    apply(machine, false, Proposal::own(command));
+fn rejected(machine: &mut Machine, command: Command) {
+    apply(machine, false, Proposal::internal(command));
 }
 
 fn put(key: impl Into<Vec<u8>>) -> PutOp {
@@ -87,29 +87,29 @@ fn tick(machine: &mut Machine, advance_ms: u64) {
         advance_ms,
         term,
     };
-    done(machine, Command::Tick(tick));
+    accepted(machine, Command::Tick(tick));
 }
 
 /// How far the clock moves, and how many leases and keys end at once.
 fn leases(machine: &mut Machine) {
     tick(machine, 5_000);
     for (lease, keys) in [(1, 0..9_999), (2, 9_999..10_000), (3, 10_000..10_001)] {
-        done(machine, grant(lease, 1, 0));
+        accepted(machine, grant(lease, 1, 0));
         for key in keys {
             let put = put(format!("leased/{key}"));
-            done(machine, Command::Put(PutOp { lease, ..put }));
+            accepted(machine, Command::Put(PutOp { lease, ..put }));
         }
     }
     tick(machine, 1_000);
-    (4..=1_004).for_each(|lease| done(machine, grant(lease, 1, 0)));
+    (4..=1_004).for_each(|lease| accepted(machine, grant(lease, 1, 0)));
     tick(machine, 1_000);
-    refused(machine, grant(1_004, 1, 0));
-    done(machine, grant(2_000, 60, 5_000));
-    done(machine, grant(2_001, -1, 500));
+    rejected(machine, grant(1_004, 1, 0));
+    accepted(machine, grant(2_000, 60, 5_000));
+    accepted(machine, grant(2_001, -1, 500));
     let (ids, age_ms) = (vec![1_003, 2_000, 7], 700);
-    done(machine, Command::KeepAlive(KeepAliveOp { ids, age_ms }));
-    done(machine, Command::Revoke { lease: 2_000 });
-    refused(machine, Command::Revoke { lease: 2_000 });
+    accepted(machine, Command::KeepAlive(KeepAliveOp { ids, age_ms }));
+    accepted(machine, Command::Revoke { lease: 2_000 });
+    rejected(machine, Command::Revoke { lease: 2_000 });
 }
 
 /// Which of them write a key twice, and what the others leave.
@@ -117,7 +117,7 @@ fn transactions(machine: &mut Machine) {
     let put = |key: &'static str| Op::Put(put(key));
     let delete = |key, end| Op::Delete(delete(key, end));
     let nested = |success, failure| Op::Txn(Box::new(txn(success, failure)));
-    for (ops, is_done) in [
+    for (ops, succeeds) in [
         (vec![put("a"), put("a")], false),
         (vec![put("a"), delete("b", "c")], true),
         (vec![put("b"), delete("b", "c")], false),
@@ -132,15 +132,15 @@ fn transactions(machine: &mut Machine) {
         ),
     ] {
         let txn = Command::Txn(txn(ops, vec![put("never")]));
-        apply(machine, is_done, Proposal::own(txn));
+        apply(machine, succeeds, Proposal::internal(txn));
     }
     let kept = PutOp {
         ignore_value: true,
         ..PutOp::new("c", "")
     };
-    done(machine, Command::Put(kept.clone()));
+    accepted(machine, Command::Put(kept.clone()));
     let key = "missing".into();
-    refused(machine, Command::Put(PutOp { key, ..kept }));
+    rejected(machine, Command::Put(PutOp { key, ..kept }));
 }
 
 /// Which branch each compare takes, of a key that is there, one that is not, and two.
@@ -162,37 +162,37 @@ fn compares(machine: &mut Machine) {
     let ranges = [("c", ""), ("missing", ""), ("c", "e")];
     let all = ranges.iter().flat_map(|(key, end)| {
         let range = KeyRange::from_etcd((*key).into(), (*end).into());
-        let asked = targets
+        let cases = targets
             .iter()
             .flat_map(|target| results.map(|result| (target, result)));
-        asked.map(move |(target, result)| Compare {
+        cases.map(move |(target, result)| Compare {
             range: range.clone(),
             result,
             target: target.clone(),
         })
     });
-    for (place, compare) in all.enumerate() {
-        let answer = |text: &'static str| Op::Put(PutOp::new(format!("answer/{place}"), text));
+    for (index, compare) in all.enumerate() {
+        let response = |text: &'static str| Op::Put(PutOp::new(format!("answer/{index}"), text));
         let txn = TxnOp {
             compares: vec![compare],
-            ..txn(vec![answer("yes")], vec![answer("no")])
+            ..txn(vec![response("yes")], vec![response("no")])
         };
-        done(machine, Command::Txn(txn));
+        accepted(machine, Command::Txn(txn));
     }
 }
 
 /// What is refused without the right guard, and the versions that the mesh goes through.
 fn config(machine: &mut Machine) {
     let config = || Command::Put(put(format!("{CONFIG_PREFIX}clusters/a")));
-    refused(machine, config());
-    for (guard, is_done) in [(0, true), (0, false), (1, true)] {
+    rejected(machine, config());
+    for (guard, succeeds) in [(0, true), (0, false), (1, true)] {
         let proposal = Proposal {
             config_guard: Some(ConfigRevision(guard)),
-            ..Proposal::own(config())
+            ..Proposal::internal(config())
         };
-        apply(machine, is_done, proposal);
+        apply(machine, succeeds, proposal);
     }
-    for (minor, downgrade, is_done) in [
+    for (minor, downgrade, succeeds) in [
         (2, false, true),
         (1, false, false),
         (1, true, true),
@@ -201,13 +201,13 @@ fn config(machine: &mut Machine) {
     ] {
         let version = Version { major: 0, minor };
         let step = Command::SetClusterVersion(SetVersionOp { version, downgrade });
-        apply(machine, is_done, Proposal::own(step));
+        apply(machine, succeeds, Proposal::internal(step));
     }
 }
 
 /// Who may write what.
-fn rights(machine: &mut Machine) {
-    let hash = || Hash("hash".to_owned());
+fn permissions(machine: &mut Machine) {
+    let hash = || PasswordHash("hash".to_owned());
     let add = |name: &str| AuthOp::AddUser {
         name: name.to_owned(),
         hash: Some(hash()),
@@ -222,7 +222,7 @@ fn rights(machine: &mut Machine) {
         range: KeyRange::prefix("w/"),
     };
     let key = TokenKey([1; 32]);
-    refused(machine, Command::Auth(AuthOp::Enable { key }));
+    rejected(machine, Command::Auth(AuthOp::Enable { key }));
     for op in [
         add("root"),
         grant_role("root", "root"),
@@ -235,53 +235,53 @@ fn rights(machine: &mut Machine) {
         },
         AuthOp::Enable { key },
     ] {
-        done(machine, Command::Auth(op));
+        accepted(machine, Command::Auth(op));
     }
     let revision = machine.image().auth().revision();
     let name = "u".to_owned();
     let caller = Caller::User { name, revision };
-    let by_user = |machine: &mut Machine, command, is_done| {
+    let by_user = |machine: &mut Machine, command, succeeds| {
         let caller = caller.clone();
         let proposal = Proposal {
             caller,
             ..Proposal::new(command)
         };
-        apply(machine, is_done, proposal);
+        apply(machine, succeeds, proposal);
     };
     let leased = |key: &str, lease| Command::Put(PutOp { lease, ..put(key) });
     by_user(machine, leased("w/1", 0), true);
     by_user(machine, leased("x", 0), false);
     by_user(machine, grant(3_000, 60, 0), true);
     by_user(machine, leased("w/2", 3_000), true);
-    done(machine, leased("x", 3_000));
+    accepted(machine, leased("x", 3_000));
     by_user(machine, leased("w/3", 3_000), false);
     by_user(machine, Command::Revoke { lease: 3_000 }, false);
     by_user(machine, Command::Compact { revision: 9 }, false);
     let (name, hash) = ("u".to_owned(), hash());
-    done(
+    accepted(
         machine,
         Command::Auth(AuthOp::ChangePassword { name, hash }),
     );
     by_user(machine, leased("w/1", 0), false);
-    done(machine, Command::Auth(AuthOp::Disable));
+    accepted(machine, Command::Auth(AuthOp::Disable));
 }
 
 /// What compaction leaves.
 fn history(machine: &mut Machine) {
     let newest = |machine: &Machine| machine.image().revision();
     for _ in 0..200 {
-        done(machine, Command::Put(put("hot")));
+        accepted(machine, Command::Put(put("hot")));
     }
-    done(machine, Command::Delete(delete("hot", "")));
-    done(machine, Command::Delete(delete("never", "")));
+    accepted(machine, Command::Delete(delete("hot", "")));
+    accepted(machine, Command::Delete(delete("never", "")));
     let revision = newest(machine) - 100;
-    refused(
+    rejected(
         machine,
         Command::Compact {
             revision: newest(machine) + 1,
         },
     );
-    done(machine, Command::Compact { revision });
-    refused(machine, Command::Compact { revision });
-    done(machine, Command::Put(put("hot")));
+    accepted(machine, Command::Compact { revision });
+    rejected(machine, Command::Compact { revision });
+    accepted(machine, Command::Put(put("hot")));
 }

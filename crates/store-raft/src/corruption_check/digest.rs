@@ -21,21 +21,21 @@ use crate::state_machine::State;
 use crate::{snapshot, wire};
 
 /// How the digest is made. A new number whenever equal states come to other digests.
-const FORM: u32 = 1;
+const FORMAT: u32 = 1;
 
 /// After so many bytes the walk over a state rests,
 const STRIDE_BYTES: usize = 2 << 20;
 /// for so many times as long as they took: a fifth of a core.
-const REST: u32 = 4;
+const PAUSE_FACTOR: u32 = 4;
 
 /// Digests that are kept for those who ask.
-const KEPT: usize = 4;
+const RETAINED: usize = 4;
 
 /// The digest of a state as of one entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Digest {
     pub(crate) index: u64,
-    pub(crate) form: u32,
+    pub(crate) format: u32,
     pub(crate) crc32: u32,
     pub(crate) length: u64,
 }
@@ -48,45 +48,45 @@ impl fmt::Display for Digest {
 
 impl Digest {
     /// Walks over `state`. `rest` is called now and then, and may give up. Blocks.
-    pub(crate) fn of(state: &State, rest: impl FnMut() -> io::Result<()>) -> io::Result<Self> {
-        let mut sum = Sum {
+    pub(crate) fn of(state: &State, pause: impl FnMut() -> io::Result<()>) -> io::Result<Self> {
+        let mut sum = DigestWriter {
             crc: Hasher::new(),
             length: 0,
             stride: 0,
-            rest,
+            pause,
         };
         sum.write_all(&wire::meta_to_pb(&state.meta()).encode_to_vec())?;
         snapshot::write_records(&state.image, &mut sum)?;
         Ok(Self {
             index: state.applied_index(),
-            form: FORM,
+            format: FORMAT,
             crc32: sum.crc.finalize(),
             length: sum.length,
         })
     }
 
     /// Whether digests of this form can be compared here.
-    pub(crate) fn is_known(&self) -> bool {
-        self.form == FORM
+    pub(crate) fn has_known_format(&self) -> bool {
+        self.format == FORMAT
     }
 }
 
-struct Sum<F> {
+struct DigestWriter<F> {
     crc: Hasher,
     length: u64,
     /// Bytes since the last rest.
     stride: usize,
-    rest: F,
+    pause: F,
 }
 
-impl<F: FnMut() -> io::Result<()>> Write for Sum<F> {
+impl<F: FnMut() -> io::Result<()>> Write for DigestWriter<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.crc.update(bytes);
         self.length += bytes.len() as u64;
         self.stride += bytes.len();
         if self.stride >= STRIDE_BYTES {
             self.stride = 0;
-            (self.rest)()?;
+            (self.pause)()?;
         }
         Ok(bytes.len())
     }
@@ -101,14 +101,14 @@ impl<F: FnMut() -> io::Result<()>> Write for Sum<F> {
 pub(crate) struct Digests {
     /// Each with the count of installed states that it was made at: one that is of a state that was
     /// replaced meanwhile says nothing.
-    kept: Arc<watch::Sender<VecDeque<(u64, Digest)>>>,
+    recent: Arc<watch::Sender<VecDeque<(u64, Digest)>>>,
     states: watch::Receiver<State>,
 }
 
 impl Digests {
     pub(crate) fn new(states: watch::Receiver<State>) -> Self {
-        let kept = Arc::new(watch::Sender::new(VecDeque::new()));
-        Self { kept, states }
+        let recent = Arc::new(watch::Sender::new(VecDeque::new()));
+        Self { recent, states }
     }
 
     /// The newest state.
@@ -118,9 +118,9 @@ impl Digests {
 
     /// The digest as of entry `index`, if this member has it.
     pub(crate) fn at(&self, index: u64) -> Option<Digest> {
-        let now = self.states.borrow().installs;
-        let kept = self.kept.borrow();
-        let mut kept = kept.iter().filter(|(installs, _)| *installs == now);
+        let now = self.states.borrow().generation;
+        let kept = self.recent.borrow();
+        let mut kept = kept.iter().filter(|(generation, _)| *generation == now);
         let found = kept.find(|(_, digest)| digest.index == index);
         found.map(|(_, digest)| *digest)
     }
@@ -128,18 +128,18 @@ impl Digests {
     /// The same, once there is one. `None`: there will be none, for a snapshot or another member's state took
     /// this one beyond that entry.
     pub(crate) async fn wait_for(&self, index: u64) -> Option<Digest> {
-        let (mut news, mut states) = (self.kept.subscribe(), self.states.clone());
+        let (mut recent, mut states) = (self.recent.subscribe(), self.states.clone());
         loop {
-            news.mark_unchanged();
+            recent.mark_unchanged();
             states.mark_unchanged();
             if let Some(digest) = self.at(index) {
                 return Some(digest);
             }
-            if index <= self.states.borrow().origin {
+            if index <= self.states.borrow().base_index {
                 return None;
             }
             let changed = tokio::select! {
-                changed = news.changed() => changed,
+                changed = recent.changed() => changed,
                 changed = states.changed() => changed,
             };
             if changed.is_err() {
@@ -148,20 +148,20 @@ impl Digests {
         }
     }
 
-    pub(super) fn push(&self, installs: u64, digest: Digest) {
-        self.kept.send_modify(|kept| {
-            kept.push_front((installs, digest));
-            kept.truncate(KEPT);
+    pub(super) fn push(&self, generation: u64, digest: Digest) {
+        self.recent.send_modify(|kept| {
+            kept.push_front((generation, digest));
+            kept.truncate(RETAINED);
         });
     }
 }
 
 /// Makes a digest at each checkpoint; runs until the store is gone.
-pub(crate) async fn follow(checkpoints: watch::Sender<Option<State>>, digests: Digests) {
-    let mut news = checkpoints.subscribe();
+pub(crate) async fn run(checkpoints: watch::Sender<Option<State>>, digests: Digests) {
+    let mut receiver = checkpoints.subscribe();
     // A walk ends with this task.
     let alive = Arc::new(());
-    while news.changed().await.is_ok() {
+    while receiver.changed().await.is_ok() {
         // Taken out: a state that lies here keeps old rows in memory.
         let mut taken = None;
         checkpoints.send_if_modified(|newest| {
@@ -169,22 +169,22 @@ pub(crate) async fn follow(checkpoints: watch::Sender<Option<State>>, digests: D
             false
         });
         let Some(state) = taken else { continue };
-        let (installs, alive) = (state.installs, Arc::downgrade(&alive));
-        let walk = tokio::task::spawn_blocking(move || walk(&state, &alive));
+        let (generation, alive) = (state.generation, Arc::downgrade(&alive));
+        let walk = tokio::task::spawn_blocking(move || compute_paced(&state, &alive));
         let Ok(Ok(digest)) = walk.await else { return };
-        digests.push(installs, digest);
+        digests.push(generation, digest);
     }
 }
 
-fn walk(state: &State, alive: &Weak<()>) -> io::Result<Digest> {
-    let mut begun = Instant::now();
+fn compute_paced(state: &State, alive: &Weak<()>) -> io::Result<Digest> {
+    let mut started = Instant::now();
     Digest::of(state, || {
         if alive.strong_count() == 0 {
             // Anything but an interruption, which a writer's caller tries again.
             return Err(io::ErrorKind::BrokenPipe.into());
         }
-        thread::sleep(begun.elapsed() * REST);
-        begun = Instant::now();
+        thread::sleep(started.elapsed() * PAUSE_FACTOR);
+        started = Instant::now();
         Ok(())
     })
 }
@@ -220,15 +220,16 @@ mod tests {
     #[test]
     fn equal_states_have_equal_digests_however_they_came_about() {
         let image = machine("v").image();
-        let rebuilt = Image::from_rows(image.meta(), image.rows().cloned(), []).unwrap();
+        let rebuilt =
+            Image::from_key_values(image.meta(), image.key_values().cloned(), []).unwrap();
         assert_eq!(digest(image), digest(rebuilt));
     }
 
     /// Another text here takes a new `FORM`: else members of two builds take each other for damaged.
     #[test]
     fn a_form_says_the_same_of_a_state_in_every_build() {
-        let told = digest(machine("v").image()).to_string();
-        assert_eq!((FORM, told.as_str()), (1, "e5883250 of 57 bytes"));
+        let text = digest(machine("v").image()).to_string();
+        assert_eq!((FORMAT, text.as_str()), (1, "e5883250 of 57 bytes"));
     }
 
     #[test]
@@ -266,9 +267,9 @@ mod tests {
         let mut waits = pin!(digests.wait_for(7));
         assert_eq!(waits.as_mut().now_or_never(), None, "it may come");
         // As of an entry before, so it is made again on the way there.
-        states.send_modify(|state| state.origin = 6);
+        states.send_modify(|state| state.base_index = 6);
         assert_eq!(waits.as_mut().now_or_never(), None, "it may come");
-        states.send_modify(|state| state.origin = 7);
+        states.send_modify(|state| state.base_index = 7);
         assert_eq!(waits.now_or_never(), Some(None));
     }
 
@@ -287,9 +288,9 @@ mod tests {
             ..State::empty()
         };
         let alive = Arc::new(());
-        assert!(walk(&state, &Arc::downgrade(&alive)).is_ok());
+        assert!(compute_paced(&state, &Arc::downgrade(&alive)).is_ok());
         let gone = Arc::downgrade(&alive);
         drop(alive);
-        assert!(walk(&state, &gone).is_err());
+        assert!(compute_paced(&state, &gone).is_err());
     }
 }

@@ -19,70 +19,71 @@ use store_disk::SnapshotStore;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use super::{Keeper, Soundness};
+use super::{Integrity, IntegrityMonitor};
 use crate::Raft;
-use crate::election::leader_liveness::Pulse;
+use crate::election::leader_liveness::LeaderLiveness;
 use crate::log::LogStore;
 use crate::snapshot::{self, Checksum};
 use crate::state_machine::{Published, State};
 use crate::status::{Member, RaftStatus, Role};
-use crate::transport::Calls;
+use crate::transport::PeerClients;
 use crate::types::{LogId, VoteId};
 use crate::wire;
 
 /// The pause after an attempt that failed; it doubles,
-const PAUSE: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// up to this.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// How long leadership may take to move, and entries to arrive.
-const PATIENCE: Duration = Duration::from_secs(10);
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes of one piece of a state.
-const PIECE_BYTES: usize = 256 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 /// Pieces that wait for the network.
-const PIECES_AHEAD: usize = 4;
+const CHUNKS_BUFFERED: usize = 4;
 
 /// Heals this member whenever it is damaged.
-pub(crate) struct Healing {
+pub(crate) struct Repair {
     pub(crate) raft: Raft,
-    pub(crate) calls: Calls,
+    pub(crate) clients: PeerClients,
     pub(crate) status: watch::Receiver<RaftStatus>,
-    pub(crate) pulse: Arc<Pulse>,
-    pub(crate) keeper: Arc<Keeper>,
+    pub(crate) liveness: Arc<LeaderLiveness>,
+    pub(crate) monitor: Arc<IntegrityMonitor>,
     pub(crate) snapshots: SnapshotStore,
     pub(crate) published: Published,
     pub(crate) log: LogStore,
 }
 
-impl Healing {
+impl Repair {
     /// Runs until its task is aborted.
     pub(crate) async fn run(self) {
-        let mut known = self.keeper.watch();
-        let is_damaged = |known: &Soundness| known.damage.is_some();
-        while known.wait_for(is_damaged).await.is_ok() {
-            self.stand(false);
-            let mut pause = PAUSE;
+        let mut integrity = self.monitor.watch();
+        let is_corrupt = |current: &Integrity| current.corruption.is_some();
+        while integrity.wait_for(is_corrupt).await.is_ok() {
+            self.allow_campaigning(false);
+            let mut backoff = BACKOFF_MIN;
             while let Err(reason) = self.attempt().await {
                 tracing::warn!(reason, "this damaged member is not healed yet");
-                self.rest(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX);
+                self.back_off(backoff).await;
+                backoff = (backoff * 2).min(BACKOFF_MAX);
             }
-            self.stand(true);
+            self.allow_campaigning(true);
             tracing::warn!("this member is healed: it has the leader's state, and answers again");
         }
     }
 
     /// Whether this member may lead.
-    fn stand(&self, may_lead: bool) {
+    fn allow_campaigning(&self, may_lead: bool) {
         let metrics = self.raft.metrics();
         let members = metrics.borrow_watched().membership_config.clone();
         // Who votes alone has nobody to give way to; it leads, and answers nothing.
-        let may_lead = (may_lead || members.voter_ids().count() <= 1) && !self.pulse.is_retired();
-        self.pulse.bench(!may_lead);
+        let may_lead =
+            (may_lead || members.voter_ids().count() <= 1) && !self.liveness.is_retired();
+        self.liveness.set_suspended(!may_lead);
         self.raft.runtime_config().elect(may_lead);
     }
 
     /// Waits before the next attempt, but not when this member has just come to lead: others wait then.
-    async fn rest(&self, pause: Duration) {
+    async fn back_off(&self, pause: Duration) {
         let mut status = self.status.clone();
         if status.borrow().role == Role::Leader {
             sleep(pause).await;
@@ -96,8 +97,8 @@ impl Healing {
     }
 
     async fn attempt(&self) -> Result<(), String> {
-        let leader = self.leader_elsewhere().await?;
-        let _turn = self.published.snapshot_turn.lock().await;
+        let leader = self.wait_for_other_leader().await?;
+        let _guard = self.published.snapshot_lock.lock().await;
         let state = self.fetch(&leader).await?;
         let index = state.applied_index();
         let replaced = self.raft.with_state_machine(move |machine| {
@@ -105,18 +106,18 @@ impl Healing {
             Box::pin(ready(replaced))
         });
         replaced.await.map_err(|fatal| fatal.to_string())??;
-        self.keep_snapshot(index).await?;
+        self.ensure_good_snapshot(index).await?;
         // From now on the log must reach the snapshots.
-        let held = self.log.barrier().await;
-        held.map_err(|error| error.to_string())?;
-        self.keeper
-            .healed()
+        let synced = self.log.barrier().await;
+        synced.map_err(|error| error.to_string())?;
+        self.monitor
+            .mark_repaired()
             .await
             .map_err(|error| error.to_string())
     }
 
     /// Sees to it that the newest snapshot here is a sound one. That of entry `index` is.
-    async fn keep_snapshot(&self, index: u64) -> Result<(), String> {
+    async fn ensure_good_snapshot(&self, index: u64) -> Result<(), String> {
         if self
             .snapshots
             .newest()
@@ -129,38 +130,38 @@ impl Healing {
         let written = tokio::task::spawn_blocking(move || {
             snapshot::write(&snapshots, &state.meta(), &state.image).map(drop)
         });
-        let written = written.await.map_err(|ended| ended.to_string())?;
+        let written = written.await.map_err(|join_error| join_error.to_string())?;
         written.map_err(|error| error.to_string())
     }
 
     /// The leader, once it is not this member.
-    async fn leader_elsewhere(&self) -> Result<Member, String> {
+    async fn wait_for_other_leader(&self) -> Result<Member, String> {
         let mut status = self.status.clone();
         let leads = |status: &RaftStatus| status.role == Role::Leader;
         let other = |status: &RaftStatus| {
             let leader = status.leader.as_ref().map(|leader| leader.id);
             leader.is_some_and(|leader| leader != status.id)
         };
-        let known = status.wait_for(|it| leads(it) || other(it));
-        let this = match timeout(PATIENCE, known).await {
+        let known = status.wait_for(|current| leads(current) || other(current));
+        let is_leader = match timeout(STEP_TIMEOUT, known).await {
             Ok(Ok(status)) => Some(leads(&status)),
-            Ok(Err(gone)) => return Err(gone.to_string()),
+            Ok(Err(closed)) => return Err(closed.to_string()),
             Err(_) => None,
         };
         // Perhaps nobody else has all entries that a leader needs. This one leads then for as long as it
         // takes to hand them over, and answers nothing meanwhile.
-        self.stand(this.is_none());
-        if this == Some(true) {
+        self.allow_campaigning(is_leader.is_none());
+        if is_leader == Some(true) {
             self.step_down().await?;
         }
-        let patience = if this == Some(true) {
-            PATIENCE
+        let wait = if is_leader == Some(true) {
+            STEP_TIMEOUT
         } else {
             Duration::ZERO
         };
-        let found = timeout(patience, status.wait_for(other)).await;
+        let found = timeout(wait, status.wait_for(other)).await;
         let found = found.map_err(|_| "no other member leads".to_owned())?;
-        let status = found.map_err(|gone| gone.to_string())?;
+        let status = found.map_err(|closed| closed.to_string())?;
         let leader = status
             .leader
             .as_ref()
@@ -180,19 +181,19 @@ impl Healing {
                 .map(|(id, _)| *id)
         };
         let to = to.ok_or_else(|| "nobody else can lead".to_owned())?;
-        let asked = self.raft.trigger().transfer_leader(to).await;
-        asked.map_err(|fatal| fatal.to_string())
+        let requested = self.raft.trigger().transfer_leader(to).await;
+        requested.map_err(|fatal| fatal.to_string())
     }
 
     /// Takes the leader's state, as a snapshot that this member keeps.
     async fn fetch(&self, leader: &Member) -> Result<State, String> {
-        let told = |status: tonic::Status| status.message().to_owned();
-        let (mut client, address) = self.calls.to(leader)?;
+        let message = |status: tonic::Status| status.message().to_owned();
+        let (mut client, address) = self.clients.connect(leader)?;
         let chunks = client.fetch_state(address.request(pb::FetchStateRequest {}));
-        let chunks = chunks.await.map_err(told)?.into_inner();
+        let chunks = chunks.await.map_err(message)?.into_inner();
         let received = snapshot::receive(chunks, &self.snapshots, |_: &VoteId| {}).await;
-        let (_, received) = received.map_err(told)?;
-        self.reach(received.meta.last_log_id).await?;
+        let (_, received) = received.map_err(message)?;
+        self.wait_applied(received.meta.last_log_id).await?;
         // What this log will never hold must not be found beside it after a crash.
         self.log
             .barrier()
@@ -200,20 +201,20 @@ impl Healing {
             .map_err(|error| error.to_string())?;
         let snapshots = self.snapshots.clone();
         let read = tokio::task::spawn_blocking(move || {
-            State::of_snapshot(&snapshot::keep(&snapshots, received.snapshot)?)
+            State::from_snapshot(&snapshot::persist(&snapshots, received.snapshot)?)
         });
-        let read = read.await.map_err(|ended| ended.to_string())?;
+        let read = read.await.map_err(|join_error| join_error.to_string())?;
         read.map_err(|error: io::Error| error.to_string())
     }
 
     /// Waits until this member has applied that entry, too. Beside a log that still has another one there, a
     /// snapshot of it would keep the store from opening after a crash.
-    async fn reach(&self, last: Option<LogId>) -> Result<(), String> {
+    async fn wait_applied(&self, last: Option<LogId>) -> Result<(), String> {
         let index = last.map_or(0, |id| id.index);
         let mut applied = self.published.applied.subscribe();
-        let reached = timeout(PATIENCE, applied.wait_for(|applied| *applied >= index)).await;
+        let reached = timeout(STEP_TIMEOUT, applied.wait_for(|applied| *applied >= index)).await;
         let reached = reached.map_err(|_| format!("entry {index} did not arrive"))?;
-        reached.map(drop).map_err(|gone| gone.to_string())
+        reached.map(drop).map_err(|closed| closed.to_string())
     }
 }
 
@@ -226,11 +227,11 @@ pub(crate) fn chunks(
         vote: Some(wire::vote_to_pb(vote)),
         meta: Some(wire::meta_to_pb(&state.meta())),
     };
-    let (chunks, receiver) = mpsc::channel(PIECES_AHEAD);
+    let (chunks, receiver) = mpsc::channel(CHUNKS_BUFFERED);
     tokio::task::spawn_blocking(move || {
-        let out = Pieces {
+        let out = ChunkWriter {
             chunks,
-            piece: BytesMut::new(),
+            chunk: BytesMut::new(),
             checksum: Checksum::default(),
         };
         // The receiver went away: then nothing is left to do.
@@ -240,13 +241,13 @@ pub(crate) fn chunks(
 }
 
 /// Hands what is written to the network, piece by piece.
-struct Pieces {
+struct ChunkWriter {
     chunks: mpsc::Sender<pb::SnapshotChunk>,
-    piece: BytesMut,
+    chunk: BytesMut,
     checksum: Checksum,
 }
 
-impl Pieces {
+impl ChunkWriter {
     fn send(mut self, head: pb::SnapshotHead, state: &State) -> io::Result<()> {
         self.put(Part::Head(head))?;
         snapshot::write_records(&state.image, &mut self)?;
@@ -262,21 +263,21 @@ impl Pieces {
     }
 }
 
-impl Write for Pieces {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.piece.extend_from_slice(bytes);
-        if self.piece.len() >= PIECE_BYTES {
+        self.chunk.extend_from_slice(bytes);
+        if self.chunk.len() >= CHUNK_BYTES {
             self.flush()?;
         }
         Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        if self.piece.is_empty() {
+        if self.chunk.is_empty() {
             return Ok(());
         }
-        let piece: Bytes = self.piece.split().freeze();
-        self.checksum.add(&piece);
-        self.put(Part::Data(piece))
+        let chunk: Bytes = self.chunk.split().freeze();
+        self.checksum.add(&chunk);
+        self.put(Part::Data(chunk))
     }
 }

@@ -18,24 +18,24 @@ use store_api::skeinpb as pb;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::Keeper;
+use super::IntegrityMonitor;
 use super::digest::Digest;
 use crate::Raft;
 use crate::status::{Member, RaftStatus, Role};
-use crate::transport::Calls;
+use crate::transport::PeerClients;
 use crate::types::{EncodedBatch, Reply};
 use crate::wire;
 
 /// How long a round waits for digests. A large state takes its time, and so does one who lags.
-const ROUND: Duration = Duration::from_secs(60);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a member may take to hear what came out.
-const TELLING: Duration = Duration::from_secs(5);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// After a round that found something the next one follows so soon: to see that all is well again.
 /// It takes twice as long each time, up to the usual time.
-const AGAIN: Duration = Duration::from_secs(5);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Why a member has no digest.
-pub(crate) const BEYOND: &str = "a snapshot took this member beyond that entry";
+pub(crate) const PAST_CHECKPOINT: &str = "a snapshot took this member beyond that entry";
 
 /// Longer than any process runs.
 const NEVER: Duration = Duration::from_secs(1 << 32);
@@ -44,50 +44,50 @@ const NEVER: Duration = Duration::from_secs(1 << 32);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     /// Nothing contradicts, and too few have answered to say more.
-    Open,
+    Inconclusive,
     /// A majority of the voters has this one.
-    Agreed(Digest),
+    Majority(Digest),
     /// Members differ, and no majority agrees.
-    Undecided,
+    NoMajority,
 }
 
-fn judge(voters: &BTreeSet<NodeId>, answers: &BTreeMap<NodeId, Digest>) -> Verdict {
+fn tally(voters: &BTreeSet<NodeId>, digests: &BTreeMap<NodeId, Digest>) -> Verdict {
     let mut votes: BTreeMap<Digest, usize> = BTreeMap::new();
-    for (id, digest) in answers {
+    for (id, digest) in digests {
         *votes.entry(*digest).or_default() += usize::from(voters.contains(id));
     }
-    let most = votes.iter().max_by_key(|(_, count)| **count);
-    match most {
-        Some((digest, count)) if count * 2 > voters.len() => Verdict::Agreed(*digest),
-        _ if votes.len() > 1 => Verdict::Undecided,
-        _ => Verdict::Open,
+    let most_common = votes.iter().max_by_key(|(_, count)| **count);
+    match most_common {
+        Some((digest, count)) if count * 2 > voters.len() => Verdict::Majority(*digest),
+        _ if votes.len() > 1 => Verdict::NoMajority,
+        _ => Verdict::Inconclusive,
     }
 }
 
 /// The rounds.
-pub(crate) struct Rounds {
+pub(crate) struct CheckRounds {
     pub(crate) raft: Raft,
-    pub(crate) calls: Calls,
+    pub(crate) clients: PeerClients,
     pub(crate) status: watch::Receiver<RaftStatus>,
-    pub(crate) keeper: Arc<Keeper>,
+    pub(crate) monitor: Arc<IntegrityMonitor>,
     /// `None`: only when asked.
-    pub(crate) every: Option<Duration>,
-    pub(crate) asked: Arc<Notify>,
+    pub(crate) interval: Option<Duration>,
+    pub(crate) trigger: Arc<Notify>,
 }
 
-impl Rounds {
+impl CheckRounds {
     /// Runs until its task is aborted; acts only while this node leads.
     pub(crate) async fn run(self) {
-        let every = self.every.unwrap_or(NEVER);
-        let again = AGAIN.min(every);
-        let mut soon = again;
-        let mut wait = every;
+        let interval = self.interval.unwrap_or(NEVER);
+        let first_recheck = RECHECK_INTERVAL.min(interval);
+        let mut recheck = first_recheck;
+        let mut wait = interval;
         loop {
             tokio::select! {
                 () = sleep(wait) => {}
-                () = self.asked.notified() => {}
+                () = self.trigger.notified() => {}
             }
-            let found = match self.members() {
+            let found = match self.status_if_due() {
                 Some(members) => self.round(&members).await,
                 None => Ok(false),
             };
@@ -95,62 +95,66 @@ impl Rounds {
                 tracing::debug!(reason, "the members' states were not compared");
                 false
             });
-            wait = if found { soon } else { every };
-            soon = if found { (soon * 2).min(every) } else { again };
+            wait = if found { recheck } else { interval };
+            recheck = if found {
+                (recheck * 2).min(interval)
+            } else {
+                first_recheck
+            };
         }
     }
 
     /// Whom to compare, if it is for this node to do.
-    fn members(&self) -> Option<RaftStatus> {
+    fn status_if_due(&self) -> Option<RaftStatus> {
         let status = self.status.borrow().clone();
         let leads = status.role == Role::Leader && status.quorum;
         let compares = leads && !status.joint && status.members().count() > 1;
-        (compares && !self.keeper.is_damaged()).then_some(status)
+        (compares && !self.monitor.is_corrupt()).then_some(status)
     }
 
     /// One comparison. Says whether any two members differed.
     async fn round(&self, status: &RaftStatus) -> Result<bool, String> {
         let index = self.checkpoint().await?;
-        let until = Instant::now() + ROUND;
+        let deadline = Instant::now() + ROUND_TIMEOUT;
         let voters: BTreeSet<NodeId> = status.voters.iter().map(|voter| voter.id).collect();
-        let mut asked: FuturesUnordered<_> = status
+        let mut requests: FuturesUnordered<_> = status
             .members()
             .map(|member| async move { (member, self.digest_of(member, index).await) })
             .collect();
-        let mut answers = BTreeMap::new();
-        let mut told = BTreeSet::new();
-        let mut verdict = Verdict::Open;
-        while let Ok(Some((member, answer))) = timeout_at(until, asked.next()).await {
-            match answer {
-                Ok(digest) => answers.insert(member.id, digest),
+        let mut digests = BTreeMap::new();
+        let mut notified = BTreeSet::new();
+        let mut verdict = Verdict::Inconclusive;
+        while let Ok(Some((member, response))) = timeout_at(deadline, requests.next()).await {
+            match response {
+                Ok(digest) => digests.insert(member.id, digest),
                 Err(reason) => {
                     tracing::debug!(member = member.name, reason, "a member told no digest");
                     continue;
                 }
             };
-            verdict = judge(&voters, &answers);
-            if let Verdict::Agreed(digest) = verdict {
-                let due = |it: &&Member| answers.contains_key(&it.id) && told.insert(it.id);
+            verdict = tally(&voters, &digests);
+            if let Verdict::Majority(digest) = verdict {
+                let due = |it: &&Member| digests.contains_key(&it.id) && notified.insert(it.id);
                 let due: Vec<&Member> = status.members().filter(due).collect();
                 for member in due {
-                    if answers[&member.id] != digest {
+                    if digests[&member.id] != digest {
                         let name = &member.name;
                         tracing::error!(name, index, "a member's state is damaged: it is told so");
                     }
-                    self.tell_agreed(member, digest).await;
+                    self.report_majority(member, digest).await;
                 }
             }
         }
-        if verdict == Verdict::Undecided {
-            let text = undecided(status, &answers, index);
-            for member in status.members().filter(|it| answers.contains_key(&it.id)) {
-                self.tell_undecided(member, text.clone()).await;
+        if verdict == Verdict::NoMajority {
+            let text = no_majority_message(status, &digests, index);
+            for member in status.members().filter(|it| digests.contains_key(&it.id)) {
+                self.report_no_majority(member, text.clone()).await;
             }
         }
-        let different: BTreeSet<&Digest> = answers.values().collect();
+        let different: BTreeSet<&Digest> = digests.values().collect();
         tracing::debug!(
             index,
-            members = answers.len(),
+            members = digests.len(),
             ?verdict,
             "compared the states"
         );
@@ -164,27 +168,27 @@ impl Rounds {
             ..pb::Batch::default()
         };
         let batch = EncodedBatch(Bytes::from(batch.encode_to_vec()));
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         let reply = Reply::new(move |result| drop(sender.send(result)));
         let proposed = self.raft.client_write_ff(batch, Some(reply)).await;
         proposed.map_err(|fatal| fatal.to_string())?;
-        let late = |_| "no quorum answered".to_owned();
-        let answer = timeout(ROUND, answer).await.map_err(late)?;
-        let written = answer.map_err(|_| "raft stopped".to_owned())?;
+        let timed_out = |_| "no quorum answered".to_owned();
+        let response = timeout(ROUND_TIMEOUT, response).await.map_err(timed_out)?;
+        let written = response.map_err(|_| "raft stopped".to_owned())?;
         Ok(written.map_err(|error| error.to_string())?.log_id.index)
     }
 
     async fn digest_of(&self, member: &Member, index: u64) -> Result<Digest, String> {
         if member.id == self.raft_id() {
-            let digest = self.keeper.digests().wait_for(index).await;
-            return digest.ok_or_else(|| BEYOND.to_owned());
+            let digest = self.monitor.digests().wait_for(index).await;
+            return digest.ok_or_else(|| PAST_CHECKPOINT.to_owned());
         }
-        let (mut client, address) = self.calls.to(member)?;
+        let (mut client, address) = self.clients.connect(member)?;
         let request = address.request(pb::DigestStateRequest { index });
         let reply = client.digest_state(request).await;
         let reply = reply.map_err(|status| status.message().to_owned())?;
         let digest = wire::digest_from_pb(reply.into_inner().digest);
-        let usable = digest.filter(|digest| digest.index == index && digest.is_known());
+        let usable = digest.filter(|digest| digest.index == index && digest.has_known_format());
         usable.ok_or_else(|| "its digest is of another form".to_owned())
     }
 
@@ -192,32 +196,32 @@ impl Rounds {
         self.status.borrow().id
     }
 
-    async fn tell_agreed(&self, member: &Member, digest: Digest) {
+    async fn report_majority(&self, member: &Member, digest: Digest) {
         if member.id == self.raft_id() {
-            return self.keeper.hear_agreed(digest).await;
+            return self.monitor.on_majority(digest).await;
         }
         let verdict = pb::judge_state_request::Verdict::Agreed(wire::digest_to_pb(&digest));
-        self.tell(member, verdict).await;
+        self.report(member, verdict).await;
     }
 
-    async fn tell_undecided(&self, member: &Member, text: String) {
+    async fn report_no_majority(&self, member: &Member, text: String) {
         if member.id == self.raft_id() {
-            return self.keeper.hear_undecided(text);
+            return self.monitor.on_no_majority(text);
         }
         let verdict = pb::judge_state_request::Verdict::Undecided(text);
-        self.tell(member, verdict).await;
+        self.report(member, verdict).await;
     }
 
-    async fn tell(&self, member: &Member, verdict: pb::judge_state_request::Verdict) {
-        let told = async {
-            let (mut client, address) = self.calls.to(member)?;
+    async fn report(&self, member: &Member, verdict: pb::judge_state_request::Verdict) {
+        let send = async {
+            let (mut client, address) = self.clients.connect(member)?;
             let verdict = Some(verdict);
             let request = address.request(pb::JudgeStateRequest { verdict });
-            let told = timeout(TELLING, client.judge_state(request)).await;
-            let told = told.map_err(|_| "no answer".to_owned())?;
-            told.map_err(|status| status.message().to_owned())
+            let sent = timeout(REPORT_TIMEOUT, client.judge_state(request)).await;
+            let sent = sent.map_err(|_| "no answer".to_owned())?;
+            sent.map_err(|status| status.message().to_owned())
         };
-        if let Err(reason) = told.await {
+        if let Err(reason) = send.await {
             tracing::warn!(
                 member = member.name,
                 reason,
@@ -228,9 +232,13 @@ impl Rounds {
 }
 
 /// What differs, in words.
-fn undecided(status: &RaftStatus, answers: &BTreeMap<NodeId, Digest>, index: u64) -> String {
+fn no_majority_message(
+    status: &RaftStatus,
+    digests: &BTreeMap<NodeId, Digest>,
+    index: u64,
+) -> String {
     let named = status.members().filter_map(|member| {
-        let digest = answers.get(&member.id)?;
+        let digest = digests.get(&member.id)?;
         Some(format!("{}: {digest}", member.name))
     });
     let named: Vec<String> = named.collect();
@@ -246,19 +254,19 @@ fn undecided(status: &RaftStatus, answers: &BTreeMap<NodeId, Digest>, index: u64
 mod tests {
     use super::*;
 
-    fn verdict(voters: u64, answers: &[(u64, u32)]) -> Option<Result<u32, ()>> {
+    fn verdict(voters: u64, digests: &[(u64, u32)]) -> Option<Result<u32, ()>> {
         let voters = (1..=voters).map(NodeId).collect();
         let digest = |crc32| Digest {
             index: 9,
-            form: 1,
+            format: 1,
             crc32,
             length: 1,
         };
-        let answers = answers.iter().map(|(id, crc)| (NodeId(*id), digest(*crc)));
-        match judge(&voters, &answers.collect()) {
-            Verdict::Open => None,
-            Verdict::Agreed(digest) => Some(Ok(digest.crc32)),
-            Verdict::Undecided => Some(Err(())),
+        let responses = digests.iter().map(|(id, crc)| (NodeId(*id), digest(*crc)));
+        match tally(&voters, &responses.collect()) {
+            Verdict::Inconclusive => None,
+            Verdict::Majority(digest) => Some(Ok(digest.crc32)),
+            Verdict::NoMajority => Some(Err(())),
         }
     }
 

@@ -12,11 +12,11 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 
 use crate::Raft;
-use crate::election::leader_liveness::Pulse;
+use crate::election::leader_liveness::LeaderLiveness;
 use crate::types::Types;
 
 /// Switches openraft's lease off for each leader that node `me` follows. Runs until its task is aborted.
-pub(crate) async fn replace(raft: Raft, me: NodeId) {
+pub(crate) async fn disable_builtin(raft: Raft, me: NodeId) {
     let mut server = raft.server_metrics();
     loop {
         let vote = server.borrow_and_update().vote;
@@ -37,14 +37,14 @@ pub(crate) async fn replace(raft: Raft, me: NodeId) {
 }
 
 /// The refusal of a vote or pre-vote request, if this node's leader has called within `lease`.
-pub(crate) fn refusal(
+pub(crate) fn reject_vote(
     raft: &Raft,
-    pulse: &Pulse,
+    liveness: &LeaderLiveness,
     lease: Duration,
     request: &VoteRequest<Types>,
 ) -> Option<VoteResponse<Types>> {
     let vote = raft.metrics().borrow_watched().vote;
-    let silence = pulse.silence(vote.leader_id)?;
-    let is_loyal = vote.committed && silence < lease && !request.leadership_transfer;
-    is_loyal.then(|| VoteResponse::new(vote, None, false))
+    let silence = liveness.silence(vote.leader_id)?;
+    let is_leased = vote.committed && silence < lease && !request.leadership_transfer;
+    is_leased.then(|| VoteResponse::new(vote, None, false))
 }

@@ -28,33 +28,33 @@ use crate::types::{LeaderId, VoteId};
 const HEARTBEATS_CONTESTED: u32 = 30;
 
 /// When which leader was last heard of, by this process: what a disk tells of a leader is old.
-pub(crate) struct Pulse {
-    heard: Mutex<Option<(LeaderId, Instant)>>,
+pub(crate) struct LeaderLiveness {
+    last_contact: Mutex<Option<(LeaderId, Instant)>>,
     /// The leader whose last heartbeat reported that it has lost its quorum.
     without_quorum: Mutex<Option<LeaderId>>,
-    broken: Notify,
+    disconnected: Notify,
     /// This node is no member any more: it stands for nothing.
     retired: AtomicBool,
     /// It is a member that must not lead now.
-    benched: AtomicBool,
+    suspended: AtomicBool,
     /// Up to which entry the first leader that called had committed by then.
     first_commit: watch::Sender<Option<u64>>,
 }
 
-impl Pulse {
+impl LeaderLiveness {
     pub(crate) fn new() -> Self {
         Self {
-            heard: Mutex::new(None),
+            last_contact: Mutex::new(None),
             without_quorum: Mutex::new(None),
-            broken: Notify::new(),
+            disconnected: Notify::new(),
             retired: AtomicBool::new(false),
-            benched: AtomicBool::new(false),
+            suspended: AtomicBool::new(false),
             first_commit: watch::Sender::new(None),
         }
     }
 
     /// A leader told up to which entry it has committed. Only the first one's word is kept.
-    pub(crate) fn heard_commit(&self, index: u64) {
+    pub(crate) fn record_commit(&self, index: u64) {
         if self.first_commit.borrow().is_none() {
             self.first_commit.send_replace(Some(index));
         }
@@ -66,10 +66,13 @@ impl Pulse {
     }
 
     /// A leader called. The call of one that was succeeded meanwhile is no sign of life.
-    pub(crate) fn beat(&self, leader: LeaderId) {
-        let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        if heard.is_none_or(|(newest, _)| newest <= leader) {
-            *heard = Some((leader, Instant::now()));
+    pub(crate) fn record_contact(&self, leader: LeaderId) {
+        let mut last_contact = self
+            .last_contact
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if last_contact.is_none_or(|(newest, _)| newest <= leader) {
+            *last_contact = Some((leader, Instant::now()));
         }
     }
 
@@ -95,7 +98,7 @@ impl Pulse {
 
     /// A connection from the leader broke.
     pub(crate) fn connection_broke(&self) {
-        self.broken.notify_one();
+        self.disconnected.notify_one();
     }
 
     /// From now on this node takes over from nobody.
@@ -109,89 +112,92 @@ impl Pulse {
     }
 
     /// Whether this node is to take over from nobody for now.
-    pub(crate) fn bench(&self, benched: bool) {
-        self.benched.store(benched, Ordering::Relaxed);
+    pub(crate) fn set_suspended(&self, suspended: bool) {
+        self.suspended.store(suspended, Ordering::Relaxed);
     }
 
     fn may_lead(&self) -> bool {
-        !self.is_retired() && !self.benched.load(Ordering::Relaxed)
+        !self.is_retired() && !self.suspended.load(Ordering::Relaxed)
     }
 
     /// How long ago this leader called. `None` if it never did, or if another one did since.
     pub(crate) fn silence(&self, leader: LeaderId) -> Option<Duration> {
-        let heard = *self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        heard
+        let last_contact = *self
+            .last_contact
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        last_contact
             .filter(|(newest, _)| *newest == leader)
             .map(|(_, at)| at.elapsed())
     }
 }
 
 /// A leader that this node follows.
-struct Followed {
+struct FollowedLeader {
     vote: VoteId,
     peer_addr: String,
     /// How long ago it called.
     silence: Duration,
     /// Places in the line of those who may succeed: 0 goes first.
-    place: u32,
+    rank: u32,
 }
 
 /// Takes over from a leader whose process died.
-pub(crate) struct Watch {
+pub(crate) struct Failover {
     pub(crate) me: NodeId,
     pub(crate) raft: Raft,
-    pub(crate) pulse: Arc<Pulse>,
+    pub(crate) liveness: Arc<LeaderLiveness>,
     pub(crate) links: Arc<Links>,
     pub(crate) log: LogStore,
     pub(crate) timings: Timings,
 }
 
-impl Watch {
+impl Failover {
     /// Runs until its task is aborted.
     pub(crate) async fn run(self) {
         // Heartbeats that fail to come are a reason to look, three of them.
-        let suspicious = self.timings.heartbeat * 3;
+        let suspect_after = self.timings.heartbeat * 3;
         // This node's place in line, and until when to look after a succession.
-        let (mut place, mut contested) = (0, Instant::now());
+        let (mut rank, mut contested_until) = (0, Instant::now());
         loop {
             let broke = tokio::select! {
-                () = self.pulse.broken.notified() => true,
+                () = self.liveness.disconnected.notified() => true,
                 () = tokio::time::sleep(self.timings.heartbeat) => false,
             };
             if let Some(leader) = self.followed()
-                && (broke || leader.silence >= suspicious)
+                && (broke || leader.silence >= suspect_after)
                 && self.is_dead(&leader.peer_addr).await
             {
-                place = leader.place;
-                self.succeed(leader).await;
-                contested = Instant::now() + self.timings.heartbeat * HEARTBEATS_CONTESTED;
-            } else if Instant::now() < contested {
-                self.settle(place).await;
+                rank = leader.rank;
+                self.take_over(leader).await;
+                contested_until = Instant::now() + self.timings.heartbeat * HEARTBEATS_CONTESTED;
+            } else if Instant::now() < contested_until {
+                self.retry_election(rank).await;
             }
         }
     }
 
     /// The leader, if this process heard it and is one of those who could take its place. A node
     /// that has just started finds an old leader on its disk, and must wait like everybody else.
-    fn followed(&self) -> Option<Followed> {
-        if !self.pulse.may_lead() {
+    fn followed(&self) -> Option<FollowedLeader> {
+        if !self.liveness.may_lead() {
             return None;
         }
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let leader = metrics.current_leader.filter(|leader| *leader != self.me)?;
-        let silence = self.pulse.silence(metrics.vote.leader_id);
+        let silence = self.liveness.silence(metrics.vote.leader_id);
         let silence = silence.filter(|_| metrics.vote.leader_id.node_id == leader)?;
         let membership = &metrics.membership_config;
-        let mut heirs: BTreeSet<NodeId> = membership.voter_ids().collect();
-        heirs.remove(&leader);
-        let place = heirs.iter().position(|id| *id == self.me)?;
+        let mut successors: BTreeSet<NodeId> = membership.voter_ids().collect();
+        successors.remove(&leader);
+        let rank = successors.iter().position(|id| *id == self.me)?;
         let recorded = membership.get_node(&leader)?.peer_addr.clone();
-        Some(Followed {
+        Some(FollowedLeader {
             vote: metrics.vote,
             peer_addr: self.links.addresses.of(leader).unwrap_or(recorded),
             silence,
-            place: u32::try_from(place).unwrap_or(u32::MAX),
+            rank: u32::try_from(rank).unwrap_or(u32::MAX),
         })
     }
 
@@ -206,14 +212,14 @@ impl Watch {
     /// lease. That is safe, because only ReadIndex reads rely on leadership, never a lease; and it
     /// is no worse than any election if the leader should live after all. One heir after the other,
     /// so that votes do not split.
-    async fn succeed(&self, dead: Followed) {
+    async fn take_over(&self, dead: FollowedLeader) {
         // More than a heartbeat's silence, too: one whose port only refuses us still leads.
-        let turn =
-            self.timings.heartbeat * 3 / 2 + self.timings.heartbeat.saturating_mul(dead.place);
-        tokio::time::sleep(turn.saturating_sub(dead.silence)).await;
+        let delay =
+            self.timings.heartbeat * 3 / 2 + self.timings.heartbeat.saturating_mul(dead.rank);
+        tokio::time::sleep(delay.saturating_sub(dead.silence)).await;
         let Some(now) = self.followed() else { return };
-        let spoke = now.silence < turn;
-        if spoke || now.vote != dead.vote || !self.is_dead(&dead.peer_addr).await {
+        let made_contact = now.silence < delay;
+        if made_contact || now.vote != dead.vote || !self.is_dead(&dead.peer_addr).await {
             return;
         }
         tracing::info!(leader = %dead.vote.leader_id.node_id, "the leader's process is gone: standing for election");
@@ -230,7 +236,7 @@ impl Watch {
     /// Where heirs stood at once and none has won, stands again. An heir that lacks entries may have
     /// spoiled the term for the one that has them. This time the others are asked first whether they
     /// would agree, so whoever cannot win disturbs nobody.
-    async fn settle(&self, place: u32) {
+    async fn retry_election(&self, rank: u32) {
         let newest = || self.raft.metrics().borrow_watched().vote;
         let split = newest();
         if split.committed {
@@ -239,8 +245,8 @@ impl Watch {
         // An election may be in progress. Each of its steps takes an fsync and a round trip, and
         // another campaign would abort it.
         let step = self.log.vote_time() + self.links.slowest_round_trip();
-        tokio::time::sleep(self.timings.heartbeat.saturating_mul(place + 1) + step * 2).await;
-        if newest() == split && !self.links.awaits_votes() && self.pulse.may_lead() {
+        tokio::time::sleep(self.timings.heartbeat.saturating_mul(rank + 1) + step * 2).await;
+        if newest() == split && !self.links.awaits_votes() && self.liveness.may_lead() {
             tracing::debug!(
                 term = split.leader_id.term,
                 "no heir has won: asking for votes again"
@@ -257,11 +263,11 @@ mod tests {
 
     #[test]
     fn the_first_word_on_what_is_committed_stands() {
-        let pulse = Pulse::new();
-        assert_eq!(*pulse.first_commit().borrow(), None);
-        pulse.heard_commit(7);
-        pulse.heard_commit(9);
-        assert_eq!(*pulse.first_commit().borrow(), Some(7));
+        let liveness = LeaderLiveness::new();
+        assert_eq!(*liveness.first_commit().borrow(), None);
+        liveness.record_commit(7);
+        liveness.record_commit(9);
+        assert_eq!(*liveness.first_commit().borrow(), Some(7));
     }
 
     const fn leader(term: u64, id: u64) -> LeaderId {
@@ -273,17 +279,17 @@ mod tests {
 
     #[test]
     fn only_the_newest_leader_that_called_is_heard_of() {
-        let pulse = Pulse::new();
+        let liveness = LeaderLiveness::new();
         // As after a start, whatever the disk says.
-        assert_eq!(pulse.silence(leader(3, 1)), None);
-        pulse.beat(leader(3, 1));
-        assert!(pulse.silence(leader(3, 1)).is_some());
-        assert_eq!(pulse.silence(leader(4, 1)), None, "it never led term 4");
-        pulse.beat(leader(4, 2));
-        assert_eq!(pulse.silence(leader(3, 1)), None);
+        assert_eq!(liveness.silence(leader(3, 1)), None);
+        liveness.record_contact(leader(3, 1));
+        assert!(liveness.silence(leader(3, 1)).is_some());
+        assert_eq!(liveness.silence(leader(4, 1)), None, "it never led term 4");
+        liveness.record_contact(leader(4, 2));
+        assert_eq!(liveness.silence(leader(3, 1)), None);
         // One that does not know yet goes on calling.
-        pulse.beat(leader(3, 1));
-        assert_eq!(pulse.silence(leader(3, 1)), None);
-        assert!(pulse.silence(leader(4, 2)).is_some());
+        liveness.record_contact(leader(3, 1));
+        assert_eq!(liveness.silence(leader(3, 1)), None);
+        assert!(liveness.silence(leader(4, 2)).is_some());
     }
 }

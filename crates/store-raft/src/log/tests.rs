@@ -10,9 +10,9 @@ use super::*;
 use crate::state_machine::{Published, State, StateMachine};
 use crate::types::LeaderId;
 
-struct Fresh;
+struct EmptyStore;
 
-impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for Fresh {
+impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for EmptyStore {
     async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<Types>> {
         let dir = tempfile::tempdir().unwrap();
         let data = DataDir::open(dir.path()).unwrap();
@@ -39,7 +39,7 @@ fn open(data: &DataDir) -> LogStore {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn openrafts_storage_suite() {
-    Suite::test_all(Fresh).await.unwrap();
+    Suite::test_all(EmptyStore).await.unwrap();
 }
 
 fn blank(term: u64, index: u64) -> Entry {
@@ -118,12 +118,12 @@ async fn what_is_durable_is_known_and_survives() {
 
 #[test]
 fn an_append_from_before_a_truncation_does_not_count_for_what_follows() {
-    let durable = Durable::default();
-    let before = durable.era();
+    let durable = DurableIndex::default();
+    let before = durable.epoch();
     durable.truncated(3);
     durable.appended(9, before);
     assert_eq!(durable.index(), 0);
-    durable.appended(4, durable.era());
+    durable.appended(4, durable.epoch());
     assert_eq!(durable.index(), 4);
 }
 
@@ -134,11 +134,11 @@ async fn an_entry_of_an_unknown_kind_is_an_error_not_a_gap() {
     let mut log = open(&data);
     append(&mut log, vec![blank(1, 1)]).await;
     let log_id = Some(wire::log_id_to_pb(&blank(1, 2).log_id));
-    let strange = pb::Entry {
+    let unknown = pb::Entry {
         log_id,
         payload: None,
     };
-    completed(|done| log.wal.append(vec![(2, encode(&strange))], done))
+    completed(|done| log.wal.append(vec![(2, encode(&unknown))], done))
         .await
         .unwrap();
     let error = log.try_get_log_entries(..).await.unwrap_err();
@@ -153,13 +153,15 @@ async fn a_log_may_end_before_a_snapshot_that_was_announced_in_it() {
     let mut log = open(&data);
     append(&mut log, (1..=5).map(|index| blank(1, index)).collect()).await;
     log.save_committed(Some(blank(1, 4).log_id)).await.unwrap();
-    assert_eq!(cut_short(&log.wal, 5).unwrap(), None);
-    assert_eq!(cut_short(&log.wal, 9).unwrap(), Some(5));
-    log.announce(Some(blank(2, 9).log_id)).await.unwrap();
+    assert_eq!(truncated_at(&log.wal, 5).unwrap(), None);
+    assert_eq!(truncated_at(&log.wal, 9).unwrap(), Some(5));
+    log.announce_snapshot(Some(blank(2, 9).log_id))
+        .await
+        .unwrap();
     drop(log);
     let mut log = open(&data);
-    assert_eq!(cut_short(&log.wal, 9).unwrap(), None);
-    assert_eq!(cut_short(&log.wal, 10).unwrap(), Some(5));
+    assert_eq!(truncated_at(&log.wal, 9).unwrap(), None);
+    assert_eq!(truncated_at(&log.wal, 10).unwrap(), Some(5));
     // Should it never have come to count, nothing that is missing is asked for.
     assert_eq!(log.read_committed().await.unwrap(), None);
     log.purge(blank(2, 9).log_id).await.unwrap();

@@ -8,7 +8,7 @@ use std::future::Future;
 use std::io;
 use std::time::Duration;
 
-use store_disk::is_full;
+use store_disk::is_disk_full;
 use tokio::sync::watch;
 
 use crate::config::StoreConfig;
@@ -16,19 +16,19 @@ use crate::status::Role;
 use crate::store::Store;
 
 /// Between two attempts to write a snapshot to a full disk.
-pub(crate) const PAUSE: Duration = Duration::from_secs(10);
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Between two looks whether there is room for the log.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The log needs one file at once, and another before long.
-const LOG_FILES: u64 = 2;
+const SEGMENTS_NEEDED: u64 = 2;
 
 impl Store {
     /// Returns when this store has stopped because its log found no room; for ever while it has not.
-    pub async fn ran_out_of_room(&self) {
+    pub async fn stopped_by_full_disk(&self) {
         let mut status = self.status_watch();
         let stopped = status.wait_for(|status| status.role == Role::Stopped);
         let stopped = stopped.await.is_ok();
-        if !stopped || !self.log_failure().is_some_and(|error| is_full(&error)) {
+        if !stopped || !self.log_failure().is_some_and(|error| is_disk_full(&error)) {
             std::future::pending().await
         }
     }
@@ -36,11 +36,11 @@ impl Store {
 
 impl StoreConfig {
     /// Whether a store that is started so would find room for its log.
-    pub async fn has_room(&self) -> bool {
-        let (data, bytes) = (self.data.clone(), LOG_FILES * self.wal.segment_bytes);
-        let looked = tokio::task::spawn_blocking(move || data.has_room(bytes)).await;
-        looked
-            .unwrap_or_else(|ended| Err(io::Error::other(ended)))
+    pub async fn has_disk_space(&self) -> bool {
+        let (data, bytes) = (self.data.clone(), SEGMENTS_NEEDED * self.wal.segment_bytes);
+        let checked = tokio::task::spawn_blocking(move || data.has_space(bytes)).await;
+        checked
+            .unwrap_or_else(|join_error| Err(io::Error::other(join_error)))
             .unwrap_or_else(|error| {
                 tracing::warn!(%error, "cannot tell whether the disk has room");
                 false
@@ -48,22 +48,22 @@ impl StoreConfig {
     }
 
     /// Waits until it would.
-    pub async fn room_made(&self) {
-        while !self.has_room().await {
-            tokio::time::sleep(LOOK_EVERY).await;
+    pub async fn wait_for_disk_space(&self) {
+        while !self.has_disk_space().await {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Tries until there is room on the disk. Gives up when the store is gone.
-pub(crate) async fn with_room<T, F: Future<Output = io::Result<T>>>(
+pub(crate) async fn retry_while_full<T, F: Future<Output = io::Result<T>>>(
     pause: Duration,
     mut store: watch::Receiver<u64>,
     mut attempt: impl FnMut() -> F,
 ) -> io::Result<T> {
     loop {
         let error = match attempt().await {
-            Err(error) if is_full(&error) => error,
+            Err(error) if is_disk_full(&error) => error,
             result => return result,
         };
         tracing::error!(%error, "no room for a snapshot, and the log grows until there is: make room");
@@ -83,7 +83,7 @@ mod tests {
         let pause = Duration::from_millis(1);
         let running = watch::Sender::new(0);
         let mut attempts = 0;
-        let written = with_room(pause, running.subscribe(), || {
+        let written = retry_while_full(pause, running.subscribe(), || {
             attempts += 1;
             let attempt = match attempts {
                 1 => Err(io::ErrorKind::StorageFull.into()),
@@ -95,14 +95,14 @@ mod tests {
         assert_eq!(written.await.unwrap(), 3);
 
         let failed = || std::future::ready(Err::<(), _>(io::ErrorKind::InvalidData.into()));
-        let error = with_room(pause, running.subscribe(), failed).await;
+        let error = retry_while_full(pause, running.subscribe(), failed).await;
         assert_eq!(error.unwrap_err().kind(), io::ErrorKind::InvalidData);
 
         // Nobody is left to need it.
         let stopped = running.subscribe();
         drop(running);
         let full = || std::future::ready(Err::<(), _>(io::ErrorKind::StorageFull.into()));
-        let error = with_room(Duration::MAX, stopped, full).await;
+        let error = retry_while_full(Duration::MAX, stopped, full).await;
         assert_eq!(error.unwrap_err().kind(), io::ErrorKind::StorageFull);
     }
 }

@@ -112,7 +112,12 @@ async fn sent(store: &SnapshotStore, image: &Image) -> Vec<Result<pb::SnapshotCh
     let meta = SnapshotMeta::default();
     let snapshot = write(store, &meta, image).unwrap();
     let vote = VoteId::new(1, model::NodeId(1));
-    let chunks = chunks(vote, &meta, SnapshotFile::Whole(snapshot), Arc::default());
+    let chunks = chunks(
+        vote,
+        &meta,
+        SnapshotFile::Published(snapshot),
+        Arc::default(),
+    );
     chunks.map(Ok).collect().await
 }
 
@@ -135,8 +140,8 @@ async fn a_received_snapshot_is_all_on_disk_before_raft_hears_of_it() {
     assert!(follower.newest().is_none(), "it does not count yet");
     let whole = leader.newest().unwrap().path().metadata().unwrap().len();
     assert_eq!(files(&dirs[1]), [whole]);
-    let kept = keep(&follower, received.snapshot).unwrap();
-    assert!(read(&kept).unwrap().rows().eq(image().rows()));
+    let kept = persist(&follower, received.snapshot).unwrap();
+    assert!(read(&kept).unwrap().key_values().eq(image().key_values()));
     assert_eq!(files(&dirs[1]), [whole]);
 }
 

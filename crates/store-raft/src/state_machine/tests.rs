@@ -64,7 +64,7 @@ async fn proposals_of_one_entry_are_revisions_of_their_own() {
 
 /// How often another task of the only thread runs before the first piece is published, which is of so many entries
 /// with so many transactions of so many puts.
-async fn others_run_beside(entries: u64, txns: usize, puts: usize) -> usize {
+async fn other_task_polls(entries: u64, txns: usize, puts: usize) -> usize {
     let (_dir, mut machine) = machine();
     let put = |key: usize| Op::Put(PutOp::new(key.to_string(), ""));
     let txn = Command::Txn(TxnOp {
@@ -94,10 +94,10 @@ async fn others_run_beside(entries: u64, txns: usize, puts: usize) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn others_go_on_beside_much_that_is_applied_at_once() {
-    assert!(others_run_beside(50, 1, 3_000).await > 0);
-    assert!(others_run_beside(1, 1_000, 100).await > 0);
-    assert!(others_run_beside(50, 1, 1_500).await > 0);
-    assert_eq!(others_run_beside(5, 10, 30).await, 0);
+    assert!(other_task_polls(50, 1, 3_000).await > 0);
+    assert!(other_task_polls(1, 1_000, 100).await > 0);
+    assert!(other_task_polls(50, 1, 1_500).await > 0);
+    assert_eq!(other_task_polls(5, 10, 30).await, 0);
 }
 
 #[tokio::test]
@@ -199,7 +199,7 @@ async fn a_snapshot_carries_members_and_place() {
 
     let (_other_dir, mut other) = self::machine();
     let writer = match built.snapshot {
-        SnapshotFile::Whole(snapshot) => {
+        SnapshotFile::Published(snapshot) => {
             let mut writer = other.snapshots.begin(1, snapshot.meta()).unwrap();
             for block in snapshot.blocks() {
                 io::Write::write_all(&mut writer, &block.unwrap()).unwrap();
@@ -220,33 +220,33 @@ async fn a_snapshot_carries_members_and_place() {
 
 #[tokio::test]
 async fn another_state_replaces_this_one_and_the_log_does_the_rest() {
-    let (_dir, mut sound) = machine();
+    let (_dir, mut healthy) = machine();
     let batch = |key| pb::Batch {
         proposals: vec![put(key)],
         ..pb::Batch::default()
     };
     let first = vec![entry(1, &batch("a")), entry(2, &batch("b"))];
-    apply(&mut sound, first.clone()).await.unwrap();
-    let (old, newest) = (sound.state(), 4);
+    apply(&mut healthy, first.clone()).await.unwrap();
+    let (old, newest) = (healthy.state(), 4);
     let checkpoint = pb::Batch {
         checkpoint: true,
         ..batch("d")
     };
     let rest = vec![entry(3, &batch("c")), entry(newest, &checkpoint)];
-    apply(&mut sound, rest.clone()).await.unwrap();
-    let marked = sound.published.checkpoints.borrow().clone().unwrap();
+    apply(&mut healthy, rest.clone()).await.unwrap();
+    let marked = healthy.published.checkpoints.borrow().clone().unwrap();
     assert_eq!((marked.applied_index(), marked.image.len()), (newest, 4));
 
     // The other one applied something else, and has the same log.
-    let (_dir, mut damaged) = machine();
+    let (_dir, mut corrupt) = machine();
     let wrong = vec![entry(1, &batch("x")), entry(2, &batch("b"))];
-    apply(&mut damaged, wrong).await.unwrap();
-    apply(&mut damaged, rest.clone()).await.unwrap();
-    let before = damaged.state();
-    let gap = damaged.replace(old.clone()).unwrap_err();
+    apply(&mut corrupt, wrong).await.unwrap();
+    apply(&mut corrupt, rest.clone()).await.unwrap();
+    let before = corrupt.state();
+    let gap = corrupt.replace(old.clone()).unwrap_err();
     assert!(gap.contains("entry 3"), "{gap}");
-    assert!(damaged.state().image == before.image, "nothing has changed");
-    let log = &mut damaged.log;
+    assert!(corrupt.state().image == before.image, "nothing has changed");
+    let log = &mut corrupt.log;
     let entries = first.into_iter().chain(rest);
     log.append(entries, IOFlushed::noop()).await.unwrap();
     log.barrier().await.unwrap();
@@ -254,14 +254,14 @@ async fn another_state_replaces_this_one_and_the_log_does_the_rest() {
         applied: entry(5, &batch("e")).log_id.into(),
         ..old.clone()
     };
-    let ahead = damaged.replace(ahead).unwrap_err();
+    let ahead = corrupt.replace(ahead).unwrap_err();
     assert!(ahead.contains("entry 5"), "{ahead}");
-    damaged.replace(old).unwrap();
-    assert!(damaged.state().image == sound.state().image);
-    assert_eq!(damaged.state().applied, sound.state().applied);
-    assert_eq!(damaged.state().installs, before.installs + 1);
-    let published = damaged.published.images.borrow().clone();
-    assert!(published == sound.state().image);
+    corrupt.replace(old).unwrap();
+    assert!(corrupt.state().image == healthy.state().image);
+    assert_eq!(corrupt.state().applied, healthy.state().applied);
+    assert_eq!(corrupt.state().generation, before.generation + 1);
+    let published = corrupt.published.images.borrow().clone();
+    assert!(published == healthy.state().image);
 }
 
 /// The entry at which the mesh's version becomes 0.`minor`.
@@ -340,7 +340,7 @@ async fn a_snapshot_is_never_of_a_state_that_was_replaced() {
         proposals: vec![put(key)],
         ..pb::Batch::default()
     };
-    let sound = {
+    let healthy = {
         let (_dir, mut other) = self::machine();
         apply(&mut other, vec![entry(1, &batch("sound"))])
             .await
@@ -351,10 +351,10 @@ async fn a_snapshot_is_never_of_a_state_that_was_replaced() {
         .await
         .unwrap();
     let mut builder = machine.get_snapshot_builder().await;
-    machine.replace(sound.clone()).unwrap();
+    machine.replace(healthy.clone()).unwrap();
     let built = builder.build_snapshot().await.unwrap();
-    let SnapshotFile::Whole(built) = built.snapshot else {
+    let SnapshotFile::Published(built) = built.snapshot else {
         panic!("it is written here");
     };
-    assert_eq!(State::of_snapshot(&built).unwrap().image, sound.image);
+    assert_eq!(State::from_snapshot(&built).unwrap().image, healthy.image);
 }

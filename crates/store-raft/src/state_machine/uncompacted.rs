@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use store_mvcc::Image;
 
 /// So many wait at most; of more, the oldest goes. Each keeps what its compaction removed.
-const KEPT_MAX: usize = 8;
+const RETAINED_MAX: usize = 8;
 
 /// The way from the state machine to whoever hands out changes. A clone is another handle.
 #[derive(Debug, Clone, Default)]
@@ -23,7 +23,7 @@ impl Uncompacted {
             return;
         }
         let mut kept = self.lock();
-        if kept.len() >= KEPT_MAX {
+        if kept.len() >= RETAINED_MAX {
             kept.pop_front();
         }
         kept.push_back(image);

@@ -19,31 +19,31 @@ use crate::store::StartError;
 /// A node's version does not go with the mesh's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this node runs version {own}, and the mesh is at version {mesh}: {}",
-    remedy(*.own, *.mesh)
+    "this node runs version {local}, and the mesh is at version {cluster}: {}",
+    remedy(*.local, *.cluster)
 )]
-pub(crate) struct Misfit {
-    own: Version,
-    mesh: Version,
+pub(crate) struct VersionMismatch {
+    local: Version,
+    cluster: Version,
 }
 
-impl From<Misfit> for io::Error {
-    fn from(misfit: Misfit) -> Self {
-        Self::other(misfit)
+impl From<VersionMismatch> for io::Error {
+    fn from(mismatch: VersionMismatch) -> Self {
+        Self::other(mismatch)
     }
 }
 
 /// Why a store with that fault does not start.
-pub(super) fn refused(fault: io::Error) -> StartError {
-    match fault.downcast::<Misfit>() {
-        Ok(misfit) => StartError::Version(misfit.to_string()),
-        Err(fault) => StartError::Raft(fault.to_string()),
+pub(super) fn start_error(error: io::Error) -> StartError {
+    match error.downcast::<VersionMismatch>() {
+        Ok(mismatch) => StartError::Version(mismatch.to_string()),
+        Err(other) => StartError::Raft(other.to_string()),
     }
 }
 
-fn remedy(own: Version, mesh: Version) -> String {
-    if own < mesh {
-        format!("run version {mesh} or the one after it")
+fn remedy(local: Version, cluster: Version) -> String {
+    if local < cluster {
+        format!("run version {cluster} or the one after it")
     } else {
         "upgrade every node by one minor version at a time, this one too".to_owned()
     }
@@ -51,11 +51,11 @@ fn remedy(own: Version, mesh: Version) -> String {
 
 /// Whether a node of version `own` can go on from `image`. Before the members agreed on a version,
 /// nobody knows better.
-pub(crate) fn check_version(own: Version, image: &Image) -> Result<(), Misfit> {
+pub(crate) fn check_version(local: Version, image: &Image) -> Result<(), VersionMismatch> {
     match image.meta().version {
-        Some(agreed) if !own.fits(agreed.version) => Err(Misfit {
-            own,
-            mesh: agreed.version,
+        Some(agreed) if !local.is_compatible_with(agreed.version) => Err(VersionMismatch {
+            local,
+            cluster: agreed.version,
         }),
         _ => Ok(()),
     }
@@ -63,22 +63,26 @@ pub(crate) fn check_version(own: Version, image: &Image) -> Result<(), Misfit> {
 
 /// The first entry after `state` with which the mesh is at a version that `own` goes with, as far as
 /// this node's log reaches. Blocks.
-pub(super) fn fits_from(own: Version, state: &State, log: &LogStore) -> io::Result<Option<u64>> {
+pub(super) fn first_compatible_index(
+    local: Version,
+    state: &State,
+    log: &LogStore,
+) -> io::Result<Option<u64>> {
     // Only the steps of the version are taken in it.
     let mut machine = Machine::from_image(state.image.clone());
     let end = log.last_index().map_or(0, |last| last + 1);
     let mut next = state.applied_index() + 1;
     while next < end {
-        let entries = log.piece(next..end)?;
+        let entries = log.read_batch(next..end)?;
         if entries.is_empty() {
             break;
         }
         for entry in entries {
             next = entry.log_id.index + 1;
-            for step in steps(entry.payload) {
+            for step in version_changes(entry.payload) {
                 machine.apply(&step);
             }
-            if check_version(own, &machine.image()).is_ok() {
+            if check_version(local, &machine.image()).is_ok() {
                 return Ok(Some(entry.log_id.index));
             }
         }
@@ -87,7 +91,7 @@ pub(super) fn fits_from(own: Version, state: &State, log: &LogStore) -> io::Resu
 }
 
 /// What an entry does to the version. What cannot be read is none of it: applying it will tell.
-fn steps(payload: Payload) -> impl Iterator<Item = Proposal> {
+fn version_changes(payload: Payload) -> impl Iterator<Item = Proposal> {
     let batch = match payload {
         EntryPayload::Normal(batch) => pb::Batch::decode(batch.0).ok(),
         EntryPayload::Blank | EntryPayload::Membership(_) => None,

@@ -48,7 +48,7 @@ impl SyncTimes {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Counting {
+pub(crate) struct AtomicCounters {
     proposals: AtomicU64,
     entries: AtomicU64,
     reads: AtomicU64,
@@ -57,23 +57,23 @@ pub(crate) struct Counting {
     leader_changes: AtomicU64,
 }
 
-impl Counting {
-    pub(crate) fn entry(&self, proposals: usize) {
+impl AtomicCounters {
+    pub(crate) fn record_entry(&self, proposals: usize) {
         self.entries.fetch_add(1, Ordering::Relaxed);
         self.proposals
             .fetch_add(proposals as u64, Ordering::Relaxed);
     }
 
-    pub(crate) fn read_round(&self, reads: usize) {
+    pub(crate) fn record_read_round(&self, reads: usize) {
         self.read_rounds.fetch_add(1, Ordering::Relaxed);
         self.reads.fetch_add(reads as u64, Ordering::Relaxed);
     }
 
-    pub(crate) fn failed(&self) {
+    pub(crate) fn record_failure(&self) {
         self.failed.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn leader_changed(&self) {
+    pub(crate) fn record_leader_change(&self) {
         self.leader_changes.fetch_add(1, Ordering::Relaxed);
     }
 

@@ -13,84 +13,84 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use super::{Inner, Store};
 use crate::Raft;
-use crate::corruption_check::Keeper;
+use crate::corruption_check::IntegrityMonitor;
 use crate::corruption_check::digest;
-use crate::corruption_check::repair::Healing;
-use crate::corruption_check::rounds::Rounds;
+use crate::corruption_check::repair::Repair;
+use crate::corruption_check::rounds::CheckRounds;
 use crate::election::follower_lease;
-use crate::election::leader_liveness::{Pulse, Watch};
+use crate::election::leader_liveness::{Failover, LeaderLiveness};
 use crate::log::LogStore;
 use crate::proposal::Proposer;
 use crate::read_index::{self, Reads};
 use crate::recovery;
 use crate::state_machine::Published;
-use crate::status::counters::Counting;
+use crate::status::counters::AtomicCounters;
 use crate::status::{RaftStatus, StatusTask};
-use crate::transport::acks::Leadership;
-use crate::transport::identity::MeshSeat;
-use crate::transport::{Calls, Links, probes};
+use crate::transport::acks::LeaderAcks;
+use crate::transport::identity::LocalIdentity;
+use crate::transport::{Links, PeerClients, probes};
 
 /// What the tasks of a store share.
-pub(super) struct Parts {
+pub(super) struct Components {
     pub(super) version: Version,
     pub(super) peer_tls: Option<Dialer>,
     pub(super) log: LogStore,
-    pub(super) end_rows: mpsc::Sender<()>,
+    pub(super) stop_backend: mpsc::Sender<()>,
     pub(super) raft: Raft,
-    pub(super) seat: Arc<MeshSeat>,
+    pub(super) identity: Arc<LocalIdentity>,
     pub(super) links: Arc<Links>,
     pub(super) commit_times: SharedHistogram,
-    pub(super) leadership: Arc<Leadership>,
+    pub(super) acks: Arc<LeaderAcks>,
     pub(super) snapshots: SnapshotStore,
     pub(super) published: Published,
-    pub(super) keeper: Arc<Keeper>,
-    pub(super) compare_every: Option<Duration>,
+    pub(super) monitor: Arc<IntegrityMonitor>,
+    pub(super) corruption_check_interval: Option<Duration>,
 }
 
-impl Parts {
+impl Components {
     /// Starts the tasks.
-    pub(super) fn wire(self, recovery: recovery::Recovery, tasks: Tasks) -> Store {
-        let pulse = Arc::new(Pulse::new());
-        let counting = Arc::new(Counting::default());
-        let status_watch = self.watch_status(recovery, &pulse, &counting, &tasks);
-        let compare = self.watch_soundness(&status_watch, &pulse, &tasks);
-        self.watch_leader(&status_watch, &pulse, &tasks);
+    pub(super) fn start_tasks(self, recovery: recovery::Recovery, tasks: Tasks) -> Store {
+        let liveness = Arc::new(LeaderLiveness::new());
+        let counters = Arc::new(AtomicCounters::default());
+        let status_watch = self.spawn_status(recovery, &liveness, &counters, &tasks);
+        let check_trigger = self.spawn_corruption_check(&status_watch, &liveness, &tasks);
+        self.spawn_election(&status_watch, &liveness, &tasks);
         let timings = self.links.timings;
         let Self {
             version,
             peer_tls,
             log,
-            end_rows,
+            stop_backend: end_rows,
             raft,
-            seat,
+            identity,
             links,
             commit_times,
-            leadership,
+            acks: leadership,
             snapshots,
             published,
-            keeper,
-            compare_every: _,
+            monitor,
+            corruption_check_interval: _,
         } = self;
         let (proposer, task) = Proposer::new(
             raft.clone(),
             status_watch.clone(),
-            keeper.watch(),
-            counting.clone(),
+            monitor.watch(),
+            counters.clone(),
             timings.request,
         );
         tasks.spawn("proposer", task.run());
         let (reads, queued) = Reads::new(
             status_watch.clone(),
-            keeper.watch(),
+            monitor.watch(),
             published.applied.subscribe(),
             timings.request,
         );
-        let rounds = read_index::Rounds {
+        let rounds = read_index::ReadIndexTask {
             raft: raft.clone(),
-            leadership,
+            acks: leadership,
             queued,
-            counting: counting.clone(),
-            deadline: timings.request,
+            counters: counters.clone(),
+            timeout: timings.request,
         };
         tasks.spawn("read rounds", rounds.run());
         let inner = Arc::new(Inner {
@@ -98,111 +98,111 @@ impl Parts {
             peer_tls,
             log,
             raft,
-            seat,
+            identity,
             links,
             commit_times,
-            pulse,
+            liveness,
             snapshots,
             published,
-            keeper,
-            compare,
+            monitor,
+            check_trigger,
             status: status_watch,
             proposer,
             reads,
-            counting,
-            deadline: timings.request,
-            hang_up: ShutdownTrigger::new().0,
-            end_rows,
+            counters,
+            request_timeout: timings.request,
+            close_streams: ShutdownTrigger::new().0,
+            stop_backend: end_rows,
             tasks,
         });
         Store { inner }
     }
 
     /// Keeps the status up to date.
-    fn watch_status(
+    fn spawn_status(
         &self,
         recovery: recovery::Recovery,
-        pulse: &Arc<Pulse>,
-        counting: &Arc<Counting>,
+        liveness: &Arc<LeaderLiveness>,
+        counters: &Arc<AtomicCounters>,
         tasks: &Tasks,
     ) -> watch::Receiver<RaftStatus> {
-        let initial = StatusTask::initial(&self.seat, recovery.clone());
+        let initial = StatusTask::initial(&self.identity, recovery.clone());
         let (status, status_watch) = watch::channel(initial);
         let status_task = StatusTask {
-            seat: self.seat.clone(),
+            identity: self.identity.clone(),
             log: self.log.clone(),
             links: self.links.clone(),
-            leadership: self.leadership.clone(),
-            pulse: pulse.clone(),
+            acks: self.acks.clone(),
+            liveness: liveness.clone(),
             recovery,
             metrics: self.raft.metrics(),
             server: self.raft.server_metrics(),
             status,
-            counting: counting.clone(),
-            led_by: None,
-            shown: None,
+            counters: counters.clone(),
+            last_leader: None,
+            last_membership: None,
         };
         tasks.spawn("raft status", status_task.run());
         status_watch
     }
 
     /// Has this member take over from a leader that died.
-    fn watch_leader(
+    fn spawn_election(
         &self,
         status: &watch::Receiver<RaftStatus>,
-        pulse: &Arc<Pulse>,
+        liveness: &Arc<LeaderLiveness>,
         tasks: &Tasks,
     ) {
-        let lease = follower_lease::replace(self.raft.clone(), self.seat.node());
+        let lease = follower_lease::disable_builtin(self.raft.clone(), self.identity.node());
         tasks.spawn("follower lease", lease);
         tasks.spawn(
             "peer probes",
             probes::run(self.links.clone(), status.clone()),
         );
-        let watch = Watch {
-            me: self.seat.node(),
+        let failover = Failover {
+            me: self.identity.node(),
             raft: self.raft.clone(),
-            pulse: pulse.clone(),
+            liveness: liveness.clone(),
             links: self.links.clone(),
             log: self.log.clone(),
             timings: self.links.timings,
         };
-        tasks.spawn("leader watch", watch.run());
+        tasks.spawn("leader watch", failover.run());
     }
 
     /// Has the members compare their states, and heals this one. Returns what to ask for a
     /// comparison with.
-    fn watch_soundness(
+    fn spawn_corruption_check(
         &self,
         status: &watch::Receiver<RaftStatus>,
-        pulse: &Arc<Pulse>,
+        liveness: &Arc<LeaderLiveness>,
         tasks: &Tasks,
     ) -> Arc<Notify> {
-        let calls = Calls::new(self.links.clone());
-        let digests = self.keeper.digests().clone();
-        let digests = digest::follow(self.published.checkpoints.clone(), digests);
+        let clients = PeerClients::new(self.links.clone());
+        let digests = self.monitor.digests().clone();
+        let digests = digest::run(self.published.checkpoints.clone(), digests);
         tasks.spawn("state digests", digests);
-        let compare = Arc::new(Notify::new());
-        let rounds = Rounds {
+        let trigger = Arc::new(Notify::new());
+        let rounds = CheckRounds {
             raft: self.raft.clone(),
-            calls: calls.clone(),
+            clients: clients.clone(),
             status: status.clone(),
-            keeper: self.keeper.clone(),
-            every: self.compare_every,
-            asked: compare.clone(),
+            monitor: self.monitor.clone(),
+            interval: self.corruption_check_interval,
+            trigger: trigger.clone(),
         };
         tasks.spawn("state comparison", rounds.run());
-        let healing = Healing {
+        let repair = Repair {
             raft: self.raft.clone(),
-            calls,
+            clients,
             status: status.clone(),
-            pulse: pulse.clone(),
-            keeper: self.keeper.clone(),
+            liveness: liveness.clone(),
+            monitor: self.monitor.clone(),
             snapshots: self.snapshots.clone(),
             published: self.published.clone(),
             log: self.log.clone(),
         };
-        tasks.spawn("healing", healing.run());
-        compare
+        tasks.spawn("healing", repair.run());
+        trigger
     }
 }

@@ -16,22 +16,22 @@ pub(crate) const NO_QUORUM_KEY: &str = "skein-no-quorum";
 
 /// The newest answer of one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Answer {
+struct Ack {
     /// The leader's term, when it asked.
     term: u64,
     /// When it asked: the member answered after that.
-    asked: Instant,
+    sent_at: Instant,
 }
 
 /// The answers to one node.
 #[derive(Debug, Default)]
-pub(crate) struct Leadership {
-    answers: watch::Sender<BTreeMap<NodeId, Answer>>,
+pub(crate) struct LeaderAcks {
+    acks: watch::Sender<BTreeMap<NodeId, Ack>>,
     /// The term that this node leads without a quorum; 0 for none.
     quorum_lost_in: AtomicU64,
 }
 
-impl Leadership {
+impl LeaderAcks {
     /// Records the term in which this node still leads but has lost its quorum, if there is one.
     pub(crate) fn set_quorum_lost(&self, term: Option<u64>) {
         self.quorum_lost_in
@@ -44,11 +44,11 @@ impl Leadership {
     }
 
     /// Hears that a member took this node for the leader of `term`, when it answered a request of that time.
-    pub(crate) fn answered(&self, member: NodeId, term: u64, asked: Instant) {
-        let answer = Answer { term, asked };
-        self.answers.send_modify(|answers| {
-            let newest = answers.entry(member).or_insert(answer);
-            *newest = answer.max(*newest);
+    pub(crate) fn record_ack(&self, member: NodeId, term: u64, sent_at: Instant) {
+        let ack = Ack { term, sent_at };
+        self.acks.send_modify(|acks| {
+            let newest = acks.entry(member).or_insert(ack);
+            *newest = ack.max(*newest);
         });
     }
 
@@ -61,11 +61,11 @@ impl Leadership {
         term: u64,
         since: Instant,
     ) {
-        let mut answers = self.answers.subscribe();
-        let confirmed = answers.wait_for(|answers| {
+        let mut receiver = self.acks.subscribe();
+        let confirmed = receiver.wait_for(|acks| {
             let follows = |id: &NodeId| {
-                let answer = answers.get(id);
-                *id == me || answer.is_some_and(|it| it.term == term && it.asked >= since)
+                let ack = acks.get(id);
+                *id == me || ack.is_some_and(|it| it.term == term && it.sent_at >= since)
             };
             let agree = |voters: &BTreeSet<NodeId>| {
                 2 * voters.iter().filter(|id| follows(id)).count() > voters.len()
@@ -86,24 +86,24 @@ mod tests {
 
     #[test]
     fn a_quorum_of_old_and_new_voters_has_to_answer_in_this_term_and_since_then() {
-        let leadership = Leadership::default();
+        let acks = LeaderAcks::default();
         let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
         let (before, since) = (Instant::now(), Instant::now() + Duration::from_millis(1));
         let confirmed = |voters: &[BTreeSet<NodeId>]| {
-            let confirmed = leadership.confirmed(NodeId(1), voters, 7, since);
+            let confirmed = acks.confirmed(NodeId(1), voters, 7, since);
             confirmed.now_or_never().is_some()
         };
         let (old, both) = ([ids(&[1, 2, 3])], [ids(&[1, 2, 3]), ids(&[1, 4, 5])]);
         assert!(confirmed(&[ids(&[1])]), "who votes alone");
-        leadership.answered(NodeId(2), 7, before);
-        leadership.answered(NodeId(3), 6, since);
+        acks.record_ack(NodeId(2), 7, before);
+        acks.record_ack(NodeId(3), 6, since);
         assert!(!confirmed(&old), "one is old, one of another term");
-        leadership.answered(NodeId(3), 7, since);
+        acks.record_ack(NodeId(3), 7, since);
         // An older one that comes late changes nothing.
-        leadership.answered(NodeId(3), 7, before);
+        acks.record_ack(NodeId(3), 7, before);
         assert!(confirmed(&old));
         assert!(!confirmed(&both));
-        leadership.answered(NodeId(4), 7, since);
+        acks.record_ack(NodeId(4), 7, since);
         assert!(confirmed(&both));
         // A leader that votes no more does not count itself.
         assert!(!confirmed(&[ids(&[2, 3, 5])]) && confirmed(&[ids(&[3, 4, 5])]));

@@ -18,7 +18,7 @@ pub(crate) struct Addresses {
 #[derive(Debug, Default)]
 struct Known {
     recorded: BTreeMap<NodeId, String>,
-    told: BTreeMap<NodeId, String>,
+    gossiped: BTreeMap<NodeId, String>,
 }
 
 impl Addresses {
@@ -29,16 +29,16 @@ impl Addresses {
     }
 
     /// Takes over what the living tell. Nobody else is called elsewhere than recorded.
-    pub(crate) fn tell(&self, told: BTreeMap<NodeId, String>) {
+    pub(crate) fn set_gossiped(&self, gossiped: BTreeMap<NodeId, String>) {
         let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
-        known.told = told;
+        known.gossiped = gossiped;
     }
 
     /// Where to call this node, if that is known.
     pub(crate) fn of(&self, id: NodeId) -> Option<String> {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        let told = known.told.get(&id);
-        told.or_else(|| known.recorded.get(&id)).cloned()
+        let gossiped = known.gossiped.get(&id);
+        gossiped.or_else(|| known.recorded.get(&id)).cloned()
     }
 }
 
@@ -56,10 +56,10 @@ mod tests {
         assert_eq!(addresses.of(NodeId(1)), None);
         addresses.record(at("old:1"));
         assert_eq!(addresses.of(NodeId(1)).as_deref(), Some("old:1"));
-        addresses.tell(at("new:1"));
+        addresses.set_gossiped(at("new:1"));
         assert_eq!(addresses.of(NodeId(1)).as_deref(), Some("new:1"));
         assert_eq!(addresses.of(NodeId(2)), None);
-        addresses.tell(BTreeMap::new());
+        addresses.set_gossiped(BTreeMap::new());
         assert_eq!(addresses.of(NodeId(1)).as_deref(), Some("old:1"));
     }
 }

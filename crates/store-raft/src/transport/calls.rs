@@ -10,15 +10,15 @@ use tonic::transport::Channel;
 
 use super::Links;
 use crate::status::Member;
-use crate::transport::identity::Address;
+use crate::transport::identity::PeerMetadata;
 
 /// Calls from one node. Clones share everything.
 #[derive(Clone)]
-pub(crate) struct Calls {
+pub(crate) struct PeerClients {
     links: Arc<Links>,
 }
 
-impl Calls {
+impl PeerClients {
     pub(crate) fn new(links: Arc<Links>) -> Self {
         Self { links }
     }
@@ -27,11 +27,18 @@ impl Calls {
     ///
     /// # Errors
     /// What is wrong with its address, or that this node is of no mesh.
-    pub(crate) fn to(&self, member: &Member) -> Result<(RaftClient<Channel>, Address), String> {
-        let mesh = self.links.seat.mesh().ok_or("this node is of no mesh")?;
-        let told = self.links.addresses.of(member.id);
-        let peer_addr = told.unwrap_or_else(|| member.peer_addr.clone());
+    pub(crate) fn connect(
+        &self,
+        member: &Member,
+    ) -> Result<(RaftClient<Channel>, PeerMetadata), String> {
+        let mesh = self
+            .links
+            .identity
+            .mesh()
+            .ok_or("this node is of no mesh")?;
+        let current = self.links.addresses.of(member.id);
+        let peer_addr = current.unwrap_or_else(|| member.peer_addr.clone());
         let client = self.links.connect(&peer_addr)?;
-        Ok((client, Address::new(mesh, member.id)))
+        Ok((client, PeerMetadata::new(mesh, member.id)))
     }
 }

@@ -24,7 +24,7 @@ const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Lane {
+pub(super) enum Purpose {
     /// Entries.
     Log,
     /// Heartbeats, on the control connection (see `links`).

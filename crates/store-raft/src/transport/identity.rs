@@ -16,14 +16,14 @@ const MESH_KEY: &str = "skein-mesh-id";
 const TARGET_KEY: &str = "skein-target-node-id";
 
 /// This node's place: its own id, and its mesh's once it has one.
-pub(crate) struct MeshSeat {
+pub(crate) struct LocalIdentity {
     node: NodeId,
     data: DataDir,
     /// What `data` holds, without its lock.
     mesh: OnceLock<MeshId>,
 }
 
-impl MeshSeat {
+impl LocalIdentity {
     pub(crate) fn new(data: DataDir) -> Self {
         let mesh = data.mesh().map_or_else(OnceLock::new, OnceLock::from);
         Self {
@@ -75,12 +75,12 @@ fn parse<T: std::str::FromStr>(metadata: &MetadataMap, key: &'static str) -> Res
 
 /// The metadata of calls to one node.
 #[derive(Clone)]
-pub(crate) struct Address {
+pub(crate) struct PeerMetadata {
     mesh: MetadataValue<Ascii>,
     target: MetadataValue<Ascii>,
 }
 
-impl Address {
+impl PeerMetadata {
     pub(crate) fn new(mesh: MeshId, target: NodeId) -> Self {
         let ascii = |text: String| text.parse().expect("hex digits are ASCII");
         Self {
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     fn call(mesh: u64, target: NodeId) -> MetadataMap {
-        Address::new(MeshId(mesh), target)
+        PeerMetadata::new(MeshId(mesh), target)
             .request(())
             .metadata()
             .clone()
@@ -117,17 +117,17 @@ mod tests {
         let data = DataDir::open(dir.path()).unwrap();
         let me = data.identity().node_id;
         let other = NodeId(me.0 ^ 1);
-        let seat = MeshSeat::new(data.clone());
-        assert!(seat.check(&MetadataMap::new()).is_err());
-        assert!(seat.check(&call(8, other)).is_err());
-        assert_eq!(seat.mesh(), None);
+        let identity = LocalIdentity::new(data.clone());
+        assert!(identity.check(&MetadataMap::new()).is_err());
+        assert!(identity.check(&call(8, other)).is_err());
+        assert_eq!(identity.mesh(), None);
 
-        assert!(seat.check(&call(7, me)).is_ok());
-        assert!(seat.check(&call(7, me)).is_ok());
-        assert!(seat.check(&call(8, me)).is_err());
-        assert!(seat.check(&call(7, other)).is_err());
-        assert_eq!(seat.mesh(), Some(MeshId(7)));
+        assert!(identity.check(&call(7, me)).is_ok());
+        assert!(identity.check(&call(7, me)).is_ok());
+        assert!(identity.check(&call(8, me)).is_err());
+        assert!(identity.check(&call(7, other)).is_err());
+        assert_eq!(identity.mesh(), Some(MeshId(7)));
         assert_eq!(data.mesh(), Some(MeshId(7)));
-        assert_eq!(MeshSeat::new(data).mesh(), Some(MeshId(7)));
+        assert_eq!(LocalIdentity::new(data).mesh(), Some(MeshId(7)));
     }
 }

@@ -20,7 +20,7 @@ use tonic::{Response, Status};
 use super::{CallResult, connection, unreachable};
 use crate::config::timings::Timings;
 use crate::transport::addresses::Addresses;
-use crate::transport::identity::MeshSeat;
+use crate::transport::identity::LocalIdentity;
 
 /// The end of the first bucket of round-trip times, as in etcd.
 const ROUND_TRIP_BUCKET: Duration = Duration::from_micros(100);
@@ -72,7 +72,7 @@ struct Control {
 
 /// The links of one node.
 pub(crate) struct Links {
-    pub(crate) seat: Arc<MeshSeat>,
+    pub(crate) identity: Arc<LocalIdentity>,
     pub(crate) addresses: Arc<Addresses>,
     pub(crate) timings: Timings,
     tls: Option<Dialer>,
@@ -83,9 +83,9 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    pub(crate) fn new(seat: Arc<MeshSeat>, tls: Option<Dialer>, timings: Timings) -> Self {
+    pub(crate) fn new(identity: Arc<LocalIdentity>, tls: Option<Dialer>, timings: Timings) -> Self {
         Self {
-            seat,
+            identity,
             addresses: Arc::default(),
             timings,
             tls,
@@ -102,7 +102,7 @@ impl Links {
     pub(crate) fn set_members(&self, members: &BTreeSet<NodeId>) {
         let mut links = self.lock();
         links.retain(|id, _| members.contains(id));
-        for id in members.iter().filter(|id| **id != self.seat.node()) {
+        for id in members.iter().filter(|id| **id != self.identity.node()) {
             links.entry(*id).or_default();
         }
     }

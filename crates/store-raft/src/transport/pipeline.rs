@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Streaming;
 
-use super::{CallResult, Peer, garbled, unreachable};
+use super::{CallResult, Peer, malformed, unreachable};
 use crate::types::Types;
 use crate::wire;
 
@@ -54,57 +54,57 @@ impl Peer {
                 request
             }
         });
-        let call = client.stream_append(peer.address.request(requests));
-        let answers = peer
+        let call = client.stream_append(peer.metadata.request(requests));
+        let responses = peer
             .links
             .call(target, peer.links.timings.call(), call)
             .await?;
-        let state = Answers {
+        let state = Responses {
             peer,
             term,
-            answers,
+            responses,
             in_flight,
             oldest: None,
         };
-        let answers = stream::unfold(Some(state), |state| async move {
+        let responses = stream::unfold(Some(state), |state| async move {
             let mut state = state?;
-            let answer = state.next().await?;
+            let response = state.next().await?;
             // openraft does not look past an error, and the follower does not answer past one.
-            let go_on = matches!(answer, Ok(Ok(_)));
-            Some((answer, go_on.then_some(state)))
+            let keep_reading = matches!(response, Ok(Ok(_)));
+            Some((response, keep_reading.then_some(state)))
         });
-        Ok(answers.boxed())
+        Ok(responses.boxed())
     }
 }
 
 /// The answers to come.
-struct Answers<'p> {
+struct Responses<'p> {
     peer: &'p Peer,
     /// Of the leader that asks.
     term: u64,
-    answers: Streaming<pb::AppendEntriesReply>,
+    responses: Streaming<pb::AppendEntriesReply>,
     in_flight: mpsc::Receiver<Instant>,
     /// When the oldest unanswered request was sent, once looked at.
     oldest: Option<Instant>,
 }
 
-impl Answers<'_> {
+impl Responses<'_> {
     async fn next(&mut self) -> Option<CallResult<StreamAppendResult<Types>>> {
         loop {
             let timeout = self.peer.links.timings.call();
-            let answer = tokio::time::timeout(timeout, self.answers.message()).await;
-            let Ok(answer) = answer else {
+            let response = tokio::time::timeout(timeout, self.responses.message()).await;
+            let Ok(response) = response else {
                 if self.is_overdue() {
                     return Some(Err(self.peer.failed("no response to an append")));
                 }
                 continue;
             };
-            let asked = self
+            let sent_at = self
                 .oldest
                 .take()
                 .or_else(|| self.in_flight.try_recv().ok());
-            return match answer {
-                Ok(Some(reply)) => Some(self.heard(reply, asked)),
+            return match response {
+                Ok(Some(reply)) => Some(self.on_response(reply, sent_at)),
                 Ok(None) => None,
                 Err(status) => Some(Err(self.peer.failed(status.message()))),
             };
@@ -112,25 +112,25 @@ impl Answers<'_> {
     }
 
     /// Reads the answer to a request of that time.
-    fn heard(
+    fn on_response(
         &self,
         reply: pb::AppendEntriesReply,
-        asked: Option<Instant>,
+        sent_at: Option<Instant>,
     ) -> CallResult<StreamAppendResult<Types>> {
         let target = self.peer.target;
         self.peer.links.received(target, &reply);
-        let answer = wire::stream_answer_from_pb(reply).map_err(garbled)?;
-        let follows = !matches!(answer, Err(StreamAppendError::HigherVote(_)));
-        if let Some(asked) = asked.filter(|_| follows) {
-            self.peer.leadership.answered(target, self.term, asked);
+        let response = wire::stream_response_from_pb(reply).map_err(malformed)?;
+        let follows = !matches!(response, Err(StreamAppendError::HigherVote(_)));
+        if let Some(sent_at) = sent_at.filter(|_| follows) {
+            self.peer.acks.record_ack(target, self.term, sent_at);
         }
-        match &answer {
+        match &response {
             // openraft keeps what a stream still has to send. Without one it sends a snapshot instead.
-            Ok(Some(stored)) if self.peer.outgoing.is_given_up(stored.index + 1) => {
+            Ok(Some(stored)) if self.peer.retention.is_abandoned(stored.index + 1) => {
                 let reason = format!("{target} is too slow for the log: it gets a snapshot");
                 Err(unreachable(reason))
             }
-            _ => Ok(answer),
+            _ => Ok(response),
         }
     }
 
@@ -153,29 +153,29 @@ mod tests {
 
     use super::*;
     use crate::config::timings::Timings;
-    use crate::corruption_check::Soundness;
+    use crate::corruption_check::Integrity;
     use crate::transport::Links;
-    use crate::transport::connection::Lane;
+    use crate::transport::connection::Purpose;
     use crate::transport::heartbeat::Heartbeats;
-    use crate::transport::identity::{Address, MeshSeat};
+    use crate::transport::identity::{LocalIdentity, PeerMetadata};
 
     #[tokio::test]
     async fn nobody_is_called_before_there_is_something_to_say() {
         // Nobody is there, so a call fails at once.
         let nobody = "127.0.0.1:1";
         let dir = tempfile::tempdir().unwrap();
-        let seat = MeshSeat::new(store_disk::DataDir::open(dir.path()).unwrap());
-        let links = Arc::new(Links::new(Arc::new(seat), None, Timings::default()));
+        let identity = LocalIdentity::new(store_disk::DataDir::open(dir.path()).unwrap());
+        let links = Arc::new(Links::new(Arc::new(identity), None, Timings::default()));
         let mut peer = Peer {
-            outgoing: Arc::default(),
-            soundness: watch::channel(Soundness::default()).1,
+            retention: Arc::default(),
+            integrity: watch::channel(Integrity::default()).1,
             target: NodeId(2),
-            address: Address::new(MeshId(1), NodeId(2)),
-            lane: Lane::Log,
+            metadata: PeerMetadata::new(MeshId(1), NodeId(2)),
+            purpose: Purpose::Log,
             client: links.connect(nobody),
             links,
             heartbeats: Heartbeats::default(),
-            leadership: Arc::default(),
+            acks: Arc::default(),
             connected: nobody.to_owned(),
         };
         let pausing = stream::pending::<AppendEntriesRequest<Types>>();

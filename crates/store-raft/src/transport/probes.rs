@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::Links;
 use crate::status::{Member, RaftStatus, Role};
-use crate::transport::identity::Address;
+use crate::transport::identity::PeerMetadata;
 
 /// The pause between two rounds of probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -60,7 +60,8 @@ async fn probe(links: &Links, mesh: MeshId, member: Member) {
         return links.probed(member.id, None);
     };
     // Every version responds to an empty verdict at once, without touching Raft or the disk.
-    let request = Address::new(mesh, member.id).request(pb::JudgeStateRequest { verdict: None });
+    let request =
+        PeerMetadata::new(mesh, member.id).request(pb::JudgeStateRequest { verdict: None });
     let started = Instant::now();
     let response = links.call(member.id, links.timings.call(), client.judge_state(request));
     let responded = response.await.is_ok();

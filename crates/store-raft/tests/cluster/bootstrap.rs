@@ -7,10 +7,10 @@ use store_api::skeinpb as pb;
 use store_api::skeinpb::raft_client::RaftClient;
 use store_mvcc::{Command, Proposal, PutOp};
 use store_raft::{
-    Member, MembershipError, PROPOSAL_BYTES_MAX, ProposeError, ReadError, Role, Unfit,
+    InvalidProposal, Member, MembershipError, PROPOSAL_BYTES_MAX, ProposeError, ReadError, Role,
 };
 
-use crate::harness::{MESH, Mesh, Options, PATIENCE, id_of, until};
+use crate::harness::{MESH, Mesh, Options, TIMEOUT, id_of, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_write_and_read_everywhere() {
@@ -58,14 +58,14 @@ async fn every_founder_may_initialize_and_they_end_in_one_mesh() {
         "{again:?}"
     );
     // A node of one mesh is never founded into another.
-    let place = mesh.add().await;
-    let other = &mesh.node(place).store;
+    let index = mesh.add().await;
+    let other = &mesh.node(index).store;
     other
-        .initialize(vec![mesh.node(place).member()], model::MeshId(9))
+        .initialize(vec![mesh.node(index).member()], model::MeshId(9))
         .await
         .unwrap();
     let stolen = other
-        .initialize(vec![mesh.node(place).member()], MESH)
+        .initialize(vec![mesh.node(index).member()], MESH)
         .await;
     assert!(
         matches!(stolen, Err(MembershipError::AlreadyFormed(_))),
@@ -75,7 +75,7 @@ async fn every_founder_may_initialize_and_they_end_in_one_mesh() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_founders_agree() {
-    let mesh = Mesh::strangers(3, Options::default()).await;
+    let mesh = Mesh::unformed(3, Options::default()).await;
     let members: Vec<_> = mesh.running().map(crate::harness::Node::member).collect();
     let founding = mesh
         .running()
@@ -98,7 +98,7 @@ async fn concurrent_founders_agree() {
 #[tokio::test(flavor = "multi_thread")]
 async fn proposals_share_entries() {
     let mesh = Mesh::form(3, Options::default()).await;
-    let leader = mesh.leading().await;
+    let leader = mesh.leader_node().await;
     let before = leader.store.status().last_log;
     let keys: Vec<String> = (0..400).map(|n| format!("k{n}")).collect();
     let puts = keys.iter().map(|key| leader.put(key, "v"));
@@ -140,7 +140,10 @@ async fn too_large_a_proposal_is_not_proposed() {
     let put = Command::Put(PutOp::new("k", vec![0; PROPOSAL_BYTES_MAX]));
     let refused = mesh.node(0).store.propose(&Proposal::new(put)).await;
     assert!(
-        matches!(refused, Err(ProposeError::Unfit(Unfit::TooLarge(_)))),
+        matches!(
+            refused,
+            Err(ProposeError::Invalid(InvalidProposal::TooLarge(_)))
+        ),
         "{refused:?}"
     );
     // The largest that is allowed goes through, to disk and back.
@@ -155,7 +158,7 @@ async fn too_large_a_proposal_is_not_proposed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn readers_share_rounds() {
     let mesh = Mesh::form(3, Options::default()).await;
-    let leader = mesh.leading().await;
+    let leader = mesh.leader_node().await;
     leader.put("a", "1").await.unwrap();
     let before = leader.store.counters();
     let reads = (0..200).map(|_| leader.store.read_barrier());
@@ -177,7 +180,7 @@ async fn a_node_with_an_empty_disk_replaces_its_predecessor() {
     mesh.kill(lost);
     let new = mesh.add().await;
     let member = mesh.node(new).member();
-    let leader = mesh.leading().await;
+    let leader = mesh.leader_node().await;
     leader.store.add_learner(member.clone()).await.unwrap();
     until("the learner to catch up", async || {
         let status = leader.store.status();
@@ -196,7 +199,7 @@ async fn a_node_with_an_empty_disk_replaces_its_predecessor() {
     mesh.node(new).has("a", "1").await;
     // The mesh id reached the newcomer, and its vote counts: another may die now.
     assert_eq!(mesh.node(new).store.mesh_id(), Some(MESH));
-    let old = (0..3).find(|place| *place != lost && id_of(mesh.node(*place)) != id_of(leader));
+    let old = (0..3).find(|index| *index != lost && id_of(mesh.node(*index)) != id_of(leader));
     mesh.kill(old.unwrap());
     mesh.put("b", "2").await;
     mesh.node(new).has("b", "2").await;
@@ -214,17 +217,17 @@ async fn a_newcomer_has_caught_up_when_it_holds_what_was_there_before_it() {
     let early = tokio::time::timeout(Duration::ZERO, &mut caught_up).await;
     assert!(early.is_err(), "it has heard of nobody");
     let member = mesh.node(new).member();
-    mesh.leading()
+    mesh.leader_node()
         .await
         .store
         .add_learner(member)
         .await
         .unwrap();
-    tokio::time::timeout(PATIENCE, caught_up).await.unwrap();
+    tokio::time::timeout(TIMEOUT, caught_up).await.unwrap();
     assert!((0..200).all(|n| store.image().get(format!("k{n}").as_bytes()).is_some()));
     // Who leads has nobody to wait for.
     let led = mesh.node(0).store.caught_up();
-    tokio::time::timeout(PATIENCE, led).await.unwrap();
+    tokio::time::timeout(TIMEOUT, led).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -243,11 +246,11 @@ async fn a_node_that_hangs_up_ends_the_streams_of_others_and_no_sooner() {
     ] {
         request.metadata_mut().insert(key, value.parse().unwrap());
     }
-    let mut answers = client.stream_append(request).await.unwrap().into_inner();
-    let early = tokio::time::timeout(Duration::ZERO, answers.message()).await;
+    let mut responses = client.stream_append(request).await.unwrap().into_inner();
+    let early = tokio::time::timeout(Duration::ZERO, responses.message()).await;
     assert!(early.is_err(), "{early:?}");
-    node.store.hang_up();
-    let end = tokio::time::timeout(PATIENCE, answers.message()).await;
+    node.store.close_streams();
+    let end = tokio::time::timeout(TIMEOUT, responses.message()).await;
     assert!(matches!(end, Ok(Ok(None))), "{end:?}");
 }
 
@@ -267,7 +270,7 @@ async fn leadership_moves_on_request() {
     let alone = Mesh::form(1, Options::default()).await;
     let refused = alone.node(0).store.transfer_leadership(None).await;
     assert!(
-        matches!(refused, Err(MembershipError::Refused(_))),
+        matches!(refused, Err(MembershipError::Rejected(_))),
         "{refused:?}"
     );
     let follower = mesh
@@ -292,7 +295,7 @@ async fn a_removed_leader_hands_over() {
     })
     .await;
     mesh.put("a", "1").await;
-    let status = mesh.leading().await.store.status();
+    let status = mesh.leader_node().await.store.status();
     assert_eq!((status.voters.len(), status.member(gone)), (2, None));
 }
 
@@ -337,20 +340,20 @@ async fn a_voter_is_called_at_its_new_address_once_that_is_recorded() {
     mesh.put("a", "1").await;
     let moved = (mesh.leader().await + 1) % 3;
     mesh.kill(moved);
-    mesh.move_away(moved).await;
+    mesh.restart_at_new_address(moved).await;
     let member = mesh.node(moved).member();
-    let leader = mesh.leading().await;
+    let leader = mesh.leader_node().await;
     leader.store.update_member(member.clone()).await.unwrap();
     assert!(leader.store.status().voters.contains(&member));
     mesh.put("b", "2").await;
     mesh.node(moved).has("b", "2").await;
-    let stranger = Member {
+    let unknown = Member {
         id: model::NodeId(4),
         ..member
     };
-    let refused = mesh.leading().await.store.update_member(stranger).await;
+    let refused = mesh.leader_node().await.store.update_member(unknown).await;
     assert!(
-        matches!(refused, Err(MembershipError::Refused(_))),
+        matches!(refused, Err(MembershipError::Rejected(_))),
         "{refused:?}"
     );
 }
@@ -359,23 +362,23 @@ async fn a_voter_is_called_at_its_new_address_once_that_is_recorded() {
 async fn members_that_all_moved_find_each_other_where_they_are_told_to_be() {
     let mut mesh = Mesh::form(3, Options::default()).await;
     mesh.put("a", "1").await;
-    for place in 0..3 {
-        mesh.kill(place);
+    for index in 0..3 {
+        mesh.kill(index);
     }
-    for place in 0..3 {
-        mesh.move_away(place).await;
+    for index in 0..3 {
+        mesh.restart_at_new_address(index).await;
     }
-    let told: std::collections::BTreeMap<_, _> = mesh
+    let addresses: std::collections::BTreeMap<_, _> = mesh
         .running()
         .map(|node| (id_of(node), node.addr.to_string()))
         .collect();
     for node in mesh.running() {
-        node.store.tell_addresses(told.clone());
+        node.store.set_gossiped_addresses(addresses.clone());
     }
     mesh.put("b", "2").await;
     mesh.settle().await;
     for node in mesh.running() {
         let leader = node.store.status().leader.expect("it is heard");
-        assert_eq!(Some(&leader.peer_addr), told.get(&leader.id));
+        assert_eq!(Some(&leader.peer_addr), addresses.get(&leader.id));
     }
 }

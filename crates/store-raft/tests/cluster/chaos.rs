@@ -16,9 +16,9 @@ const KILLS: usize = 8;
 
 /// What a client was told about a key that it wrote once.
 #[derive(Default)]
-struct Told {
+struct Outcomes {
     written: Vec<String>,
-    surely_not: Vec<String>,
+    not_proposed: Vec<String>,
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -60,41 +60,41 @@ async fn what_is_acknowledged_stays_and_what_was_surely_not_proposed_never_appea
         }
     }
     stop.store(true, Ordering::Relaxed);
-    let told = writers.join_all().await;
+    let results = writers.join_all().await;
     mesh.put("the", "end").await;
     mesh.settle().await;
-    let image = mesh.leading().await.store.image();
+    let image = mesh.leader_node().await.store.image();
     for node in mesh.running() {
         assert!(
-            node.store.image().rows().eq(image.rows()),
+            node.store.image().key_values().eq(image.key_values()),
             "{} differs",
             node.addr
         );
     }
-    let (mut written, mut surely_not) = (0, 0);
-    for told in told {
-        written += told.written.len();
-        surely_not += told.surely_not.len();
-        let lost = told
+    let (mut written, mut not_proposed) = (0, 0);
+    for outcomes in results {
+        written += outcomes.written.len();
+        not_proposed += outcomes.not_proposed.len();
+        let lost = outcomes
             .written
             .iter()
             .find(|key| image.get(key.as_bytes()).is_none());
         assert_eq!(lost, None, "acknowledged, and lost");
-        let ghost = told
-            .surely_not
+        let ghost = outcomes
+            .not_proposed
             .iter()
             .find(|key| image.get(key.as_bytes()).is_some());
         assert_eq!(ghost, None, "said not to be proposed, and there");
     }
     println!(
-        "{written} written, {surely_not} surely not, {} keys",
+        "{written} written, {not_proposed} surely not, {} keys",
         image.len()
     );
-    assert!(written > KILLS && surely_not > 0);
+    assert!(written > KILLS && not_proposed > 0);
 }
 
-async fn write(writer: usize, stores: Arc<RwLock<Vec<Store>>>, stop: Arc<AtomicBool>) -> Told {
-    let mut told = Told::default();
+async fn write(writer: usize, stores: Arc<RwLock<Vec<Store>>>, stop: Arc<AtomicBool>) -> Outcomes {
+    let mut outcomes = Outcomes::default();
     for n in 0.. {
         if stop.load(Ordering::Relaxed) {
             break;
@@ -114,20 +114,20 @@ async fn write(writer: usize, stores: Arc<RwLock<Vec<Store>>>, stop: Arc<AtomicB
         let key = format!("{writer}-{n}");
         let put = Proposal::new(Command::Put(PutOp::new(key.clone(), "v")));
         match store.propose(&put).await {
-            Ok(_) => told.written.push(key),
+            Ok(_) => outcomes.written.push(key),
             Err(ProposeError::OutcomeUnknown(_)) => {}
             Err(
                 ProposeError::NotLeader { .. }
                 | ProposeError::NoQuorum
                 | ProposeError::NotProposed(_)
-                | ProposeError::Unfit(_)
+                | ProposeError::Invalid(_)
                 | ProposeError::Overloaded
                 | ProposeError::Stopped,
             ) => {
-                told.surely_not.push(key);
+                outcomes.not_proposed.push(key);
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         }
     }
-    told
+    outcomes
 }

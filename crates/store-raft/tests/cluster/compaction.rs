@@ -12,7 +12,7 @@ async fn an_image_from_before_a_compaction_is_kept_until_it_is_taken() {
     }
     let store = &mesh.node(0).store;
     let revision = store.image().revision();
-    let compact = Proposal::own(Command::Compact { revision });
+    let compact = Proposal::internal(Command::Compact { revision });
     store.propose(&compact).await.unwrap();
     assert!(store.image().changes_since(revision - 1).is_err());
     assert!(store.uncompacted().take(revision - 1).is_empty());

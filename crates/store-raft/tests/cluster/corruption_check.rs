@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use prost::Message;
 use store_api::skeinpb as pb;
-use store_disk::{DataDir, Doubt, Rows, RowsBatch};
+use store_disk::{Backend, BackendBatch, CorruptionMarker, DataDir};
 use store_raft::{ProposeError, ReadError, Role, SnapshotLimits};
 
 use crate::harness::{Mesh, Options, until};
 
-async fn mesh_with_keys(options: Options) -> Mesh {
+async fn cluster_with_keys(options: Options) -> Mesh {
     let mesh = Mesh::form(3, options).await;
     for n in 0..20 {
         mesh.put(&format!("k{n}"), "v").await;
@@ -20,21 +20,21 @@ async fn mesh_with_keys(options: Options) -> Mesh {
     mesh
 }
 
-async fn data_of(mesh: &Mesh, place: usize) -> DataDir {
+async fn data_of(mesh: &Mesh, index: usize) -> DataDir {
     until("the directory to be free", async || {
-        DataDir::open(mesh.dir(place)).ok()
+        DataDir::open(mesh.dir(index)).ok()
     })
     .await
 }
 
 /// Changes one value in what a member has applied, behind all checksums, and restarts it.
-async fn damage(mesh: &mut Mesh, place: usize, key: &str, value: &'static str) {
+async fn corrupt(mesh: &mut Mesh, index: usize, key: &str, value: &'static str) {
     for _ in 0..50 {
-        mesh.kill(place);
-        let changed = change_row(data_of(mesh, place).await, key, value);
-        mesh.restart(place).await;
+        mesh.kill(index);
+        let changed = change_stored_value(data_of(mesh, index).await, key, value);
+        mesh.restart(index).await;
         if changed {
-            assert_eq!(mesh.node(place).value(key).as_deref(), Some(value));
+            assert_eq!(mesh.node(index).value(key).as_deref(), Some(value));
             mesh.leader().await;
             mesh.settle().await;
             return;
@@ -45,9 +45,9 @@ async fn damage(mesh: &mut Mesh, place: usize, key: &str, value: &'static str) {
     panic!("the rows never came to have {key}");
 }
 
-fn change_row(data: DataDir, key: &str, value: &'static str) -> bool {
-    let (rows, loaded) = Rows::open(&data).unwrap();
-    let found = loaded.rows.iter().find_map(|(id, row)| {
+fn change_stored_value(data: DataDir, key: &str, value: &'static str) -> bool {
+    let (backend, loaded) = Backend::open(&data).unwrap();
+    let found = loaded.kvs.iter().find_map(|(id, row)| {
         // Revisions: leases and users have other keys.
         let row = (id[0] < 0x80).then(|| pb::Row::decode(row.clone()).unwrap())?;
         let found = row.kv.as_ref().is_some_and(|kv| kv.key == key);
@@ -57,48 +57,50 @@ fn change_row(data: DataDir, key: &str, value: &'static str) -> bool {
         return false;
     };
     row.kv.as_mut().unwrap().value = value.into();
-    rows.write(RowsBatch {
+    backend.write(BackendBatch {
         puts: vec![(id, row.encode_to_vec().into())],
         deletes: vec![],
         applied,
     });
-    rows.flush().unwrap();
+    backend.flush().unwrap();
     true
 }
 
 /// Has whoever leads compare, until `done`.
-async fn compare_until(mesh: &Mesh, what: &str, done: impl Fn(&Mesh) -> bool) {
+async fn check_until(mesh: &Mesh, what: &str, done: impl Fn(&Mesh) -> bool) {
     until(what, async || {
-        mesh.leading().await.store.compare();
+        mesh.leader_node().await.store.check_corruption();
         done(mesh).then_some(())
     })
     .await;
 }
 
 fn all_agree(mesh: &Mesh, since: u64) -> bool {
-    let mut known = mesh
+    let mut integrity = mesh
         .running()
-        .map(|it| it.store.soundness().borrow().clone());
-    known.all(|it| it.agreed > since && it.damage.is_none() && it.undecided.is_none())
+        .map(|node| node.store.integrity().borrow().clone());
+    integrity.all(|state| {
+        state.verified_index > since && state.corruption.is_none() && state.no_majority.is_none()
+    })
 }
 
-fn heals(mesh: &Mesh) -> Vec<u64> {
-    let known = mesh.running().map(|it| it.store.soundness());
-    known.map(|it| it.borrow().heals).collect()
+fn repairs(mesh: &Mesh) -> Vec<u64> {
+    let integrity = mesh.running().map(|node| node.store.integrity());
+    integrity.map(|state| state.borrow().repairs).collect()
 }
 
-fn are_equal(mesh: &Mesh) {
+fn assert_images_equal(mesh: &Mesh) {
     let first = mesh.node(0).store.image();
     assert!(mesh.running().all(|node| node.store.image() == first));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_follower_is_found_and_healed_while_writes_go_on() {
-    let mut mesh = mesh_with_keys(Options::default()).await;
-    let place = (mesh.leader().await + 1) % 3;
-    damage(&mut mesh, place, "k3", "wrong").await;
+    let mut mesh = cluster_with_keys(Options::default()).await;
+    let index = (mesh.leader().await + 1) % 3;
+    corrupt(&mut mesh, index, "k3", "wrong").await;
     // A node that was just started may not have told its own yet.
-    let term = mesh.leading().await.store.status().term;
+    let term = mesh.leader_node().await.store.status().term;
     let mesh = Arc::new(mesh);
     let done = Arc::new(AtomicBool::new(false));
     let writes = tokio::spawn({
@@ -112,105 +114,108 @@ async fn a_damaged_follower_is_found_and_healed_while_writes_go_on() {
             count
         }
     });
-    compare_until(&mesh, "the heal", |mesh| heals(mesh)[place] > 0).await;
-    let since = mesh.node(place).store.status().applied;
-    compare_until(&mesh, "all to agree", |mesh| all_agree(mesh, since)).await;
+    check_until(&mesh, "the heal", |mesh| repairs(mesh)[index] > 0).await;
+    let since = mesh.node(index).store.status().applied;
+    check_until(&mesh, "all to agree", |mesh| all_agree(mesh, since)).await;
     done.store(true, Ordering::Relaxed);
     let count = writes.await.unwrap();
     mesh.settle().await;
     assert!(count > 0);
-    assert_eq!(mesh.node(place).value("k3").as_deref(), Some("v"));
-    are_equal(&mesh);
-    assert_eq!(heals(&mesh).iter().sum::<u64>(), 1, "only that one, once");
-    let status = mesh.node(place).store.status();
+    assert_eq!(mesh.node(index).value("k3").as_deref(), Some("v"));
+    assert_images_equal(&mesh);
+    assert_eq!(repairs(&mesh).iter().sum::<u64>(), 1, "only that one, once");
+    let status = mesh.node(index).store.status();
     assert!(status.fatal.is_none() && status.term == term, "{status:?}");
     assert_eq!(status.purged, 0, "its log is what it was");
 
     // What it starts from next time is sound, too.
     let mut mesh = Arc::into_inner(mesh).unwrap();
-    mesh.kill(place);
-    mesh.restart(place).await;
+    mesh.kill(index);
+    mesh.restart(index).await;
     mesh.settle().await;
-    assert_eq!(mesh.node(place).value("k3").as_deref(), Some("v"));
-    let damage = mesh.node(place).store.status().recovery.damage;
+    assert_eq!(mesh.node(index).value("k3").as_deref(), Some("v"));
+    let damage = mesh.node(index).store.status().recovery.corruption;
     assert!(damage[0].contains("differed"), "{damage:?}");
-    are_equal(&mesh);
+    assert_images_equal(&mesh);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_leader_hands_over_and_is_healed() {
-    let mut mesh = mesh_with_keys(Options::default()).await;
-    let place = mesh.leader().await;
-    damage(&mut mesh, place, "k3", "wrong").await;
-    let id = mesh.node(place).store.id();
+    let mut mesh = cluster_with_keys(Options::default()).await;
+    let index = mesh.leader().await;
+    corrupt(&mut mesh, index, "k3", "wrong").await;
+    let id = mesh.node(index).store.id();
     until("it to lead again", async || {
-        let leader = mesh.leading().await;
+        let leader = mesh.leader_node().await;
         let _ = leader.store.transfer_leadership(Some(id)).await;
-        (mesh.leader().await == place).then_some(())
+        (mesh.leader().await == index).then_some(())
     })
     .await;
-    let led = mesh.node(place).store.status().term;
-    mesh.node(place).store.compare();
-    until("the heal", async || (heals(&mesh)[place] > 0).then_some(())).await;
-    let leader = mesh.leading().await.store.status();
+    let led = mesh.node(index).store.status().term;
+    mesh.node(index).store.check_corruption();
+    until("the heal", async || {
+        (repairs(&mesh)[index] > 0).then_some(())
+    })
+    .await;
+    let leader = mesh.leader_node().await.store.status();
     assert!(leader.term > led && leader.id != id, "{leader:?}");
     let since = leader.applied;
-    compare_until(&mesh, "all to agree", |mesh| all_agree(mesh, since)).await;
+    check_until(&mesh, "all to agree", |mesh| all_agree(mesh, since)).await;
     mesh.put("on", "we go").await;
     mesh.settle().await;
-    are_equal(&mesh);
+    assert_images_equal(&mesh);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_majority_it_is_said_and_nobody_is_healed() {
-    let mut mesh = mesh_with_keys(Options::default()).await;
+    let mut mesh = cluster_with_keys(Options::default()).await;
     let leader = mesh.leader().await;
-    let (place, away) = ((leader + 1) % 3, (leader + 2) % 3);
-    damage(&mut mesh, place, "k3", "wrong").await;
+    let (index, away) = ((leader + 1) % 3, (leader + 2) % 3);
+    corrupt(&mut mesh, index, "k3", "wrong").await;
     mesh.kill(away);
-    compare_until(&mesh, "the alarm", |mesh| {
-        let mut known = mesh.running().map(|it| it.store.soundness());
-        known.all(|it| it.borrow().undecided.is_some())
+    check_until(&mesh, "the alarm", |mesh| {
+        let mut integrity = mesh.running().map(|it| it.store.integrity());
+        integrity.all(|state| state.borrow().no_majority.is_some())
     })
     .await;
     let text = mesh
-        .leading()
+        .leader_node()
         .await
         .store
-        .soundness()
+        .integrity()
         .borrow()
-        .undecided
+        .no_majority
         .clone();
     let text = text.unwrap();
     for node in mesh.running() {
         assert!(text.contains(&node.member().name), "{text}");
-        assert_eq!(node.store.damage(), None);
+        assert_eq!(node.store.corruption(), None);
     }
-    assert_eq!(heals(&mesh), [0, 0]);
+    assert_eq!(repairs(&mesh), [0, 0]);
     mesh.put("on", "we go").await;
-    assert_eq!(mesh.node(place).value("k3").as_deref(), Some("wrong"));
+    assert_eq!(mesh.node(index).value("k3").as_deref(), Some("wrong"));
 
     // The third one decides.
     mesh.restart(away).await;
     mesh.settle().await;
-    let since = mesh.leading().await.store.status().applied;
-    compare_until(&mesh, "all to agree", |mesh| all_agree(mesh, since)).await;
-    assert_eq!(mesh.node(place).value("k3").as_deref(), Some("v"));
-    assert_eq!(heals(&mesh).iter().sum::<u64>(), 1);
+    let since = mesh.leader_node().await.store.status().applied;
+    check_until(&mesh, "all to agree", |mesh| all_agree(mesh, since)).await;
+    assert_eq!(mesh.node(index).value("k3").as_deref(), Some("v"));
+    assert_eq!(repairs(&mesh).iter().sum::<u64>(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_states_of_three_are_nobodys_fault() {
-    let mut mesh = mesh_with_keys(Options::default()).await;
-    damage(&mut mesh, 0, "k3", "wrong").await;
-    damage(&mut mesh, 1, "k3", "odd").await;
-    compare_until(&mesh, "the alarm", |mesh| {
-        let mut known = mesh.running().map(|it| it.store.soundness());
-        known.all(|it| it.borrow().undecided.is_some())
+    let mut mesh = cluster_with_keys(Options::default()).await;
+    corrupt(&mut mesh, 0, "k3", "wrong").await;
+    corrupt(&mut mesh, 1, "k3", "odd").await;
+    check_until(&mesh, "the alarm", |mesh| {
+        let mut integrity = mesh.running().map(|it| it.store.integrity());
+        integrity.all(|state| state.borrow().no_majority.is_some())
     })
     .await;
-    assert_eq!(heals(&mesh), [0, 0, 0]);
-    assert!(mesh.running().all(|node| node.store.damage().is_none()));
+    assert_eq!(repairs(&mesh), [0, 0, 0]);
+    assert!(mesh.running().all(|node| node.store.corruption().is_none()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -224,45 +229,47 @@ async fn one_that_lags_is_not_taken_for_damaged() {
         snapshots,
         ..Options::default()
     };
-    let mut mesh = mesh_with_keys(options).await;
-    let place = (mesh.leader().await + 1) % 3;
+    let mut mesh = cluster_with_keys(options).await;
+    let index = (mesh.leader().await + 1) % 3;
     for round in 0..3 {
-        mesh.kill(place);
+        mesh.kill(index);
         for n in 0..150 {
             mesh.put(&format!("k{n}"), &format!("{round}")).await;
             if n % 10 == 0 {
-                mesh.leading().await.store.compare();
+                mesh.leader_node().await.store.check_corruption();
             }
         }
-        mesh.restart(place).await;
-        let since = mesh.leading().await.store.status().applied;
-        compare_until(&mesh, "all to agree", |mesh| all_agree(mesh, since)).await;
+        mesh.restart(index).await;
+        let since = mesh.leader_node().await.store.status().applied;
+        check_until(&mesh, "all to agree", |mesh| all_agree(mesh, since)).await;
     }
-    assert_eq!(heals(&mesh), [0, 0, 0]);
+    assert_eq!(repairs(&mesh), [0, 0, 0]);
     mesh.settle().await;
-    are_equal(&mesh);
+    assert_images_equal(&mesh);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_does_not_forget_the_damage() {
-    let mut mesh = mesh_with_keys(Options::default()).await;
-    for place in 0..3 {
-        mesh.kill(place);
+    let mut mesh = cluster_with_keys(Options::default()).await;
+    for index in 0..3 {
+        mesh.kill(index);
     }
-    Doubt::State.save(&data_of(&mesh, 0).await).unwrap();
+    CorruptionMarker::State
+        .save(&data_of(&mesh, 0).await)
+        .unwrap();
     mesh.restart(0).await;
     // Nobody else is there to heal it.
     let damaged = &mesh.node(0).store;
-    let text = damaged.damage().unwrap();
+    let text = damaged.corruption().unwrap();
     assert!(text.contains("before the restart"), "{text}");
     mesh.restart(1).await;
     mesh.restart(2).await;
-    until("the heal", async || (heals(&mesh)[0] > 0).then_some(())).await;
+    until("the heal", async || (repairs(&mesh)[0] > 0).then_some(())).await;
     let leader = mesh.leader().await;
     assert_ne!(leader, 0, "it stood for nothing before");
     mesh.put("on", "we go").await;
     mesh.settle().await;
-    are_equal(&mesh);
+    assert_images_equal(&mesh);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -270,7 +277,9 @@ async fn a_damaged_leader_takes_no_proposal_and_no_read() {
     let mut mesh = Mesh::form(1, Options::default()).await;
     mesh.put("a", "1").await;
     mesh.kill(0);
-    Doubt::State.save(&data_of(&mesh, 0).await).unwrap();
+    CorruptionMarker::State
+        .save(&data_of(&mesh, 0).await)
+        .unwrap();
     mesh.restart(0).await;
     // The only voter leads, whatever becomes of its state: openraft asks nobody then.
     let node = mesh.node(0);
@@ -287,63 +296,70 @@ async fn a_damaged_leader_takes_no_proposal_and_no_read() {
 /// The leader is gone for good, and the only one whose log has all that was acknowledged is damaged.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_member_leads_where_nobody_else_can_and_is_healed_then() {
-    let mut mesh = mesh_with_keys(Options::default()).await;
+    let mut mesh = cluster_with_keys(Options::default()).await;
     let leader = mesh.leader().await;
-    let (place, behind) = ((leader + 1) % 3, (leader + 2) % 3);
+    let (index, behind) = ((leader + 1) % 3, (leader + 2) % 3);
     mesh.kill(behind);
     mesh.put("late", "v").await;
     mesh.settle().await;
     mesh.kill(leader);
-    mesh.kill(place);
-    Doubt::State.save(&data_of(&mesh, place).await).unwrap();
-    mesh.restart(place).await;
+    mesh.kill(index);
+    CorruptionMarker::State
+        .save(&data_of(&mesh, index).await)
+        .unwrap();
+    mesh.restart(index).await;
     mesh.restart(behind).await;
     until("the heal", async || {
-        let known = mesh.node(place).store.soundness();
-        let heals = known.borrow().heals;
-        (heals > 0).then_some(())
+        let integrity = mesh.node(index).store.integrity();
+        let count = integrity.borrow().repairs;
+        (count > 0).then_some(())
     })
     .await;
     mesh.put("on", "we go").await;
     mesh.settle().await;
     let behind = mesh.node(behind).store.image();
-    assert_eq!(mesh.node(place).store.image(), behind);
-    assert_eq!(mesh.node(place).value("late").as_deref(), Some("v"));
+    assert_eq!(mesh.node(index).store.image(), behind);
+    assert_eq!(mesh.node(index).value("late").as_deref(), Some("v"));
 }
 
 /// What it would send may be the damage itself, and whoever got it would be what this member is healed from.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_member_that_leads_sends_nobody_its_state() {
     let options = Options::with_frequent_snapshots();
-    let mut mesh = mesh_with_keys(options).await;
+    let mut mesh = cluster_with_keys(options).await;
     let leader = mesh.leader().await;
-    let (place, behind) = ((leader + 1) % 3, (leader + 2) % 3);
+    let (index, behind) = ((leader + 1) % 3, (leader + 2) % 3);
     mesh.kill(behind);
     for n in 0..150 {
         mesh.put("late", &n.to_string()).await;
     }
     mesh.settle().await;
     until("its log to be purged", async || {
-        (mesh.node(place).store.status().purged > 50).then_some(())
+        (mesh.node(index).store.status().purged > 50).then_some(())
     })
     .await;
     mesh.kill(leader);
-    mesh.kill(place);
-    Doubt::State.save(&data_of(&mesh, place).await).unwrap();
-    mesh.restart(place).await;
+    mesh.kill(index);
+    CorruptionMarker::State
+        .save(&data_of(&mesh, index).await)
+        .unwrap();
+    mesh.restart(index).await;
     mesh.restart(behind).await;
     until("it to lead", async || {
-        (mesh.node(place).store.status().role == Role::Leader).then_some(())
+        (mesh.node(index).store.status().role == Role::Leader).then_some(())
     })
     .await;
     // It would take a moment.
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!(mesh.node(behind).value("late"), None);
-    assert!(mesh.node(place).store.damage().is_some());
+    assert!(mesh.node(index).store.corruption().is_some());
 
     // The other one has it all, and is sound.
     mesh.restart(leader).await;
-    until("the heal", async || (heals(&mesh)[place] > 0).then_some(())).await;
+    until("the heal", async || {
+        (repairs(&mesh)[index] > 0).then_some(())
+    })
+    .await;
     mesh.settle().await;
-    are_equal(&mesh);
+    assert_images_equal(&mesh);
 }

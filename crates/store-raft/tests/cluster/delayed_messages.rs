@@ -5,21 +5,21 @@ use std::time::Duration;
 
 use store_raft::{ReadError, Role, SnapshotLimits};
 
-use crate::harness::{Mesh, Options, PATIENCE, until};
+use crate::harness::{Mesh, Options, TIMEOUT, until};
 use crate::relay::{Flow, Relay};
 
 /// Puts a wire between the leader and each other node. Returns the leader's place, and theirs with the wires.
-async fn wired(mesh: &Mesh) -> (usize, Vec<(usize, Relay)>) {
+async fn add_relays(mesh: &Mesh) -> (usize, Vec<(usize, Relay)>) {
     let leader = mesh.leader().await;
-    let (mut wires, mut told) = (Vec::new(), BTreeMap::new());
-    for place in (0..mesh.nodes.len()).filter(|&place| place != leader) {
-        let node = mesh.node(place);
-        let wire = Relay::to(node.addr).await;
-        told.insert(node.store.id(), wire.addr.to_string());
-        wires.push((place, wire));
+    let (mut relays, mut addresses) = (Vec::new(), BTreeMap::new());
+    for index in (0..mesh.nodes.len()).filter(|&index| index != leader) {
+        let node = mesh.node(index);
+        let relay = Relay::to(node.addr).await;
+        addresses.insert(node.store.id(), relay.addr.to_string());
+        relays.push((index, relay));
     }
-    mesh.node(leader).store.tell_addresses(told);
-    (leader, wires)
+    mesh.node(leader).store.set_gossiped_addresses(addresses);
+    (leader, relays)
 }
 
 /// A leader was cut off just when its followers had answered. They follow another one by the time that these answers
@@ -33,40 +33,42 @@ async fn a_leader_that_was_succeeded_answers_no_read_after_old_answers_from_its_
         ..Options::default()
     };
     let mut mesh = Mesh::form(3, options).await;
-    let (old, wires) = wired(&mesh).await;
+    let (old, relays) = add_relays(&mesh).await;
     // Its connections go over the wires from now on.
-    for &(place, _) in &wires {
-        mesh.nodes[place].as_mut().unwrap().hang_up().await;
+    for &(index, _) in &relays {
+        mesh.nodes[index].as_mut().unwrap().drop_connections().await;
     }
     mesh.put("k", "1").await;
     mesh.settle().await;
     assert_eq!(mesh.leader().await, old);
 
-    let [(one, first), (other, second)] = &wires[..] else {
+    let [(one, first), (other, second)] = &relays[..] else {
         panic!("three nodes");
     };
-    for wire in [first, second] {
-        wire.answers.send_replace(Flow::Held);
+    for relay in [first, second] {
+        relay.responses.send_replace(Flow::Held);
     }
     let before = mesh.node(old).store.status().last_log;
     let stored = until("the followers to have it", async || {
-        let has = |place: usize| mesh.node(place).store.status().last_log > before;
+        let has = |index: usize| mesh.node(index).store.status().last_log > before;
         (has(*one) && has(*other)).then_some(())
     });
     tokio::select! {
         _ = mesh.node(old).put("k", "2") => panic!("nobody answered"),
         () = stored => {}
     }
-    for wire in [first, second] {
-        wire.requests.send_replace(Flow::Held);
+    for relay in [first, second] {
+        relay.requests.send_replace(Flow::Held);
     }
     // Nor may it hear of its successor.
     let nowhere = BTreeMap::from([(mesh.node(old).store.id(), "127.0.0.1:1".to_owned())]);
-    for place in [*one, *other] {
-        mesh.node(place).store.tell_addresses(nowhere.clone());
+    for index in [*one, *other] {
+        mesh.node(index)
+            .store
+            .set_gossiped_addresses(nowhere.clone());
     }
-    mesh.nodes[old].as_mut().unwrap().hang_up().await;
-    let leads = |place: &usize| mesh.node(*place).store.status().role == Role::Leader;
+    mesh.nodes[old].as_mut().unwrap().drop_connections().await;
+    let leads = |index: &usize| mesh.node(*index).store.status().role == Role::Leader;
     until("a successor to write", async || {
         let new = [*one, *other].into_iter().find(leads)?;
         mesh.node(new).put("k", "3").await.ok()
@@ -84,13 +86,13 @@ async fn a_leader_that_was_succeeded_answers_no_read_after_old_answers_from_its_
     })
     .await;
     // One old answer commits the entry, of which the other follower is then told …
-    first.answers.send_replace(Flow::Free);
+    first.responses.send_replace(Flow::Free);
     until("that to be on its way", async || {
         (store.status().committed > before && second.held() >= 2).then_some(())
     })
     .await;
     // … and only then comes that one's old answer.
-    second.answers.send_replace(Flow::Free);
+    second.responses.send_replace(Flow::Free);
     let read = read.await.unwrap();
     assert!(
         read.is_err(),
@@ -102,12 +104,12 @@ async fn a_leader_that_was_succeeded_answers_no_read_after_old_answers_from_its_
 #[tokio::test(flavor = "multi_thread")]
 async fn responses_to_earlier_heartbeats_confirm_no_read() {
     let options = Options {
-        election: Some([PATIENCE * 2, PATIENCE * 3]),
+        election: Some([TIMEOUT * 2, TIMEOUT * 3]),
         request: Some(Duration::from_secs(2)),
         ..Options::default()
     };
     let mesh = Mesh::form(3, options).await;
-    let (leader, wires) = wired(&mesh).await;
+    let (leader, relays) = add_relays(&mesh).await;
     let store = mesh.node(leader).store.clone();
     mesh.put("k", "1").await;
     mesh.settle().await;
@@ -116,17 +118,17 @@ async fn responses_to_earlier_heartbeats_confirm_no_read() {
     })
     .await;
 
-    for (place, wire) in &wires {
-        wire.answers.send_replace(Flow::Held);
-        let sent = || mesh.node(*place).store.peer_stats()[&store.id()].sent_bytes;
+    for (index, relay) in &relays {
+        relay.responses.send_replace(Flow::Held);
+        let sent = || mesh.node(*index).store.peer_stats()[&store.id()].sent_bytes;
         let before = sent();
         until("a response to be held", async || {
             (sent() > before).then_some(())
         })
         .await;
     }
-    for (_, wire) in &wires {
-        wire.requests.send_replace(Flow::Held);
+    for (_, relay) in &relays {
+        relay.requests.send_replace(Flow::Held);
     }
     let rounds = store.counters().read_rounds;
     let read = tokio::spawn({
@@ -137,8 +139,8 @@ async fn responses_to_earlier_heartbeats_confirm_no_read() {
         (store.counters().read_rounds > rounds).then_some(())
     })
     .await;
-    for (_, wire) in &wires {
-        wire.answers.send_replace(Flow::Free);
+    for (_, relay) in &relays {
+        relay.responses.send_replace(Flow::Free);
     }
     let read = read.await.unwrap();
     assert!(matches!(read, Err(ReadError::TimedOut(_))), "{read:?}");
@@ -157,20 +159,21 @@ async fn the_log_is_purged_though_a_follower_is_slow() {
         ..Options::default()
     };
     let mut mesh = Mesh::form(3, options).await;
-    let (leader, wires) = wired(&mesh).await;
-    let (slow, wire) = &wires[0];
+    let (leader, relays) = add_relays(&mesh).await;
+    let (slow, relay) = &relays[0];
     // Slower than the writes, and yet in time with each answer: one that is late would end the stream.
-    wire.requests
+    relay
+        .requests
         .send_replace(Flow::Slow(Duration::from_millis(5)));
-    mesh.nodes[*slow].as_mut().unwrap().hang_up().await;
+    mesh.nodes[*slow].as_mut().unwrap().drop_connections().await;
     let value = "v".repeat(100_000);
     until("the log to be purged", async || {
         mesh.put("k", &value).await;
-        let status = |place: usize| mesh.node(place).store.status();
+        let status = |index: usize| mesh.node(index).store.status();
         (status(leader).purged > status(*slow).last_log + 10).then_some(())
     })
     .await;
-    wire.requests.send_replace(Flow::Free);
+    relay.requests.send_replace(Flow::Free);
     mesh.put("k", "end").await;
     mesh.settle().await;
     assert_eq!(mesh.node(*slow).value("k").as_deref(), Some("end"));

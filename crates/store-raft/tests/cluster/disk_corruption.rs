@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use store_disk::DataDir;
 use store_mvcc::Image;
-use store_raft::{Left, Store, StoreConfig};
+use store_raft::{Store, StoreConfig, SurvivingState};
 use tempfile::TempDir;
 
 use crate::harness::{Mesh, Options, until};
@@ -26,14 +26,14 @@ fn extent() -> (u64, usize) {
 }
 
 /// What a node left, and what it had acknowledged by which entry.
-struct Past {
+struct History {
     dir: TempDir,
     steps: Vec<(u64, Image)>,
     /// Up to here, rows and snapshots tell.
-    told: u64,
+    persisted: u64,
 }
 
-impl Past {
+impl History {
     /// Of a node that was stopped in order. `late`: writes after its rows were last written.
     async fn new(late: usize) -> Self {
         let options = Options::with_frequent_snapshots();
@@ -45,20 +45,24 @@ impl Past {
         })
         .await;
         stop(&mut mesh).await;
-        let mut told = steps.last().expect("a step").0;
+        let mut persisted = steps.last().expect("a step").0;
         if late > 0 {
-            let (rows, aside) = (mesh.dir(0).join("rows"), mesh.dir(0).join("aside"));
-            copy(&rows, &aside);
+            let (backend, aside) = (mesh.dir(0).join("rows"), mesh.dir(0).join("aside"));
+            copy(&backend, &aside);
             mesh.restart(0).await;
             write(&mesh, late, &mut steps).await;
-            told = told.max(mesh.node(0).store.status().snapshot);
+            persisted = persisted.max(mesh.node(0).store.status().snapshot);
             stop(&mut mesh).await;
-            fs::remove_dir_all(&rows).unwrap();
-            fs::rename(&aside, &rows).unwrap();
+            fs::remove_dir_all(&backend).unwrap();
+            fs::rename(&aside, &backend).unwrap();
         }
-        let dir = folder();
+        let dir = temp_dir();
         copy(mesh.dir(0), dir.path());
-        Self { dir, steps, told }
+        Self {
+            dir,
+            steps,
+            persisted,
+        }
     }
 
     fn last(&self) -> &Image {
@@ -91,9 +95,9 @@ async fn stop(mesh: &mut Mesh) {
 }
 
 /// In memory, where there is such a place: each case opens a store of its own.
-fn folder() -> TempDir {
-    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-    folder.expect("a folder")
+fn temp_dir() -> TempDir {
+    let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+    dir.expect("a folder")
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -110,9 +114,9 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// The files of a folder, and of those in it.
-fn files(folder: &Path) -> Vec<PathBuf> {
+fn files(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder).unwrap() {
+    for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         match path.is_dir() {
             true => found.extend(files(&path)),
@@ -125,15 +129,15 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 
 /// What a node would start from; the error says why it does not start.
 fn open(dir: &Path) -> Result<Image, String> {
-    let left = Left::find(dir).map_err(|error| error.to_string())?;
-    match &left.log_fault {
-        Some(fault) => Err(fault.clone()),
+    let left = SurvivingState::open(dir).map_err(|error| error.to_string())?;
+    match &left.log_error {
+        Some(reason) => Err(reason.clone()),
         None => Ok(left.image().clone()),
     }
 }
 
 /// What a node says that does not start.
-async fn refusal(dir: &Path) -> String {
+async fn start_error(dir: &Path) -> String {
     let data = until("the directory to be free", async || DataDir::open(dir).ok()).await;
     let started = Store::start(StoreConfig::new(data)).await;
     started.err().expect("it is refused").to_string()
@@ -146,20 +150,20 @@ fn names_remedy(error: &str) -> bool {
         .any(|it| error.contains(it))
 }
 
-fn same(one: &Image, other: &Image) -> bool {
-    one.revision() == other.revision() && one.rows().eq(other.rows())
+fn same(left: &Image, right: &Image) -> bool {
+    left.revision() == right.revision() && left.key_values().eq(right.key_values())
 }
 
 /// A copy of a node's directory, whose log can be cut.
-struct Cutting {
+struct TruncatedLog {
     dir: TempDir,
     last: PathBuf,
     whole: Vec<u8>,
 }
 
-impl Cutting {
-    fn new(past: &Past) -> Self {
-        let dir = folder();
+impl TruncatedLog {
+    fn new(past: &History) -> Self {
+        let dir = temp_dir();
         copy(past.dir.path(), dir.path());
         let last = files(&dir.path().join("wal")).pop().expect("a log");
         let whole = fs::read(&last).unwrap();
@@ -176,10 +180,10 @@ impl Cutting {
 }
 
 /// Up to which entry the store goes after each of these cuts; `None` where it does not open.
-fn reached(past: &Past, cuts: &[usize]) -> Vec<Option<u64>> {
-    let cutting = Cutting::new(past);
+fn reached(past: &History, cuts: &[usize]) -> Vec<Option<u64>> {
+    let log = TruncatedLog::new(past);
     let reached = |&cut: &usize| {
-        let image = open(cutting.at(cut)).ok()?;
+        let image = open(log.at(cut)).ok()?;
         let found = past.steps.iter().rev().find(|(_, step)| same(step, &image));
         Some(
             found
@@ -188,7 +192,7 @@ fn reached(past: &Past, cuts: &[usize]) -> Vec<Option<u64>> {
         )
     };
     let reached = cuts.iter().map(reached).collect();
-    assert!(same(&open(cutting.at(usize::MAX)).unwrap(), past.last()));
+    assert!(same(&open(log.at(usize::MAX)).unwrap(), past.last()));
     reached
 }
 
@@ -196,9 +200,9 @@ fn reached(past: &Past, cuts: &[usize]) -> Vec<Option<u64>> {
 /// there is a whole beginning.
 ///
 /// How many cuts lost a tail, and how many were refused.
-async fn cut_everywhere(past: &Past) -> (usize, usize) {
-    let cutting = Cutting::new(past);
-    let used = cutting.whole.iter().rposition(|byte| *byte != 0).unwrap() + 1;
+async fn cut_everywhere(past: &History) -> (usize, usize) {
+    let log = TruncatedLog::new(past);
+    let used = log.whole.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     // A write that a crash cut short ends where a sector does.
     let cuts = (64..=used + 8).filter(|cut| cut % extent().1 == 0 || cut % 512 == 0);
     let cuts: Vec<usize> = cuts.collect();
@@ -218,12 +222,12 @@ async fn cut_everywhere(past: &Past) -> (usize, usize) {
             .collect()
     });
     let end = past.steps.last().expect("a step").0;
-    let (mut shorter, mut refused, mut before) = (0, 0, past.told);
+    let (mut shorter, mut refused, mut before) = (0, 0, past.persisted);
     for (cut, outcome) in cuts.into_iter().zip(outcomes) {
         let Some(index) = outcome else {
             if cut % 512 == 0 {
-                let said = refusal(cutting.at(cut)).await;
-                assert!(names_remedy(&said), "cut at {cut}: {said}");
+                let message = start_error(log.at(cut)).await;
+                assert!(names_remedy(&message), "cut at {cut}: {message}");
             }
             refused += 1;
             continue;
@@ -238,14 +242,14 @@ async fn cut_everywhere(past: &Past) -> (usize, usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_cut_below_what_rows_or_snapshots_tell_is_refused() {
-    let past = Past::new(0).await;
+    let past = History::new(0).await;
     let (shorter, refused) = cut_everywhere(&past).await;
     assert!(shorter == 0 && refused > 100, "{shorter} {refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_cut_above_them_has_a_whole_beginning() {
-    let past = Past::new(20).await;
+    let past = History::new(20).await;
     let (shorter, refused) = cut_everywhere(&past).await;
     assert!(shorter > 3 && refused > 10, "{shorter} {refused}");
 }
@@ -253,23 +257,26 @@ async fn a_log_cut_above_them_has_a_whole_beginning() {
 /// openraft alone would go on behind the hole, and forget what this node had promised.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_log_lacks_what_is_applied_does_not_start_and_can_be_recovered() {
-    let past = Past::new(0).await;
+    let past = History::new(0).await;
     let dir = past.dir.path();
     let last = files(&dir.join("wal")).pop().unwrap();
     let mut bytes = fs::read(&last).unwrap();
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
     bytes[used / 2 / 512 * 512..].fill(0);
     fs::write(&last, bytes).unwrap();
-    let refused = refusal(dir).await;
+    let refused = start_error(dir).await;
     assert!(
         refused.contains("the log is damaged: it ends at entry"),
         "{refused}"
     );
     assert!(names_remedy(&refused), "{refused}");
 
-    let left = until("the directory to be free", async || Left::find(dir).ok()).await;
-    assert!(left.log_fault.is_some());
-    left.renew("kept").unwrap();
+    let left = until("the directory to be free", async || {
+        SurvivingState::open(dir).ok()
+    })
+    .await;
+    assert!(left.log_error.is_some());
+    left.force_new_cluster("kept").unwrap();
     // What was lost of the log is nothing that the rows lack.
     assert!(same(&open(dir).unwrap(), past.last()));
     let config = StoreConfig::new(DataDir::open(dir).unwrap());
@@ -286,8 +293,8 @@ fn forget_end(dir: &Path, newest: i64) {
     for sector in (0..=used / 512).rev() {
         bytes[sector * 512..].fill(0);
         fs::write(&last, &bytes).unwrap();
-        let left = Left::find(dir).unwrap();
-        if left.log_fault.is_none() && left.image().revision() < newest {
+        let left = SurvivingState::open(dir).unwrap();
+        if left.log_error.is_none() && left.image().revision() < newest {
             return;
         }
     }
@@ -299,55 +306,58 @@ fn forget_end(dir: &Path, newest: i64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_whose_disk_forgot_the_end_of_its_log_gets_it_again() {
     let mut mesh = Mesh::form(3, Options::default()).await;
-    let place = (mesh.leader().await + 1) % 3;
+    let follower = (mesh.leader().await + 1) % 3;
     mesh.put("a", "1").await;
     mesh.settle().await;
-    mesh.node(place).store.shutdown().await;
-    mesh.kill(place);
-    let (rows, aside) = (mesh.dir(place).join("rows"), mesh.dir(place).join("aside"));
+    mesh.node(follower).store.shutdown().await;
+    mesh.kill(follower);
+    let (backend, aside) = (
+        mesh.dir(follower).join("rows"),
+        mesh.dir(follower).join("aside"),
+    );
     until("the directory to be free", async || {
-        DataDir::open(mesh.dir(place)).ok()
+        DataDir::open(mesh.dir(follower)).ok()
     })
     .await;
-    copy(&rows, &aside);
-    mesh.restart(place).await;
+    copy(&backend, &aside);
+    mesh.restart(follower).await;
     for n in 0..20 {
         mesh.put("b", &n.to_string()).await;
     }
     mesh.settle().await;
     let (term, had) = {
-        let status = mesh.leading().await.store.status();
+        let status = mesh.leader_node().await.store.status();
         (status.term, status.last_log)
     };
-    mesh.kill(place);
+    mesh.kill(follower);
     until("the directory to be free", async || {
-        DataDir::open(mesh.dir(place)).ok()
+        DataDir::open(mesh.dir(follower)).ok()
     })
     .await;
-    fs::remove_dir_all(&rows).unwrap();
-    fs::rename(&aside, &rows).unwrap();
-    let newest = mesh.leading().await.store.image().revision();
-    forget_end(mesh.dir(place), newest);
+    fs::remove_dir_all(&backend).unwrap();
+    fs::rename(&aside, &backend).unwrap();
+    let newest = mesh.leader_node().await.store.image().revision();
+    forget_end(mesh.dir(follower), newest);
 
-    mesh.restart(place).await;
+    mesh.restart(follower).await;
     until("it to catch up", async || {
-        (mesh.node(place).store.status().applied >= had).then_some(())
+        (mesh.node(follower).store.status().applied >= had).then_some(())
     })
     .await;
     mesh.put("c", "1").await;
     mesh.settle().await;
-    assert_eq!(mesh.node(place).value("b").as_deref(), Some("19"));
+    assert_eq!(mesh.node(follower).value("b").as_deref(), Some("19"));
     assert_eq!(
-        mesh.leading().await.store.status().term,
+        mesh.leader_node().await.store.status().term,
         term,
         "the same leader"
     );
 }
 
 /// Waits until no snapshot of a node is under way or due, with the options for frequent ones.
-async fn no_snapshot_due(mesh: &Mesh, place: usize) {
+async fn no_snapshot_due(mesh: &Mesh, index: usize) {
     until("its newest snapshot", async || {
-        let status = mesh.node(place).store.status();
+        let status = mesh.node(index).store.status();
         (status.applied < status.snapshot + 30).then_some(())
     })
     .await;
@@ -359,8 +369,8 @@ async fn a_snapshot_that_cannot_be_read_any_more_is_replaced_for_whom_it_is_need
     let options = Options::with_frequent_snapshots();
     let mut mesh = Mesh::form(3, options).await;
     let leader = mesh.leader().await;
-    let place = (leader + 1) % 3;
-    mesh.kill(place);
+    let index = (leader + 1) % 3;
+    mesh.kill(index);
     for n in 0..150 {
         mesh.put("k", &n.to_string()).await;
     }
@@ -374,9 +384,9 @@ async fn a_snapshot_that_cannot_be_read_any_more_is_replaced_for_whom_it_is_need
         file.write_all_at(&[0xff; 8], path.metadata().unwrap().len() / 2)
             .unwrap();
     }
-    mesh.restart(place).await;
+    mesh.restart(index).await;
     until("it to catch up", async || {
-        (mesh.node(place).value("k").as_deref() == Some("149")).then_some(())
+        (mesh.node(index).value("k").as_deref() == Some("149")).then_some(())
     })
     .await;
 }
@@ -388,14 +398,14 @@ async fn a_damaged_snapshot_from_the_leader_is_replaced_at_the_next_start() {
     let options = Options::with_frequent_snapshots();
     let mut mesh = Mesh::form(3, options).await;
     let leader = mesh.leader().await;
-    let place = (leader + 1) % 3;
+    let index = (leader + 1) % 3;
     let own = until("a snapshot of its own", async || {
         mesh.put("k", "own").await;
-        let snapshot = mesh.node(place).store.status().snapshot;
+        let snapshot = mesh.node(index).store.status().snapshot;
         (snapshot > 0).then_some(snapshot)
     })
     .await;
-    mesh.kill(place);
+    mesh.kill(index);
     for n in 0..150 {
         mesh.put("k", &n.to_string()).await;
     }
@@ -404,26 +414,26 @@ async fn a_damaged_snapshot_from_the_leader_is_replaced_at_the_next_start() {
     })
     .await;
     no_snapshot_due(&mesh, leader).await;
-    mesh.restart(place).await;
+    mesh.restart(index).await;
     mesh.settle().await;
-    let sent = mesh.node(place).store.status().snapshot;
-    mesh.node(place).store.shutdown().await;
-    mesh.kill(place);
+    let sent = mesh.node(index).store.status().snapshot;
+    mesh.node(index).store.shutdown().await;
+    mesh.kill(index);
     until("the directory to be free", async || {
-        DataDir::open(mesh.dir(place)).ok()
+        DataDir::open(mesh.dir(index)).ok()
     })
     .await;
-    let snapshots = files(&mesh.dir(place).join("snapshots"));
+    let snapshots = files(&mesh.dir(index).join("snapshots"));
     assert_eq!(snapshots.len(), 2);
     let newest = File::options().write(true).open(&snapshots[1]).unwrap();
     newest.write_all_at(&[0xff; 8], 100).unwrap();
 
     // None is due for long.
     mesh.options = Options::default();
-    mesh.restart(place).await;
+    mesh.restart(index).await;
     mesh.settle().await;
-    let status = mesh.node(place).store.status();
-    assert_eq!(status.recovery.damage.len(), 1, "{status:?}");
+    let status = mesh.node(index).store.status();
+    assert_eq!(status.recovery.corruption.len(), 1, "{status:?}");
     assert!(status.snapshot >= sent, "{status:?}");
 }
 
@@ -432,7 +442,7 @@ const AREAS: [&str; 3] = ["wal", "rows", "snapshots"];
 
 /// Flips up to four bits in the files of one area; tells where.
 fn flip(dir: &Path, area: &str, random: &mut StdRng) -> String {
-    let mut told = String::new();
+    let mut flips = String::new();
     for _ in 0..random.random_range(1..=4) {
         let files = files(&dir.join(area));
         let path = &files[random.random_range(0..files.len())];
@@ -450,19 +460,19 @@ fn flip(dir: &Path, area: &str, random: &mut StdRng) -> String {
         let file = File::options().write(true).open(path).unwrap();
         file.write_all_at(&[bytes[at] ^ 1 << bit], at as u64)
             .unwrap();
-        told += &format!(" {}:{at}.{bit}", path.strip_prefix(dir).unwrap().display());
+        flips += &format!(" {}:{at}.{bit}", path.strip_prefix(dir).unwrap().display());
     }
-    told
+    flips
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn flipped_bits_are_healed_or_refused_and_never_served() {
-    let past = Past::new(20).await;
+    let past = History::new(20).await;
     let first: u64 = std::env::var("SKEIN_SEED").map_or(1, |seed| seed.parse().expect("a number"));
     let mut refused = 0;
     for seed in first..first + extent().0 {
         let mut random = StdRng::seed_from_u64(seed);
-        let dir = folder();
+        let dir = temp_dir();
         copy(past.dir.path(), dir.path());
         let areas = match random.random_range(0..=AREAS.len()) {
             all if all == AREAS.len() => &AREAS[..],
@@ -477,8 +487,8 @@ async fn flipped_bits_are_healed_or_refused_and_never_served() {
             Ok(image) => assert!(same(&image, past.last()), "{case}: at {}", image.revision()),
             Err(error) => {
                 assert!(areas.contains(&"wal"), "{case}: {error}");
-                let said = refusal(dir.path()).await;
-                assert!(names_remedy(&said), "{case}: {said}");
+                let message = start_error(dir.path()).await;
+                assert!(names_remedy(&message), "{case}: {message}");
                 refused += 1;
             }
         }

@@ -9,15 +9,15 @@ use std::time::Duration;
 use store_disk::{Disk, RealDisk};
 use store_raft::{ProposeError, Role};
 
-use crate::harness::{Mesh, Options, PATIENCE, until};
+use crate::harness::{Mesh, Options, TIMEOUT, until};
 
 /// A disk that can be broken.
 #[derive(Debug, Default)]
-struct Brittle {
+struct BreakableDisk {
     broken: AtomicBool,
 }
 
-impl Brittle {
+impl BreakableDisk {
     fn check(&self) -> io::Result<()> {
         let broken = self.broken.load(Ordering::Relaxed);
         if broken {
@@ -28,7 +28,7 @@ impl Brittle {
     }
 }
 
-impl Disk for Brittle {
+impl Disk for BreakableDisk {
     fn write_all_at(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.check()?;
         RealDisk.write_all_at(file, bytes, offset)
@@ -42,7 +42,7 @@ impl Disk for Brittle {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_fails_stops_the_store_and_says_so() {
-    let disk = Arc::new(Brittle::default());
+    let disk = Arc::new(BreakableDisk::default());
     let options = Options {
         disk: Some(disk.clone()),
         ..Options::default()
@@ -51,7 +51,7 @@ async fn a_disk_that_fails_stops_the_store_and_says_so() {
     let node = mesh.node(0);
     node.put("a", "1").await.unwrap();
     let store = node.store.clone();
-    let ended = tokio::spawn(async move { store.ended().await });
+    let ended = tokio::spawn(async move { store.task_failed().await });
     disk.broken.store(true, Ordering::Relaxed);
     let refused = node.put("b", "2").await;
     assert!(
@@ -64,9 +64,9 @@ async fn a_disk_that_fails_stops_the_store_and_says_so() {
     let fatal = until("the status to say so", async || node.store.status().fatal).await;
     assert!(fatal.contains("the disk is gone"), "{fatal}");
     assert_eq!(node.store.status().role, Role::Stopped);
-    let ended = tokio::time::timeout(PATIENCE, ended).await;
+    let ended = tokio::time::timeout(TIMEOUT, ended).await;
     let ended = ended.expect("a task's end is told").unwrap();
-    assert_eq!(ended.fault, "it returned", "{ended:?}");
+    assert_eq!(ended.error, "it returned", "{ended:?}");
     // What was applied can still be read, and no request hangs.
     assert_eq!(node.value("a").as_deref(), Some("1"));
     assert_eq!(node.put("c", "3").await, Err(ProposeError::Stopped));
@@ -80,11 +80,11 @@ async fn an_orderly_stop_is_no_fault_to_anybody_who_shares_the_store() {
     node.put("a", "1").await.unwrap();
     let shared = node.store.clone();
     tokio::select! {
-        fault = shared.ended() => panic!("{fault:?}"),
+        reason = shared.task_failed() => panic!("{reason:?}"),
         () = node.store.shutdown() => {}
     }
     assert_eq!(shared.status().role, Role::Stopped);
-    let fault = tokio::time::timeout(Duration::from_millis(100), shared.ended()).await;
-    assert!(fault.is_err(), "{fault:?}");
+    let reason = tokio::time::timeout(Duration::from_millis(100), shared.task_failed()).await;
+    assert!(reason.is_err(), "{reason:?}");
     shared.shutdown().await;
 }

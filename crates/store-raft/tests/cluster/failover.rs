@@ -6,13 +6,13 @@ use std::time::Duration;
 use store_raft::{ProposeError, ReadError, Role, Timings};
 use tokio::time::Instant;
 
-use crate::harness::{Mesh, Options, PATIENCE, id_of, until};
+use crate::harness::{Mesh, Options, TIMEOUT, id_of, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_leader_is_succeeded_and_nothing_acknowledged_is_lost() {
     // Longer than the test waits: elections of Raft's own are not what succeeds the leader.
     let options = Options {
-        election: Some([PATIENCE * 2, PATIENCE * 3]),
+        election: Some([TIMEOUT * 2, TIMEOUT * 3]),
         ..Options::default()
     };
     let mut mesh = Mesh::form(3, options).await;
@@ -46,20 +46,22 @@ async fn a_killed_leader_is_succeeded_and_nothing_acknowledged_is_lost() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_heir_that_lacks_entries_does_not_keep_the_other_from_succeeding() {
     let options = Options {
-        election: Some([PATIENCE * 2, PATIENCE * 3]),
+        election: Some([TIMEOUT * 2, TIMEOUT * 3]),
         ..Options::default()
     };
     let mut mesh = Mesh::form(3, options).await;
     mesh.put("a", "1").await;
     mesh.settle().await;
     let leader = mesh.leader().await;
-    let heirs = (0..3).filter(|place| *place != leader);
+    let successors = (0..3).filter(|index| *index != leader);
     // Of two candidates in one term the one with the greater id has precedence.
-    let first = heirs.max_by_key(|place| id_of(mesh.node(*place))).unwrap();
+    let first = successors
+        .max_by_key(|index| id_of(mesh.node(*index)))
+        .unwrap();
     // From now on the leader looks for it in vain.
-    let nowhere = BTreeMap::from([(id_of(mesh.node(first)), "127.0.0.1:1".to_owned())]);
-    mesh.node(leader).store.tell_addresses(nowhere);
-    mesh.nodes[first].as_mut().unwrap().hang_up().await;
+    let unreachable = BTreeMap::from([(id_of(mesh.node(first)), "127.0.0.1:1".to_owned())]);
+    mesh.node(leader).store.set_gossiped_addresses(unreachable);
+    mesh.nodes[first].as_mut().unwrap().drop_connections().await;
     // After this silence it stands as soon as it finds the leader's process gone, mostly before the
     // other does.
     let silent = Instant::now() + Timings::default().heartbeat * 5;
@@ -69,7 +71,7 @@ async fn an_heir_that_lacks_entries_does_not_keep_the_other_from_succeeding() {
     assert_eq!(mesh.node(first).value("b"), None);
     mesh.kill(leader);
     mesh.put("c", "3").await;
-    assert_eq!(mesh.leading().await.value("b").as_deref(), Some("2"));
+    assert_eq!(mesh.leader_node().await.value("b").as_deref(), Some("2"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -79,8 +81,8 @@ async fn a_node_that_starts_does_not_succeed_a_leader_that_it_never_heard() {
     mesh.settle().await;
     let leader = mesh.leader().await;
     let restarted = (leader + 1) % 3;
-    for place in 0..3 {
-        mesh.kill(place);
+    for index in 0..3 {
+        mesh.kill(index);
     }
     // Its disk names a leader, whose port refuses. Nobody told this process that it leads.
     mesh.restart(restarted).await;
@@ -115,8 +117,8 @@ async fn without_a_quorum_errors_are_clear_and_timely() {
     mesh.put("a", "1").await;
     let leader = mesh.leader().await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    for place in others {
-        mesh.kill(place);
+    for index in others {
+        mesh.kill(index);
     }
     let written = mesh.node(leader).put("b", "2").await;
     let unknown_or_not = matches!(
@@ -142,7 +144,7 @@ async fn without_a_quorum_errors_are_clear_and_timely() {
 
     mesh.restart(others[0]).await;
     mesh.put("d", "4").await;
-    assert_eq!(mesh.leading().await.value("c"), None);
+    assert_eq!(mesh.leader_node().await.value("c"), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -171,11 +173,11 @@ async fn leadership_is_not_handed_to_the_dead() {
     let store = mesh.node(leader).store.clone();
     let mut others = [(leader + 1) % 3, (leader + 2) % 3];
     // Of two with equal logs the one with the greater id would come first.
-    others.sort_by_key(|place| mesh.node(*place).store.id());
+    others.sort_by_key(|index| mesh.node(*index).store.id());
     let [living, dead] = others;
     mesh.kill(dead);
     until("the leader to miss it", async || {
-        (store.status().answering.len() == 1).then_some(())
+        (store.status().responsive.len() == 1).then_some(())
     })
     .await;
     store.transfer_leadership(None).await.unwrap();

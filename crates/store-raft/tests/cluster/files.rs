@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use store_disk::{DataDir, OpenError};
 
 /// For so long at most: whoever keeps a node's store keeps its files.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The data directory of a node. Dropped after the node and before the folder is deleted: what the node wrote
 /// meanwhile would stay behind.
@@ -19,7 +19,7 @@ impl Drop for Files {
     fn drop(&mut self) {
         let begin = Instant::now();
         while matches!(DataDir::open(&self.0), Err(OpenError::InUse { .. }))
-            && begin.elapsed() < PATIENCE
+            && begin.elapsed() < TIMEOUT
         {
             std::thread::sleep(Duration::from_millis(1));
         }

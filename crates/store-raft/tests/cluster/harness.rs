@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use lifecycle::ShutdownTrigger;
 use model::{MeshId, NodeId};
-use rpc::{Port, Services, Speaks};
+use rpc::{Port, Protocols, Services};
 use store_disk::{DataDir, Disk, WalOptions};
 use store_mvcc::{Command, Outcome, Proposal, PutOp};
 use store_raft::{Member, ProposeError, Role, SnapshotLimits, Store, StoreConfig, Timings};
@@ -22,7 +22,7 @@ use crate::files::Files;
 pub(crate) const MESH: MeshId = MeshId(0x5ee);
 
 /// Far above what anything takes on an idle machine; tests run beside others.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running node.
 pub(crate) struct Node {
@@ -49,7 +49,7 @@ fn serve(store: &Store, listener: std::net::TcpListener) -> Runtime {
         // Nobody asks it to stop: it goes with the runtime.
         let (_stop, shutdown) = ShutdownTrigger::new();
         let services = Arc::new(Services::default().with(service));
-        rpc::serve(listener, Port::plain(Speaks::Http2), services, shutdown).await;
+        rpc::serve(listener, Port::plain(Protocols::Http2), services, shutdown).await;
     });
     runtime
 }
@@ -120,7 +120,7 @@ impl Node {
     }
 
     /// Cuts the connections of those who call this node. They may call again.
-    pub(crate) async fn hang_up(&mut self) {
+    pub(crate) async fn drop_connections(&mut self) {
         self.runtimes.pop().unwrap().shutdown_background();
         let listener = until("the port to be free", async || {
             TcpListener::bind(self.addr).await.ok()
@@ -147,7 +147,7 @@ impl Node {
         let image = self.store.image();
         image
             .get(key.as_bytes())
-            .map(|row| String::from_utf8(row.value.to_vec()).unwrap())
+            .map(|kv| String::from_utf8(kv.value.to_vec()).unwrap())
     }
 
     /// Waits until the node has `value` for `key`.
@@ -179,7 +179,7 @@ pub(crate) struct Mesh {
 impl Mesh {
     /// Forms a mesh of `size` nodes.
     pub(crate) async fn form(size: usize, options: Options) -> Self {
-        let mesh = Self::strangers(size, options).await;
+        let mesh = Self::unformed(size, options).await;
         let members: Vec<Member> = mesh.running().map(Node::member).collect();
         mesh.node(0).store.initialize(members, MESH).await.unwrap();
         mesh.leader().await;
@@ -187,7 +187,7 @@ impl Mesh {
     }
 
     /// Starts `size` nodes that know nothing of each other.
-    pub(crate) async fn strangers(size: usize, options: Options) -> Self {
+    pub(crate) async fn unformed(size: usize, options: Options) -> Self {
         let mut mesh = Self {
             nodes: vec![],
             files: vec![],
@@ -212,33 +212,33 @@ impl Mesh {
         self.nodes.len() - 1
     }
 
-    pub(crate) fn node(&self, place: usize) -> &Node {
-        self.nodes[place].as_ref().expect("this node runs")
+    pub(crate) fn node(&self, index: usize) -> &Node {
+        self.nodes[index].as_ref().expect("this node runs")
     }
 
     pub(crate) fn running(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().flatten()
     }
 
-    pub(crate) fn dir(&self, place: usize) -> &Path {
-        self.dirs[place].path()
+    pub(crate) fn dir(&self, index: usize) -> &Path {
+        self.dirs[index].path()
     }
 
-    pub(crate) fn kill(&mut self, place: usize) {
-        self.nodes[place].take().expect("this node runs");
+    pub(crate) fn kill(&mut self, index: usize) {
+        self.nodes[index].take().expect("this node runs");
     }
 
     /// Starts a node on its directory, at another address.
-    pub(crate) async fn move_away(&mut self, place: usize) {
-        let node = Node::start(self.dirs[place].path(), None, &self.options).await;
-        self.addrs[place] = node.addr;
-        self.nodes[place] = Some(node);
+    pub(crate) async fn restart_at_new_address(&mut self, index: usize) {
+        let node = Node::start(self.dirs[index].path(), None, &self.options).await;
+        self.addrs[index] = node.addr;
+        self.nodes[index] = Some(node);
     }
 
-    pub(crate) async fn restart(&mut self, place: usize) {
-        let addr = Some(self.addrs[place]);
-        let node = Node::start(self.dirs[place].path(), addr, &self.options).await;
-        self.nodes[place] = Some(node);
+    pub(crate) async fn restart(&mut self, index: usize) {
+        let addr = Some(self.addrs[index]);
+        let node = Node::start(self.dirs[index].path(), addr, &self.options).await;
+        self.nodes[index] = Some(node);
     }
 
     /// The place of the one node that leads with a quorum, once there is one.
@@ -252,14 +252,14 @@ impl Mesh {
         .await
     }
 
-    pub(crate) async fn leading(&self) -> &Node {
+    pub(crate) async fn leader_node(&self) -> &Node {
         self.node(self.leader().await)
     }
 
     /// Writes through whoever leads, until it is acknowledged.
     pub(crate) async fn put(&self, key: &str, value: &str) {
         until(&format!("{key} to be written"), async || {
-            self.leading().await.put(key, value).await.ok()
+            self.leader_node().await.put(key, value).await.ok()
         })
         .await;
     }
@@ -269,7 +269,7 @@ impl Mesh {
         until("all nodes to agree", async || {
             let mut applied = self.running().map(|node| node.store.status().applied);
             let first = applied.next()?;
-            let last_log = self.leading().await.store.status().last_log;
+            let last_log = self.leader_node().await.store.status().last_log;
             (first == last_log && applied.all(|other| other == first)).then_some(())
         })
         .await;
@@ -290,7 +290,7 @@ where
         if let Some(found) = check().await {
             return found;
         }
-        assert!(begin.elapsed() < PATIENCE, "waited in vain for {what}");
+        assert!(begin.elapsed() < TIMEOUT, "waited in vain for {what}");
         sleep(Duration::from_millis(10)).await;
     }
 }

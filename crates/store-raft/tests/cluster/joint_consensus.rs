@@ -14,10 +14,10 @@ async fn mesh(learners: usize) -> (Mesh, Vec<NodeId>) {
     mesh.put("a", "1").await;
     let leader = mesh.leader().await;
     for _ in 0..learners {
-        let place = mesh.add().await;
-        let member = mesh.node(place).member();
+        let index = mesh.add().await;
+        let member = mesh.node(index).member();
         mesh.node(leader).store.add_learner(member).await.unwrap();
-        mesh.node(place).has("a", "1").await;
+        mesh.node(index).has("a", "1").await;
     }
     let mut ids: Vec<NodeId> = mesh.running().map(id_of).collect();
     ids.swap(0, leader);
@@ -53,7 +53,7 @@ fn sorted<const N: usize>(mut ids: [NodeId; N]) -> Vec<NodeId> {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_change_can_be_finished() {
     let (mesh, ids) = mesh(1).await;
-    let store = &mesh.leading().await.store;
+    let store = &mesh.leader_node().await.store;
     interrupted(store, ids[2], ids[3]).await;
     assert_eq!(voters(store).len(), 4);
     store.finish_change().await.unwrap();
@@ -71,7 +71,7 @@ async fn an_interrupted_change_can_be_finished() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_later_change_keeps_what_an_interrupted_one_began() {
     let (mesh, ids) = mesh(2).await;
-    let store = &mesh.leading().await.store;
+    let store = &mesh.leader_node().await.store;
     interrupted(store, ids[2], ids[3]).await;
     store.replace_voter(ids[1], ids[4]).await.unwrap();
     until("the change to show", async || {
@@ -85,14 +85,14 @@ async fn a_later_change_keeps_what_an_interrupted_one_began() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_that_the_next_leader_can_finish_is_not_told_as_not_made() {
     let (mesh, ids) = mesh(1).await;
-    let store = &mesh.leading().await.store;
+    let store = &mesh.leader_node().await.store;
     let mut change = pin!(store.replace_voter(ids[2], ids[3]));
     assert!(change.as_mut().now_or_never().is_none());
     first_step(store).await;
     store.transfer_leadership(Some(ids[1])).await.unwrap();
-    let told = change.await;
+    let result = change.await;
     assert!(
-        matches!(told, Err(MembershipError::TimedOut(_))),
-        "{told:?}"
+        matches!(result, Err(MembershipError::TimedOut(_))),
+        "{result:?}"
     );
 }

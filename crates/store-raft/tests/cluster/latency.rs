@@ -20,7 +20,7 @@ const TERMS_PER_FAILOVER_MAX: u64 = 3;
 
 /// Forms a mesh of three whose members reach each other only through delaying relays.
 async fn distant_mesh(options: Options) -> (Mesh, Vec<DelayingRelay>) {
-    let mesh = Mesh::strangers(3, options).await;
+    let mesh = Mesh::unformed(3, options).await;
     let (mut members, mut relays) = (Vec::new(), Vec::new());
     for node in mesh.running() {
         let relay = DelayingRelay::to(node.addr, ROUND_TRIP).await;
@@ -56,7 +56,7 @@ async fn fail_over(mesh: &mut Mesh) {
     let term = mesh.node(leader).store.status().term;
     mesh.kill(leader);
     mesh.put("after", "2").await;
-    let successor = mesh.leading().await;
+    let successor = mesh.leader_node().await;
     successor.store.read_barrier().await.unwrap();
     assert_eq!(successor.value("before").as_deref(), Some("1"));
     let terms = successor.store.status().term - term;
@@ -66,7 +66,7 @@ async fn fail_over(mesh: &mut Mesh) {
 #[tokio::test(flavor = "multi_thread")]
 async fn long_round_trips_cause_no_election_and_fail_no_request() {
     let (mesh, _relays) = distant_mesh(Options::default()).await;
-    let leader = mesh.leading().await;
+    let leader = mesh.leader_node().await;
     let term = leader.store.status().term;
     // Idle for longer than any election timeout, so that only heartbeats keep the leader in office.
     wait_for_probes(&leader.store, 4).await;
@@ -79,7 +79,7 @@ async fn long_round_trips_cause_no_election_and_fail_no_request() {
         let status = node.store.status();
         assert_eq!((status.term, status.quorum), (term, true));
     }
-    assert_eq!(leader.store.status().answering.len(), 2);
+    assert_eq!(leader.store.status().responsive.len(), 2);
     for peer in leader.store.peer_stats().values() {
         let mut buckets = peer.round_trips.buckets().into_iter();
         let delay = ROUND_TRIP.as_secs_f64();
@@ -142,7 +142,7 @@ async fn mesh_on_slow_disks(size: usize) -> Mesh {
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_disks_cause_no_election_and_fail_no_request() {
     let mesh = mesh_on_slow_disks(3).await;
-    let leader = mesh.leading().await;
+    let leader = mesh.leader_node().await;
     let term = leader.store.status().term;
     for _ in 0..4 {
         let (first, second, read) = tokio::join!(

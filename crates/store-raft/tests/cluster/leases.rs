@@ -6,9 +6,9 @@ use store_mvcc::{
 use store_raft::SnapshotLimits;
 
 use crate::harness::{Mesh, Options, until};
-use crate::restart::restart_in_order;
+use crate::restart::restart_gracefully;
 
-fn often() -> Options {
+fn frequent_snapshots() -> Options {
     let snapshots = SnapshotLimits {
         every_entries: 50,
         keep_entries: 10,
@@ -21,7 +21,7 @@ fn often() -> Options {
 }
 
 async fn propose(mesh: &Mesh, command: Command) -> Outcome {
-    let leader = mesh.leading().await;
+    let leader = mesh.leader_node().await;
     let outcome = leader.store.propose(&Proposal::new(command)).await.unwrap();
     assert!(outcome.result.is_ok(), "{outcome:?}");
     outcome
@@ -39,7 +39,7 @@ async fn live(mesh: &Mesh, rounds: i64) {
             };
             propose(mesh, Command::Put(put)).await;
         }
-        let store = &mesh.leading().await.store;
+        let store = &mesh.leader_node().await.store;
         let op = TickOp {
             from_ms: store.image().meta().lease_clock_ms,
             advance_ms: 900,
@@ -59,15 +59,15 @@ async fn live(mesh: &Mesh, rounds: i64) {
     }
 }
 
-async fn image(mesh: &Mesh, place: usize) -> Image {
+async fn image(mesh: &Mesh, index: usize) -> Image {
     mesh.leader().await;
     mesh.settle().await;
-    mesh.node(place).store.image()
+    mesh.node(index).store.image()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_are_the_same_after_every_way_back_from_the_disk() {
-    let mut mesh = Mesh::form(1, often()).await;
+    let mut mesh = Mesh::form(1, frequent_snapshots()).await;
     live(&mesh, 6).await;
     let before = image(&mesh, 0).await;
     assert!(before.lease_count() > 30, "{}", before.lease_count());
@@ -77,14 +77,14 @@ async fn leases_are_the_same_after_every_way_back_from_the_disk() {
     mesh.restart(0).await;
     assert_eq!(image(&mesh, 0).await, before);
     let last = mesh.node(0).store.status().applied;
-    restart_in_order(&mut mesh, last).await;
+    restart_gracefully(&mut mesh, last).await;
     assert_eq!(image(&mesh, 0).await, before);
 
     // What rows said is what they go on from.
     live_on(&mesh).await;
     let later = image(&mesh, 0).await;
     let last = mesh.node(0).store.status().applied;
-    restart_in_order(&mut mesh, last).await;
+    restart_gracefully(&mut mesh, last).await;
     assert_eq!(image(&mesh, 0).await, later);
 }
 
@@ -99,14 +99,14 @@ async fn live_on(mesh: &Mesh) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_far_behind_gets_the_leases_with_the_snapshot() {
-    let mut mesh = Mesh::form(3, often()).await;
+    let mut mesh = Mesh::form(3, frequent_snapshots()).await;
     mesh.put("a", "1").await;
     mesh.settle().await;
     let behind = (mesh.leader().await + 1) % 3;
     let had = mesh.node(behind).store.status().last_log;
     mesh.kill(behind);
     live(&mesh, 6).await;
-    let leader = mesh.leading().await;
+    let leader = mesh.leader_node().await;
     until("the log to be purged", async || {
         (leader.store.status().purged > had).then_some(())
     })
@@ -115,7 +115,7 @@ async fn a_node_far_behind_gets_the_leases_with_the_snapshot() {
     mesh.settle().await;
     assert!(mesh.node(behind).store.status().snapshot > had);
     let (theirs, ours) = (
-        mesh.leading().await.store.image(),
+        mesh.leader_node().await.store.image(),
         image(&mesh, behind).await,
     );
     assert_eq!(ours, theirs);

@@ -9,7 +9,7 @@ use crate::relay::{Flow, Relay};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_are_reached_by_host_name() {
-    let mut mesh = Mesh::strangers(3, Options::default()).await;
+    let mut mesh = Mesh::unformed(3, Options::default()).await;
     let by_name = |node: &Node| Member {
         peer_addr: format!("localhost:{}", node.addr.port()),
         ..node.member()
@@ -30,16 +30,16 @@ async fn traffic_and_failures_are_counted_for_each_peer() {
     let value = "v".repeat(100_000);
     mesh.put("k", &value).await;
     mesh.settle().await;
-    let place = mesh.leader().await;
-    let leader = mesh.node(place).store.clone();
-    let follower = mesh.node((place + 1) % 3).store.clone();
+    let index = mesh.leader().await;
+    let leader = mesh.node(index).store.clone();
+    let follower = mesh.node((index + 1) % 3).store.clone();
     let to_follower = leader.peer_stats()[&follower.id()];
     let to_leader = follower.peer_stats()[&leader.id()];
     assert!(to_follower.sent_bytes > 100_000 && to_leader.received_bytes > 100_000);
     assert!((1..100_000).contains(&to_follower.received_bytes));
     assert!((1..100_000).contains(&to_leader.sent_bytes));
 
-    let victim = (place + 2) % 3;
+    let victim = (index + 2) % 3;
     let id = id_of(mesh.node(victim));
     for store in [&leader, &follower] {
         until("a round trip to be measured", async || {
@@ -71,16 +71,20 @@ async fn a_follower_that_alone_misses_the_leader_cannot_depose_it() {
     mesh.put("a", "1").await;
     mesh.settle().await;
     let leader = mesh.leader().await;
-    let (cut_off, loyal) = ((leader + 1) % 3, (leader + 2) % 3);
+    let (cut_off, connected) = ((leader + 1) % 3, (leader + 2) % 3);
     let term = mesh.node(leader).store.status().term;
     let relay = Relay::to(mesh.node(cut_off).addr).await;
     relay.requests.send_replace(Flow::Held);
-    let told = BTreeMap::from([(id_of(mesh.node(cut_off)), relay.addr.to_string())]);
-    mesh.node(leader).store.tell_addresses(told);
-    mesh.nodes[cut_off].as_mut().unwrap().hang_up().await;
+    let addresses = BTreeMap::from([(id_of(mesh.node(cut_off)), relay.addr.to_string())]);
+    mesh.node(leader).store.set_gossiped_addresses(addresses);
+    mesh.nodes[cut_off]
+        .as_mut()
+        .unwrap()
+        .drop_connections()
+        .await;
 
     // Its log is complete, so only the lease speaks against it. Between followers only votes have a size.
-    let (candidate, voter) = (&mesh.node(cut_off).store, id_of(mesh.node(loyal)));
+    let (candidate, voter) = (&mesh.node(cut_off).store, id_of(mesh.node(connected)));
     let received = || {
         let stats = candidate.peer_stats();
         stats.get(&voter).map_or(0, |peer| peer.received_bytes)

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// At most so many bytes go on at a time.
-const PIECE_BYTES: usize = 4 * 1024;
+const CHUNK_BYTES: usize = 4 * 1024;
 
 /// What becomes of the bytes in one direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub(crate) enum Flow {
 pub(crate) struct Relay {
     pub(crate) addr: SocketAddr,
     pub(crate) requests: watch::Sender<Flow>,
-    pub(crate) answers: watch::Sender<Flow>,
+    pub(crate) responses: watch::Sender<Flow>,
     /// Connections with a request that is held.
     held: Arc<AtomicUsize>,
     _connections: JoinSet<()>,
@@ -39,12 +39,12 @@ impl Relay {
     pub(crate) async fn to(target: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
-        let (requests, answers) = (
+        let (requests, responses) = (
             watch::Sender::new(Flow::Free),
             watch::Sender::new(Flow::Free),
         );
         let held = Arc::<AtomicUsize>::default();
-        let flows = (requests.subscribe(), answers.subscribe(), held.clone());
+        let flows = (requests.subscribe(), responses.subscribe(), held.clone());
         let mut connections = JoinSet::new();
         connections.spawn(async move {
             let mut open = JoinSet::new();
@@ -52,16 +52,16 @@ impl Relay {
                 let Ok(callee) = TcpStream::connect(target).await else {
                     continue;
                 };
-                let (requests, answers, held) = flows.clone();
+                let (requests, responses, held) = flows.clone();
                 let (caller, callee) = (caller.into_split(), callee.into_split());
                 open.spawn(pass(caller.0, callee.1, requests, Some(held)));
-                open.spawn(pass(callee.0, caller.1, answers, None));
+                open.spawn(pass(callee.0, caller.1, responses, None));
             }
         });
         Self {
             addr,
             requests,
-            answers,
+            responses,
             held,
             _connections: connections,
         }
@@ -114,18 +114,18 @@ impl DelayingRelay {
 async fn pass_delayed(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration) {
     let (queue, mut queued) = mpsc::channel(1024);
     let read = async move {
-        let mut piece = vec![0; PIECE_BYTES];
-        while let Ok(length @ 1..) = from.read(&mut piece).await {
-            let delayed = (Instant::now() + delay, piece[..length].to_vec());
+        let mut chunk = vec![0; CHUNK_BYTES];
+        while let Ok(length @ 1..) = from.read(&mut chunk).await {
+            let delayed = (Instant::now() + delay, chunk[..length].to_vec());
             if queue.send(delayed).await.is_err() {
                 return;
             }
         }
     };
     let write = async move {
-        while let Some((due, piece)) = queued.recv().await {
+        while let Some((due, chunk)) = queued.recv().await {
             sleep_until(due).await;
-            if to.write_all(&piece).await.is_err() {
+            if to.write_all(&chunk).await.is_err() {
                 return;
             }
         }
@@ -139,8 +139,8 @@ async fn pass(
     mut flow: watch::Receiver<Flow>,
     held: Option<Arc<AtomicUsize>>,
 ) {
-    let mut piece = vec![0; PIECE_BYTES];
-    while let Ok(length @ 1..) = from.read(&mut piece).await {
+    let mut chunk = vec![0; CHUNK_BYTES];
+    while let Ok(length @ 1..) = from.read(&mut chunk).await {
         let now = *flow.borrow_and_update();
         match now {
             Flow::Free => {}
@@ -155,7 +155,7 @@ async fn pass(
                 }
             }
         }
-        if to.write_all(&piece[..length]).await.is_err() {
+        if to.write_all(&chunk[..length]).await.is_err() {
             return;
         }
     }

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use store_raft::{SnapshotLimits, Source};
+use store_raft::{RecoverySource, SnapshotLimits};
 
 use crate::harness::{Mesh, Options, until};
 
-fn often() -> Options {
+fn frequent_snapshots() -> Options {
     let snapshots = SnapshotLimits {
         every_entries: 50,
         keep_entries: 10,
@@ -62,18 +62,18 @@ async fn a_single_node_restarts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_nodes_restart_at_once() {
-    let mut mesh = Mesh::form(3, often()).await;
+    let mut mesh = Mesh::form(3, frequent_snapshots()).await;
     for n in 0..130 {
         mesh.put(&format!("k{n}"), "v").await;
     }
-    let revision = mesh.leading().await.store.image().revision();
-    for place in 0..3 {
-        mesh.kill(place);
+    let revision = mesh.leader_node().await.store.image().revision();
+    for index in 0..3 {
+        mesh.kill(index);
     }
-    for place in 0..3 {
-        mesh.restart(place).await;
+    for index in 0..3 {
+        mesh.restart(index).await;
     }
-    let leader = mesh.leading().await;
+    let leader = mesh.leader_node().await;
     leader.store.read_barrier().await.unwrap();
     assert_eq!(leader.store.image().revision(), revision);
     mesh.put("on", "we go").await;
@@ -82,7 +82,7 @@ async fn all_nodes_restart_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_far_behind_gets_a_snapshot() {
-    let mut mesh = Mesh::form(3, often()).await;
+    let mut mesh = Mesh::form(3, frequent_snapshots()).await;
     mesh.put("a", "1").await;
     mesh.settle().await;
     let behind = (mesh.leader().await + 1) % 3;
@@ -91,7 +91,7 @@ async fn a_node_far_behind_gets_a_snapshot() {
     for n in 0..200 {
         mesh.put(&format!("k{n}"), &"v".repeat(n * 10)).await;
     }
-    let leader = mesh.leading().await;
+    let leader = mesh.leader_node().await;
     until("the log to be purged", async || {
         (leader.store.status().purged > had).then_some(())
     })
@@ -99,10 +99,10 @@ async fn a_node_far_behind_gets_a_snapshot() {
     mesh.restart(behind).await;
     mesh.settle().await;
     let (theirs, ours) = (
-        mesh.leading().await.store.image(),
+        mesh.leader_node().await.store.image(),
         mesh.node(behind).store.image(),
     );
-    assert!(ours.rows().eq(theirs.rows()));
+    assert!(ours.key_values().eq(theirs.key_values()));
     // It keeps the snapshot: started again it needs nobody.
     assert!(mesh.node(behind).store.status().snapshot > had);
     mesh.kill(behind);
@@ -113,7 +113,7 @@ async fn a_node_far_behind_gets_a_snapshot() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_that_are_gone_or_damaged_are_rebuilt_from_snapshot_and_log() {
-    let mut mesh = Mesh::form(1, often()).await;
+    let mut mesh = Mesh::form(1, frequent_snapshots()).await;
     for n in 0..120 {
         mesh.put(&format!("k{n}"), "v").await;
     }
@@ -124,45 +124,57 @@ async fn rows_that_are_gone_or_damaged_are_rebuilt_from_snapshot_and_log() {
     .await;
     // Nothing lost: the rows are the newest.
     let last = mesh.node(0).store.status().applied;
-    restart_in_order(&mut mesh, last).await;
-    assert!(mesh.node(0).store.status().recovery.damage.is_empty());
+    restart_gracefully(&mut mesh, last).await;
+    assert!(mesh.node(0).store.status().recovery.corruption.is_empty());
 
     mesh.kill(0);
-    remove_rows(&mesh).await;
+    remove_backend(&mesh).await;
     mesh.restart(0).await;
     mesh.leader().await;
     mesh.node(0).store.read_barrier().await.unwrap();
     let recovery = mesh.node(0).store.status().recovery;
-    assert_eq!(recovery.source, Source::Snapshot, "{recovery:?}");
-    assert!(recovery.damage[0].contains("gone"), "{recovery:?}");
-    assert!(mesh.node(0).store.image().rows().eq(image.rows()));
-    restart_in_order(&mut mesh, last).await;
+    assert_eq!(recovery.source, RecoverySource::Snapshot, "{recovery:?}");
+    assert!(recovery.corruption[0].contains("gone"), "{recovery:?}");
+    assert!(
+        mesh.node(0)
+            .store
+            .image()
+            .key_values()
+            .eq(image.key_values())
+    );
+    restart_gracefully(&mut mesh, last).await;
 
     mesh.kill(0);
-    damage_rows(&mesh).await;
+    corrupt_backend(&mesh).await;
     mesh.restart(0).await;
     mesh.leader().await;
     mesh.node(0).store.read_barrier().await.unwrap();
     let recovery = mesh.node(0).store.status().recovery;
     assert_eq!(
-        (recovery.source, recovery.damage.len()),
-        (Source::Snapshot, 1),
+        (recovery.source, recovery.corruption.len()),
+        (RecoverySource::Snapshot, 1),
         "{recovery:?}"
     );
-    assert!(mesh.node(0).store.image().rows().eq(image.rows()));
+    assert!(
+        mesh.node(0)
+            .store
+            .image()
+            .key_values()
+            .eq(image.key_values())
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_that_are_older_than_the_snapshot_get_what_they_lack() {
-    let mut mesh = Mesh::form(1, often()).await;
+    let mut mesh = Mesh::form(1, frequent_snapshots()).await;
     for n in 0..20 {
         mesh.put(&format!("k{n}"), "old").await;
     }
     mesh.node(0).store.shutdown().await;
     mesh.kill(0);
-    let (rows, aside) = (mesh.dir(0).join("rows"), mesh.dir(0).join("aside"));
+    let (backend, aside) = (mesh.dir(0).join("rows"), mesh.dir(0).join("aside"));
     until_free(&mesh).await;
-    fs::rename(&rows, &aside).unwrap();
+    fs::rename(&backend, &aside).unwrap();
     mesh.restart(0).await;
     for n in 0..120 {
         mesh.put(&format!("k{}", n % 30), "new").await;
@@ -175,26 +187,38 @@ async fn rows_that_are_older_than_the_snapshot_get_what_they_lack() {
     let last = mesh.node(0).store.status().applied;
     mesh.kill(0);
     until_free(&mesh).await;
-    fs::remove_dir_all(&rows).unwrap();
-    fs::rename(&aside, &rows).unwrap();
+    fs::remove_dir_all(&backend).unwrap();
+    fs::rename(&aside, &backend).unwrap();
     mesh.restart(0).await;
     let recovery = mesh.node(0).store.status().recovery;
-    assert_eq!(recovery.source, Source::Snapshot, "{recovery:?}");
+    assert_eq!(recovery.source, RecoverySource::Snapshot, "{recovery:?}");
     mesh.leader().await;
     mesh.node(0).store.read_barrier().await.unwrap();
-    assert!(mesh.node(0).store.image().rows().eq(image.rows()));
-    restart_in_order(&mut mesh, last).await;
-    assert!(mesh.node(0).store.image().rows().eq(image.rows()));
+    assert!(
+        mesh.node(0)
+            .store
+            .image()
+            .key_values()
+            .eq(image.key_values())
+    );
+    restart_gracefully(&mut mesh, last).await;
+    assert!(
+        mesh.node(0)
+            .store
+            .image()
+            .key_values()
+            .eq(image.key_values())
+    );
 }
 
 /// Stops the node in order, which brings its rows to where the log is, and starts it again: there is
 /// nothing to replay.
-pub(crate) async fn restart_in_order(mesh: &mut Mesh, index: u64) {
+pub(crate) async fn restart_gracefully(mesh: &mut Mesh, index: u64) {
     mesh.node(0).store.shutdown().await;
     mesh.kill(0);
     mesh.restart(0).await;
     let recovery = mesh.node(0).store.status().recovery;
-    assert_eq!(recovery.source, Source::Rows, "{recovery:?}");
+    assert_eq!(recovery.source, RecoverySource::Backend, "{recovery:?}");
     assert!(recovery.index >= index, "{recovery:?}, not {index}");
 }
 
@@ -205,12 +229,12 @@ async fn until_free(mesh: &Mesh) {
     .await;
 }
 
-async fn remove_rows(mesh: &Mesh) {
+async fn remove_backend(mesh: &Mesh) {
     until_free(mesh).await;
     fs::remove_dir_all(mesh.dir(0).join("rows")).unwrap();
 }
 
-async fn damage_rows(mesh: &Mesh) {
+async fn corrupt_backend(mesh: &Mesh) {
     until_free(mesh).await;
     for entry in fs::read_dir(mesh.dir(0).join("rows")).unwrap() {
         let path = entry.unwrap().path();

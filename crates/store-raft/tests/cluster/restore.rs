@@ -4,28 +4,28 @@ use std::path::Path;
 
 use store_disk::DataDir;
 use store_mvcc::{Command, GrantOp, Proposal, PutOp};
-use store_raft::{Left, ProposeError, restore};
+use store_raft::{ProposeError, SurvivingState, restore};
 use tempfile::TempDir;
 
 use crate::files::Files;
 use crate::harness::{Mesh, Node, Options, until};
 
 /// A folder for a node that was, in `old`, and the one that it becomes, in `new`.
-struct Place {
+struct Dirs {
     _files: [Files; 2],
-    folder: TempDir,
+    dir: TempDir,
 }
 
-impl Place {
+impl Dirs {
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let files = |name| Files(folder.path().join(name));
+        let dir = tempfile::tempdir().unwrap();
+        let files = |name| Files(dir.path().join(name));
         let _files = ["old", "new"].map(files);
-        Self { _files, folder }
+        Self { _files, dir }
     }
 
     fn path(&self) -> &Path {
-        self.folder.path()
+        self.dir.path()
     }
 }
 
@@ -37,7 +37,7 @@ async fn leads(node: &Node) {
     .await;
 }
 
-async fn lone(dir: &Path, options: &Options) -> Node {
+async fn single_node(dir: &Path, options: &Options) -> Node {
     let node = Node::start(dir, None, options).await;
     let members = vec![node.member()];
     node.store
@@ -72,9 +72,9 @@ async fn fill(node: &Node) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_mesh_has_everything_and_writes_on() {
-    let temp = Place::new();
+    let temp = Dirs::new();
     let options = Options::default();
-    let node = lone(&temp.path().join("old"), &options).await;
+    let node = single_node(&temp.path().join("old"), &options).await;
     fill(&node).await;
     let (id, image) = (node.store.id(), node.store.image());
     let file = temp.path().join("a.skein");
@@ -102,7 +102,7 @@ async fn a_restored_mesh_has_everything_and_writes_on() {
     let node = Node::start(&dir, None, &options).await;
     leads(&node).await;
     let restored = node.store.image();
-    assert!(restored.rows().eq(image.rows()));
+    assert!(restored.key_values().eq(image.key_values()));
     assert_eq!(restored.revision(), image.revision());
     assert_eq!(restored.lease_count(), 1);
     assert_eq!(node.store.mesh_id(), Some(made.mesh_id));
@@ -116,9 +116,9 @@ async fn a_restored_mesh_has_everything_and_writes_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_later_revision_has_the_keys_and_no_history() {
-    let temp = Place::new();
+    let temp = Dirs::new();
     let options = Options::default();
-    let node = lone(&temp.path().join("old"), &options).await;
+    let node = single_node(&temp.path().join("old"), &options).await;
     fill(&node).await;
     let image = node.store.image();
     let file = temp.path().join("a.skein");
@@ -149,8 +149,8 @@ async fn a_later_revision_has_the_keys_and_no_history() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_archive_is_refused_before_the_directory_is_touched() {
-    let temp = Place::new();
-    let node = lone(&temp.path().join("old"), &Options::default()).await;
+    let temp = Dirs::new();
+    let node = single_node(&temp.path().join("old"), &Options::default()).await;
     fill(&node).await;
     let mut bytes = node.store.archive().await.write(Vec::new()).unwrap();
     let middle = bytes.len() / 2;
@@ -164,27 +164,30 @@ async fn a_damaged_archive_is_refused_before_the_directory_is_touched() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_the_log_holds_counts_after_a_recovery() {
-    let temp = Place::new();
+    let temp = Dirs::new();
     let (options, dir) = (Options::default(), temp.path().join("old"));
-    let node = lone(&dir, &options).await;
+    let node = single_node(&dir, &options).await;
     fill(&node).await;
     let (id, image) = (node.store.id(), node.store.image());
-    let running = Left::find(&dir).unwrap_err().to_string();
+    let running = SurvivingState::open(&dir).unwrap_err().to_string();
     assert!(running.contains("in use"), "{running}");
     drop(node);
 
-    let left = until("the directory is free", async || Left::find(&dir).ok()).await;
-    assert_eq!((left.node_id, left.mesh_id), (id, crate::harness::MESH));
-    assert_eq!(left.voters.len(), 1);
-    assert!(left.image().rows().eq(image.rows()));
-    let renewed = left.renew("kept").unwrap();
-    assert_ne!(renewed.node_id, id);
+    let state = until("the directory is free", async || {
+        SurvivingState::open(&dir).ok()
+    })
+    .await;
+    assert_eq!((state.node_id, state.mesh_id), (id, crate::harness::MESH));
+    assert_eq!(state.voters.len(), 1);
+    assert!(state.image().key_values().eq(image.key_values()));
+    let created = state.force_new_cluster("kept").unwrap();
+    assert_ne!(created.node_id, id);
 
     let node = Node::start(&dir, None, &options).await;
     leads(&node).await;
-    assert_eq!(node.store.id(), renewed.node_id);
-    assert_eq!(node.store.mesh_id(), Some(renewed.mesh_id));
-    assert!(node.store.image().rows().eq(image.rows()));
+    assert_eq!(node.store.id(), created.node_id);
+    assert_eq!(node.store.mesh_id(), Some(created.mesh_id));
+    assert!(node.store.image().key_values().eq(image.key_values()));
     node.put("after", "1").await.unwrap();
     drop(node);
     // What was there is there still.
@@ -195,11 +198,11 @@ async fn what_the_log_holds_counts_after_a_recovery() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_without_a_member_has_nothing_to_recover() {
     let temp = tempfile::tempdir().unwrap();
-    let nothing = Left::find(temp.path()).unwrap_err();
+    let nothing = SurvivingState::open(temp.path()).unwrap_err();
     assert!(nothing.to_string().contains("nothing to recover"));
     assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 0);
     drop(DataDir::open(temp.path()).unwrap());
-    let unformed = Left::find(temp.path()).unwrap_err();
+    let unformed = SurvivingState::open(temp.path()).unwrap_err();
     assert!(unformed.to_string().contains("nothing to recover"));
 }
 
@@ -213,7 +216,7 @@ async fn an_entry_that_nobody_confirmed_is_told_and_counts() {
     mesh.put("a", "1").await;
     mesh.settle().await;
     let leader = mesh.leader().await;
-    for other in (0..3).filter(|place| *place != leader) {
+    for other in (0..3).filter(|index| *index != leader) {
         mesh.kill(other);
     }
     // It is in the log here, and nobody is told that it happened.
@@ -226,13 +229,16 @@ async fn an_entry_that_nobody_confirmed_is_told_and_counts() {
     mesh.kill(leader);
 
     let dir = mesh.dir(leader).to_owned();
-    let left = until("the directory is free", async || Left::find(&dir).ok()).await;
-    assert_eq!(left.voters.len(), 3);
-    let writes: usize = left.uncertain.iter().map(|one| one.writes).sum();
-    assert!(writes >= 1, "{:?}", left.uncertain);
-    let last = left.uncertain.last().expect("one");
-    assert_eq!((last.index, last.term), left.last);
-    left.renew("kept").unwrap();
+    let state = until("the directory is free", async || {
+        SurvivingState::open(&dir).ok()
+    })
+    .await;
+    assert_eq!(state.voters.len(), 3);
+    let writes: usize = state.uncommitted.iter().map(|entry| entry.writes).sum();
+    assert!(writes >= 1, "{:?}", state.uncommitted);
+    let last = state.uncommitted.last().expect("one");
+    assert_eq!((last.index, last.term), state.last);
+    state.force_new_cluster("kept").unwrap();
     let node = Node::start(&dir, None, &Options::default()).await;
     leads(&node).await;
     assert_eq!(node.value("a").as_deref(), Some("1"));

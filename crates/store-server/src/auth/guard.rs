@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use model::CONFIG_PREFIX;
-use rpc::{Answer, Answering, Call, CommonName, MessageLimits, Services};
+use rpc::{Answering, Call, CommonName, Handler, MessageLimits, Services};
 use store_api::errors;
 use store_api::verdict::Proposed;
 use store_mvcc::{Auth, AuthError, Caller, Command, Image, KeyRange};
@@ -22,8 +22,8 @@ use tonic::{Request, Status};
 use crate::auth::tokens::{Tokens, now_ms};
 use crate::corruption;
 use crate::limits::Limits;
-use crate::read::Reads;
-use crate::request::deadline::Patience;
+use crate::read::Reader;
+use crate::request::deadline::LeaderDeadline;
 use crate::request::require_leader::{RequireLeader, has_leader};
 use crate::request::response::auth_error;
 
@@ -32,23 +32,23 @@ const TOKEN: &str = "token";
 
 /// What a path asks of its caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Rule {
+enum Requirement {
     /// Nothing.
     Open,
     /// To be a user. What else it asks is judged behind the guard, with the message.
-    Keys,
+    PerMessage,
     /// To be a user.
     User,
     /// To have the role root, by this node's image.
     Root,
     /// The same, by a linearizable image: nothing asks again behind it.
-    RootNow,
+    RootLinearizable,
     /// To be able to read all config.
-    Config,
+    ReadConfig,
 }
 
 /// What judges its caller itself when it has the message, or each message of a stream.
-const JUDGING: [&str; 8] = [
+const AUTHORIZED_PER_MESSAGE: [&str; 8] = [
     "/etcdserverpb.KV/",
     "/etcdserverpb.Watch/",
     "/etcdserverpb.Lease/LeaseGrant",
@@ -60,61 +60,66 @@ const JUDGING: [&str; 8] = [
 ];
 
 /// The rule of a path.
-fn rule(path: &str) -> Rule {
+fn requirement_for(path: &str) -> Requirement {
     match path {
-        _ if JUDGING.iter().any(|judging| path.starts_with(judging)) => Rule::Keys,
+        _ if AUTHORIZED_PER_MESSAGE
+            .iter()
+            .any(|prefix| path.starts_with(prefix)) =>
+        {
+            Requirement::PerMessage
+        }
         "/etcdserverpb.Auth/Authenticate"
         | "/grpc.health.v1.Health/Check"
-        | "/grpc.health.v1.Health/Watch" => Rule::Open,
+        | "/grpc.health.v1.Health/Watch" => Requirement::Open,
         // The services ask on.
         "/etcdserverpb.Auth/UserGet"
         | "/etcdserverpb.Auth/RoleGet"
         | "/etcdserverpb.Cluster/MemberList"
         | "/etcdserverpb.Maintenance/Alarm"
-        | "/etcdserverpb.Maintenance/Status" => Rule::User,
+        | "/etcdserverpb.Maintenance/Status" => Requirement::User,
         "/etcdserverpb.Maintenance/Defragment"
         | "/etcdserverpb.Maintenance/Hash"
         | "/etcdserverpb.Maintenance/HashKV"
-        | "/etcdserverpb.Maintenance/Snapshot" => Rule::Root,
-        "/skein.v1.Config/RotateDataKey" => Rule::RootNow,
-        "/skein.v1.Mesh/Explain" | "/skein.v1.Mesh/Graph" => Rule::Config,
+        | "/etcdserverpb.Maintenance/Snapshot" => Requirement::Root,
+        "/skein.v1.Config/RotateDataKey" => Requirement::RootLinearizable,
+        "/skein.v1.Mesh/Explain" | "/skein.v1.Mesh/Graph" => Requirement::ReadConfig,
         // Changes of users are judged by apply, too, but not before a password is hashed.
-        _ if path.starts_with("/etcdserverpb.Auth/") => Rule::Root,
+        _ if path.starts_with("/etcdserverpb.Auth/") => Requirement::Root,
         _ if path.starts_with("/etcdserverpb.Cluster/")
             || path.starts_with("/etcdserverpb.Maintenance/") =>
         {
-            Rule::RootNow
+            Requirement::RootLinearizable
         }
-        _ => Rule::User,
+        _ => Requirement::User,
     }
 }
 
-impl Rule {
-    fn judge(self, auth: &Auth, caller: &Caller) -> Result<(), AuthError> {
+impl Requirement {
+    fn check(self, auth: &Auth, caller: &Caller) -> Result<(), AuthError> {
         match self {
             Self::Open => Ok(()),
-            Self::Keys | Self::User => auth.check_user(caller),
-            Self::Root | Self::RootNow => auth.check_root(caller),
-            Self::Config => auth.check_read(caller, &KeyRange::prefix(CONFIG_PREFIX)),
+            Self::PerMessage | Self::User => auth.check_user(caller),
+            Self::Root | Self::RootLinearizable => auth.check_root(caller),
+            Self::ReadConfig => auth.check_read(caller, &KeyRange::prefix(CONFIG_PREFIX)),
         }
     }
 }
 
 /// Judges calls. A clone is another handle.
 #[derive(Clone)]
-pub(crate) struct Access {
+pub(crate) struct Authorizer {
     store: Store,
-    reads: Reads,
+    reader: Reader,
     tokens: Arc<Tokens>,
     limits: Limits,
 }
 
-impl Access {
-    pub(crate) fn new(store: Store, reads: Reads, limits: Limits) -> Self {
+impl Authorizer {
+    pub(crate) fn new(store: Store, reader: Reader, limits: Limits) -> Self {
         let tokens = Arc::new(Tokens::new(limits.auth_token_ttl));
         Self {
             store,
-            reads,
+            reader,
             tokens,
             limits,
         }
@@ -129,17 +134,18 @@ impl Access {
     ///
     /// # Errors
     /// etcd's.
-    pub(crate) async fn admit(
+    pub(crate) async fn authorize(
         &self,
         caller: &Caller,
         command: &Command,
-        patience: Patience,
+        leader_deadline: LeaderDeadline,
     ) -> Result<(), Status> {
-        let judge = |image: &Image| {
-            let judged = image.check_command(caller, command);
-            judged.map_err(auth_error)
+        let check = |image: &Image| {
+            let result = image.check_command(caller, command);
+            result.map_err(auth_error)
         };
-        self.twice(&self.store.image(), judge, patience).await
+        self.check_with_recheck(&self.store.image(), check, leader_deadline)
+            .await
     }
 
     /// Whether the caller has the role root, by now.
@@ -149,73 +155,87 @@ impl Access {
     pub(crate) async fn check_root(
         &self,
         caller: &Caller,
-        patience: Patience,
+        leader_deadline: LeaderDeadline,
     ) -> Result<(), Status> {
-        let image = self.reads.linearizable(patience).await?;
+        let image = self.reader.linearizable(leader_deadline).await?;
         image.auth().check_root(caller).map_err(auth_error)
     }
 
-    /// Whether whoever calls may, as nobody, so that [`Access::enter`] need not be asked.
-    fn is_open(&self, rule: Rule, call: &Call) -> bool {
-        match rule {
-            Rule::Open => true,
-            Rule::Keys => {
+    /// Whether whoever calls may, as nobody, so that [`Authorizer::authorize_caller`] need not be asked.
+    fn allows_anonymous(&self, requirement: Requirement, call: &Call) -> bool {
+        match requirement {
+            Requirement::Open => true,
+            Requirement::PerMessage => {
                 let image = self.store.image();
                 !image.auth().is_enabled()
                     && token(call.headers()).is_none()
-                    && certified(image.auth(), call.extensions().get()).is_none()
+                    && certificate_user(image.auth(), call.extensions().get()).is_none()
             }
-            Rule::User | Rule::Root | Rule::RootNow | Rule::Config => false,
+            Requirement::User
+            | Requirement::Root
+            | Requirement::RootLinearizable
+            | Requirement::ReadConfig => false,
         }
     }
 
     /// The call with who makes it, if they may.
-    async fn let_in(&self, rule: Rule, mut call: Call) -> Result<Call, Status> {
+    async fn authorize_call(
+        &self,
+        requirement: Requirement,
+        mut call: Call,
+    ) -> Result<Call, Status> {
         let common_name = call.extensions().get::<CommonName>().cloned();
         let common_name = common_name.as_ref();
-        let mut caller = self.enter(rule, call.headers(), common_name).await?;
-        if rule != Rule::Keys {
+        let mut caller = self
+            .authorize_caller(requirement, call.headers(), common_name)
+            .await?;
+        if requirement != Requirement::PerMessage {
             // The message may come when auth has been enabled, or the caller has lost its rights.
-            call = rpc::whole(call, MessageLimits::default().request).await?;
-            caller = self.enter(rule, call.headers(), common_name).await?;
+            call = rpc::buffer_request(call, MessageLimits::default().request).await?;
+            caller = self
+                .authorize_caller(requirement, call.headers(), common_name)
+                .await?;
         }
         call.extensions_mut().insert(caller);
         Ok(call)
     }
 
     /// Who calls, if they may.
-    async fn enter(
+    async fn authorize_caller(
         &self,
-        rule: Rule,
+        requirement: Requirement,
         headers: &HeaderMap,
         common_name: Option<&CommonName>,
     ) -> Result<Caller, Status> {
-        if rule == Rule::Open {
-            return Ok(Caller::Nobody);
+        if requirement == Requirement::Open {
+            return Ok(Caller::Anonymous);
         }
-        let patience = Patience::of_headers(headers, &self.limits);
+        let leader_deadline = LeaderDeadline::of_headers(headers, &self.limits);
         let token = token(headers);
-        let judge = |image: &Image| {
-            let caller = self.caller(image.auth(), token, common_name)?;
-            rule.judge(image.auth(), &caller).map_err(auth_error)?;
+        let check = |image: &Image| {
+            let caller = self.authenticate(image.auth(), token, common_name)?;
+            requirement
+                .check(image.auth(), &caller)
+                .map_err(auth_error)?;
             Ok(caller)
         };
-        let here = self.store.image();
-        if rule == Rule::RootNow {
-            let read = self.reads.linearizable(patience).await;
-            let judged = read.and_then(|image| judge(&image));
-            return judged.map_err(|status| Proposed::No.mark(status));
+        let local = self.store.image();
+        if requirement == Requirement::RootLinearizable {
+            let read = self.reader.linearizable(leader_deadline).await;
+            let result = read.and_then(|image| check(&image));
+            return result.map_err(|status| Proposed::No.mark(status));
         }
         // Whoever has a token got it where auth is on: that is news here, if there is somebody to ask.
-        if token.is_some() && !here.auth().is_enabled() && has_leader(&self.store.status()) {
-            let read = self.reads.linearizable(patience).await;
-            let judged = judge(&read.unwrap_or(here));
-            return judged.map_err(|status| Proposed::No.mark(status));
+        if token.is_some() && !local.auth().is_enabled() && has_leader(&self.store.status()) {
+            let read = self.reader.linearizable(leader_deadline).await;
+            let result = check(&read.unwrap_or(local));
+            return result.map_err(|status| Proposed::No.mark(status));
         }
-        self.twice(&here, judge, patience).await
+        self.check_with_recheck(&local, check, leader_deadline)
+            .await
     }
 
-    fn caller(
+    fn authenticate(
         &self,
         auth: &Auth,
         token: Option<&[u8]>,
@@ -227,34 +247,36 @@ impl Access {
                 caller.ok_or_else(errors::invalid_auth_token)
             }
             (Some(_), None) if common_name.is_none() => Err(errors::user_empty()),
-            (Some(_), None) => certified(auth, common_name).ok_or_else(errors::permission_denied),
+            (Some(_), None) => {
+                certificate_user(auth, common_name).ok_or_else(errors::permission_denied)
+            }
             // Named while auth is disabled, too, so that its streams go on when auth is enabled.
-            (None, None) => Ok(certified(auth, common_name).unwrap_or_default()),
-            (None, Some(_)) => Ok(Caller::Nobody),
+            (None, None) => Ok(certificate_user(auth, common_name).unwrap_or_default()),
+            (None, Some(_)) => Ok(Caller::Anonymous),
         }
     }
 
     /// Judges on this node's own image, and before it refuses, on a linearizable one, if there is one.
-    async fn twice<T>(
+    async fn check_with_recheck<T>(
         &self,
-        here: &Image,
-        judge: impl Fn(&Image) -> Result<T, Status>,
-        patience: Patience,
+        local: &Image,
+        check: impl Fn(&Image) -> Result<T, Status>,
+        leader_deadline: LeaderDeadline,
     ) -> Result<T, Status> {
-        let refused = match judge(here) {
+        let denied = match check(local) {
             Ok(found) => return Ok(found),
             Err(refused) => refused,
         };
-        match self.reads.linearizable(patience).await {
-            Ok(image) => judge(&image),
-            Err(_) => Err(refused),
+        match self.reader.linearizable(leader_deadline).await {
+            Ok(image) => check(&image),
+            Err(_) => Err(denied),
         }
         .map_err(|status| Proposed::No.mark(status))
     }
 }
 
 /// The user that a client certificate names, if there is such a user.
-fn certified(auth: &Auth, common_name: Option<&CommonName>) -> Option<Caller> {
+fn certificate_user(auth: &Auth, common_name: Option<&CommonName>) -> Option<Caller> {
     let name = &*common_name?.0;
     auth.user(name).map(|_| Caller::certified(name))
 }
@@ -283,49 +305,53 @@ pub fn caller_of<T>(request: &Request<T>) -> Caller {
 
 /// Services that ask every call who makes it. A clone is the same.
 #[derive(Clone)]
-pub(crate) struct Guarded(Arc<Behind>);
+pub(crate) struct GuardedServices(Arc<Inner>);
 
 /// What is behind the guard, and whom the guard asks.
-struct Behind {
+struct Inner {
     services: Services,
-    access: Access,
-    required: RequireLeader,
+    authorizer: Authorizer,
+    require_leader: RequireLeader,
 }
 
-impl Guarded {
-    pub(crate) fn new(services: Services, access: Access, required: RequireLeader) -> Self {
-        Self(Arc::new(Behind {
+impl GuardedServices {
+    pub(crate) fn new(
+        services: Services,
+        authorizer: Authorizer,
+        require_leader: RequireLeader,
+    ) -> Self {
+        Self(Arc::new(Inner {
             services,
-            access,
-            required,
+            authorizer,
+            require_leader,
         }))
     }
 
     /// Whether gRPC has the service that `call` names.
-    pub(crate) fn have(&self, call: &Call) -> bool {
-        self.0.services.have(call)
+    pub(crate) fn contains(&self, call: &Call) -> bool {
+        self.0.services.contains(call)
     }
 }
 
-impl Answer for Guarded {
-    fn answer(&self, call: Call) -> Answering {
-        let behind = &self.0;
-        if let Err(status) = behind.required.check(call.headers()) {
-            return rpc::refuse(status);
+impl Handler for GuardedServices {
+    fn handle(&self, call: Call) -> Answering {
+        let inner = &self.0;
+        if let Err(status) = inner.require_leader.check(call.headers()) {
+            return rpc::reject(status);
         }
         let path = call.uri().path();
-        if let Err(status) = corruption::check_path(&behind.access.store, path) {
-            return rpc::refuse(status);
+        if let Err(status) = corruption::check_path(&inner.authorizer.store, path) {
+            return rpc::reject(status);
         }
-        let rule = rule(path);
+        let requirement = requirement_for(path);
         // Nearly always nobody need be asked.
-        if behind.access.is_open(rule, &call) {
-            return behind.services.answer(call);
+        if inner.authorizer.allows_anonymous(requirement, &call) {
+            return inner.services.handle(call);
         }
-        let behind = Arc::clone(behind);
+        let inner = Arc::clone(inner);
         Box::pin(async move {
-            match behind.access.let_in(rule, call).await {
-                Ok(call) => behind.services.answer(call).await,
+            match inner.authorizer.authorize_call(requirement, call).await {
+                Ok(call) => inner.services.handle(call).await,
                 Err(status) => status.into_http(),
             }
         })
@@ -338,29 +364,44 @@ mod tests {
 
     #[test]
     fn what_no_rule_names_needs_a_user() {
-        assert_eq!(rule("/etcdserverpb.KV/Range"), Rule::Keys);
-        assert_eq!(rule("/some.new.Service/Method"), Rule::User);
-        assert_eq!(rule("/etcdserverpb.Auth/SomethingNew"), Rule::Root);
         assert_eq!(
-            rule("/etcdserverpb.Maintenance/SomethingNew"),
-            Rule::RootNow
+            requirement_for("/etcdserverpb.KV/Range"),
+            Requirement::PerMessage
         );
-        assert_eq!(rule("/etcdserverpb.Auth/AuthStatus"), Rule::Root);
-        assert_eq!(rule("/grpc.health.v1.Health/Other"), Rule::User);
+        assert_eq!(
+            requirement_for("/some.new.Service/Method"),
+            Requirement::User
+        );
+        assert_eq!(
+            requirement_for("/etcdserverpb.Auth/SomethingNew"),
+            Requirement::Root
+        );
+        assert_eq!(
+            requirement_for("/etcdserverpb.Maintenance/SomethingNew"),
+            Requirement::RootLinearizable
+        );
+        assert_eq!(
+            requirement_for("/etcdserverpb.Auth/AuthStatus"),
+            Requirement::Root
+        );
+        assert_eq!(
+            requirement_for("/grpc.health.v1.Health/Other"),
+            Requirement::User
+        );
     }
 
     #[test]
     fn tokens_come_by_two_names_bare_or_not() {
-        let told = |name: &'static str, value: &'static str| {
+        let token_from = |name: &'static str, value: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(name, value.parse().unwrap());
             token(&headers).map(<[u8]>::to_vec)
         };
         for value in ["abc", "Bearer abc", "bearer abc"] {
             for name in ["token", "authorization"] {
-                assert_eq!(told(name, value).as_deref(), Some(&b"abc"[..]));
+                assert_eq!(token_from(name, value).as_deref(), Some(&b"abc"[..]));
             }
         }
-        assert_eq!(told("other", "abc"), None);
+        assert_eq!(token_from("other", "abc"), None);
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bcrypt::BcryptError;
 use store_api::errors;
 use store_api::verdict::Proposed;
-use store_mvcc::Hash;
+use store_mvcc::PasswordHash;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
@@ -18,11 +18,11 @@ const COST: u32 = 10;
 /// bcrypt looks at no more of a password.
 const PASSWORD_BYTES_MAX: usize = 72;
 /// So many are hashed at a time.
-const AT_ONCE: usize = 2;
+const CONCURRENT_HASHES_MAX: usize = 2;
 /// So many may wait or be under way.
-const PLACES: usize = 64;
+const PENDING_HASHES_MAX: usize = 64;
 /// Compared with where there is no user, so that the time tells nothing: a salt and a hash of zeros.
-const NOBODYS: &str = "$2b$10$.....................................................";
+const DUMMY_HASH: &str = "$2b$10$.....................................................";
 
 /// Why a password cannot be set.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +42,7 @@ pub enum PasswordError {
 ///
 /// # Errors
 /// [`PasswordError`].
-pub fn hash_password(password: &str) -> Result<Hash, PasswordError> {
+pub fn hash_password(password: &str) -> Result<PasswordHash, PasswordError> {
     check_length(password)?;
     salted_hash(password).map_err(|error| PasswordError::Hashing(error.to_string()))
 }
@@ -55,23 +55,23 @@ fn check_length(password: &str) -> Result<(), PasswordError> {
     }
 }
 
-fn salted_hash(password: &str) -> Result<Hash, BcryptError> {
+fn salted_hash(password: &str) -> Result<PasswordHash, BcryptError> {
     let hashed = bcrypt::hash_with_salt(password, COST, rand::random())?;
-    Ok(Hash(hashed.to_string()))
+    Ok(PasswordHash(hashed.to_string()))
 }
 
 /// Hashes and compares. A clone shares the places.
 #[derive(Debug, Clone)]
 pub(crate) struct Passwords {
-    places: Arc<Semaphore>,
-    turns: Arc<Semaphore>,
+    pending: Arc<Semaphore>,
+    running: Arc<Semaphore>,
 }
 
 impl Default for Passwords {
     fn default() -> Self {
         Self {
-            places: Arc::new(Semaphore::new(PLACES)),
-            turns: Arc::new(Semaphore::new(AT_ONCE)),
+            pending: Arc::new(Semaphore::new(PENDING_HASHES_MAX)),
+            running: Arc::new(Semaphore::new(CONCURRENT_HASHES_MAX)),
         }
     }
 }
@@ -81,12 +81,12 @@ impl Passwords {
     ///
     /// # Errors
     /// The password is empty or too long, or too many wait.
-    pub(crate) async fn hash(&self, password: String) -> Result<Hash, Status> {
+    pub(crate) async fn hash(&self, password: String) -> Result<PasswordHash, Status> {
         let refuse = |error: PasswordError| {
             Proposed::No.mark(Status::invalid_argument(format!("skein: {error}")))
         };
         check_length(&password).map_err(refuse)?;
-        let hashed = self.work(move || salted_hash(&password));
+        let hashed = self.run_blocking(move || salted_hash(&password));
         hashed.await?.map_err(|fault| failed(&fault))
     }
 
@@ -94,7 +94,7 @@ impl Passwords {
     ///
     /// # Errors
     /// Too many wait.
-    pub(crate) async fn is_right(
+    pub(crate) async fn verify(
         &self,
         password: String,
         hash: Option<String>,
@@ -103,32 +103,34 @@ impl Passwords {
             return Ok(false);
         }
         let known = hash.is_some();
-        let hash = hash.unwrap_or_else(|| NOBODYS.to_owned());
-        let right = self.work(move || bcrypt::verify(password, &hash)).await?;
+        let hash = hash.unwrap_or_else(|| DUMMY_HASH.to_owned());
+        let matches = self
+            .run_blocking(move || bcrypt::verify(password, &hash))
+            .await?;
         // A hash that cannot be read is nobody's.
-        Ok(right.unwrap_or(false) && known)
+        Ok(matches.unwrap_or(false) && known)
     }
 
-    async fn work<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, BcryptError> + Send + 'static,
     ) -> Result<Result<T, BcryptError>, Status> {
         let busy = || Proposed::No.mark(errors::too_many_requests());
-        let _place = self.places.try_acquire().map_err(|_| busy())?;
+        let _slot = self.pending.try_acquire().map_err(|_| busy())?;
         // Given back when the work is done, even if nobody waits for it any more.
-        let turn = self.turns.clone().acquire_owned();
-        let turn = turn.await.map_err(|_| busy())?;
+        let permit = self.running.clone().acquire_owned();
+        let permit = permit.await.map_err(|_| busy())?;
         let done = tokio::task::spawn_blocking(move || {
             let done = work();
-            drop(turn);
+            drop(permit);
             done
         });
-        done.await.map_err(|fault| failed(&fault))
+        done.await.map_err(|error| failed(&error))
     }
 }
 
-fn failed(fault: &dyn std::fmt::Display) -> Status {
-    let text = format!("skein: the password cannot be hashed: {fault}");
+fn failed(error: &dyn std::fmt::Display) -> Status {
+    let text = format!("skein: the password cannot be hashed: {error}");
     Proposed::No.mark(Status::internal(text))
 }
 
@@ -143,17 +145,17 @@ mod tests {
         let hash = passwords.hash(right.clone()).await.unwrap();
         assert!(hash.0.starts_with("$2b$10$"), "{}", hash.0);
         assert_ne!(hash, passwords.hash(right.clone()).await.unwrap(), "salted");
-        let is_right = async |password: &str, hash: Option<&Hash>| {
+        let verify = async |password: &str, hash: Option<&PasswordHash>| {
             let hash = hash.map(|hash| hash.0.clone());
-            passwords.is_right(password.to_owned(), hash).await.unwrap()
+            passwords.verify(password.to_owned(), hash).await.unwrap()
         };
-        assert!(is_right(&right, Some(&hash)).await);
+        assert!(verify(&right, Some(&hash)).await);
         for wrong in ["", "correct hors", "correct horsf", &"x".repeat(100)] {
-            assert!(!is_right(wrong, Some(&hash)).await, "{wrong}");
+            assert!(!verify(wrong, Some(&hash)).await, "{wrong}");
         }
-        assert!(!is_right(&right, None).await);
-        assert!(!is_right("", None).await);
-        assert!(!is_right(&right, Some(&Hash("rubbish".to_owned()))).await);
+        assert!(!verify(&right, None).await);
+        assert!(!verify("", None).await);
+        assert!(!verify(&right, Some(&PasswordHash("rubbish".to_owned()))).await);
     }
 
     #[tokio::test]
@@ -162,13 +164,8 @@ mod tests {
         let longest = "x".repeat(PASSWORD_BYTES_MAX);
         let hash = passwords.hash(longest.clone()).await.unwrap();
         let other = format!("{}y", &longest[1..]);
-        assert!(
-            !passwords
-                .is_right(other, Some(hash.0.clone()))
-                .await
-                .unwrap()
-        );
-        let right = passwords.is_right(longest.clone(), Some(hash.0)).await;
+        assert!(!passwords.verify(other, Some(hash.0.clone())).await.unwrap());
+        let right = passwords.verify(longest.clone(), Some(hash.0)).await;
         assert!(right.unwrap());
         for bad in [longest + "x", String::new()] {
             let refused = passwords.hash(bad).await.unwrap_err();
@@ -179,10 +176,14 @@ mod tests {
     #[tokio::test]
     async fn who_comes_when_too_many_wait_is_sent_away() {
         let passwords = Passwords::default();
-        let held = passwords.places.acquire_many(PLACES as u32).await.unwrap();
-        let refused = passwords.is_right("x".to_owned(), None).await.unwrap_err();
+        let held = passwords
+            .pending
+            .acquire_many(PENDING_HASHES_MAX as u32)
+            .await
+            .unwrap();
+        let refused = passwords.verify("x".to_owned(), None).await.unwrap_err();
         assert_eq!(refused.message(), errors::too_many_requests().message());
         drop(held);
-        assert!(!passwords.is_right("x".to_owned(), None).await.unwrap());
+        assert!(!passwords.verify("x".to_owned(), None).await.unwrap());
     }
 }

@@ -89,20 +89,20 @@ impl Tokens {
         let (revision, name) = text.split_first_chunk()?;
         let name = std::str::from_utf8(name).ok()?.to_owned();
         let revision = u64::from_be_bytes(*revision);
-        self.counts(*nonce, u64::from_be_bytes(*issued), now_ms)
+        self.touch(*nonce, u64::from_be_bytes(*issued), now_ms)
             .then_some(Caller::User { name, revision })
     }
 
-    fn counts(&self, nonce: Nonce, issued_ms: u64, now_ms: u64) -> bool {
-        let lives = |from: u64| now_ms < from.saturating_add(self.ttl_ms);
+    fn touch(&self, nonce: Nonce, issued_ms: u64, now_ms: u64) -> bool {
+        let is_fresh = |from: u64| now_ms < from.saturating_add(self.ttl_ms);
         let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
         let last = used.get(&nonce).copied();
-        if !lives(issued_ms) && !last.is_some_and(lives) {
+        if !is_fresh(issued_ms) && !last.is_some_and(is_fresh) {
             used.remove(&nonce);
             return false;
         }
         if last.is_none() && used.len() >= REMEMBERED_MAX {
-            used.retain(|_, last| lives(*last));
+            used.retain(|_, last| is_fresh(*last));
         }
         if last.is_some() || used.len() < REMEMBERED_MAX {
             used.insert(nonce, now_ms);
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     const KEY: TokenKey = TokenKey([7; 32]);
-    const BEGIN: u64 = 1_000_000;
+    const START: u64 = 1_000_000;
 
     fn user(name: &str, revision: u64) -> Option<Caller> {
         let name = name.to_owned();
@@ -133,36 +133,36 @@ mod tests {
 
     #[test]
     fn a_token_tells_whose_it_is_at_every_node_that_has_the_key() {
-        let token = Tokens::issue(KEY, "ann", 9, BEGIN);
+        let token = Tokens::issue(KEY, "ann", 9, START);
         for node in [tokens(), tokens()] {
-            let opened = node.open(KEY, token.as_bytes(), BEGIN);
+            let opened = node.open(KEY, token.as_bytes(), START);
             assert_eq!(opened, user("ann", 9));
         }
         let other = TokenKey([8; 32]);
-        assert_eq!(tokens().open(other, token.as_bytes(), BEGIN), None);
-        assert_ne!(token, Tokens::issue(KEY, "ann", 9, BEGIN));
+        assert_eq!(tokens().open(other, token.as_bytes(), START), None);
+        assert_ne!(token, Tokens::issue(KEY, "ann", 9, START));
     }
 
     #[test]
     fn a_token_that_was_changed_anywhere_is_none() {
-        let token = Tokens::issue(KEY, "ann", 9, BEGIN).into_bytes();
+        let token = Tokens::issue(KEY, "ann", 9, START).into_bytes();
         let node = tokens();
         for at in 0..token.len() {
             let mut changed = token.clone();
             changed[at] = if changed[at] == b'A' { b'B' } else { b'A' };
-            assert_eq!(node.open(KEY, &changed, BEGIN), None, "{at}");
-            assert_eq!(node.open(KEY, &token[..at], BEGIN), None, "{at}");
+            assert_eq!(node.open(KEY, &changed, START), None, "{at}");
+            assert_eq!(node.open(KEY, &token[..at], START), None, "{at}");
         }
         for strange in [&b""[..], b"abc.7", &[0xff; 40], &[b'A'; 9_000]] {
-            assert_eq!(node.open(KEY, strange, BEGIN), None);
+            assert_eq!(node.open(KEY, strange, START), None);
         }
     }
 
     #[test]
     fn a_token_lives_on_where_it_is_used_and_ends_where_it_is_not() {
-        let token = Tokens::issue(KEY, "ann", 9, BEGIN);
+        let token = Tokens::issue(KEY, "ann", 9, START);
         let (used, idle) = (tokens(), tokens());
-        let open = |node: &Tokens, after: u64| node.open(KEY, token.as_bytes(), BEGIN + after);
+        let open = |node: &Tokens, after: u64| node.open(KEY, token.as_bytes(), START + after);
         for after in [0, 299_999, 500_000, 799_999] {
             assert!(open(&used, after).is_some(), "{after}");
         }
@@ -180,11 +180,11 @@ mod tests {
         for n in 0..REMEMBERED_MAX as u64 + 10 {
             let mut nonce = Nonce::default();
             nonce[..8].copy_from_slice(&n.to_be_bytes());
-            assert!(node.counts(nonce, BEGIN, BEGIN));
+            assert!(node.touch(nonce, START, START));
         }
         assert_eq!(node.used.lock().unwrap().len(), REMEMBERED_MAX);
-        let later = BEGIN + 400_000;
-        assert!(node.counts([9; NONCE], later, later));
+        let later = START + 400_000;
+        assert!(node.touch([9; NONCE], later, later));
         assert_eq!(node.used.lock().unwrap().len(), 1, "the old ones made room");
     }
 }

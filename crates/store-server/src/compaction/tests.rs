@@ -20,9 +20,9 @@ struct Sim {
 }
 
 impl Sim {
-    fn view(&self) -> View {
+    fn stats(&self) -> HistoryStats {
         let start = self.compact_revision.max(1);
-        View {
+        HistoryStats {
             revision: self.revision,
             compact_revision: self.compact_revision,
             history_bytes: (self.revision - start) as u64 * self.bytes_each,
@@ -31,8 +31,8 @@ impl Sim {
     }
 
     /// Does all that is due; every step is small and goes forward.
-    fn settle(&mut self, clock: &HistoryClock, now: Duration) {
-        while let Some(to) = clock.due(now, self.view()) {
+    fn settle(&mut self, policy: &CompactionPolicy, now: Duration) {
+        while let Some(to) = policy.next_target(now, self.stats()) {
             let start = self.compact_revision.max(1);
             assert!(start < to && to <= self.revision && to - start <= STEP);
             self.compact_revision = to;
@@ -42,7 +42,7 @@ impl Sim {
 
 fn limits(keep: u64, min_revisions: u64, max_bytes: u64) -> HistoryLimits {
     HistoryLimits {
-        keep: Duration::from_secs(keep),
+        retention: Duration::from_secs(keep),
         min_revisions,
         max_bytes,
     }
@@ -54,7 +54,7 @@ fn seconds(n: u64) -> Duration {
 
 #[test]
 fn an_hour_is_kept_and_what_is_older_goes() {
-    let mut clock = HistoryClock::new(limits(3_600, 10, u64::MAX), u64::MAX);
+    let mut policy = CompactionPolicy::new(limits(3_600, 10, u64::MAX), u64::MAX);
     let mut sim = Sim {
         revision: 1,
         compact_revision: -1,
@@ -64,41 +64,44 @@ fn an_hour_is_kept_and_what_is_older_goes() {
     // A revision each second.
     for now in 0..10_000 {
         sim.revision += 1;
-        clock.note(seconds(now), sim.revision);
-        sim.settle(&clock, seconds(now));
+        policy.observe(seconds(now), sim.revision);
+        sim.settle(&policy, seconds(now));
         assert!(sim.revision - sim.compact_revision.max(1) >= 3_600.min(sim.revision - 1));
     }
     let kept = sim.revision - sim.compact_revision;
-    assert!(kept <= 3_600 + 2 * 3_600 / i64::from(SAMPLES), "{kept}");
+    assert!(
+        kept <= 3_600 + 2 * 3_600 / i64::from(SAMPLES_PER_RETENTION),
+        "{kept}"
+    );
 }
 
 #[test]
 fn the_least_number_is_kept_however_old() {
-    let mut clock = HistoryClock::new(limits(1, 50, u64::MAX), u64::MAX);
+    let mut policy = CompactionPolicy::new(limits(1, 50, u64::MAX), u64::MAX);
     let mut sim = Sim {
         revision: 200,
         compact_revision: -1,
         bytes_each: 100,
         live_bytes: 0,
     };
-    clock.note(seconds(0), sim.revision);
-    sim.settle(&clock, seconds(0));
+    policy.observe(seconds(0), sim.revision);
+    sim.settle(&policy, seconds(0));
     assert_eq!(sim.compact_revision, -1, "it is not old yet");
-    clock.note(seconds(1_000), sim.revision);
-    sim.settle(&clock, seconds(1_000));
+    policy.observe(seconds(1_000), sim.revision);
+    sim.settle(&policy, seconds(1_000));
     assert_eq!(sim.compact_revision, 150);
 }
 
 #[test]
 fn bytes_win_over_age_and_number_and_take_no_more_than_needed() {
-    let clock = HistoryClock::new(limits(3_600, 10_000, 256 * MIB), u64::MAX);
+    let policy = CompactionPolicy::new(limits(3_600, 10_000, 256 * MIB), u64::MAX);
     let mut sim = Sim {
         revision: 300,
         compact_revision: -1,
         bytes_each: MIB,
         live_bytes: 0,
     };
-    sim.settle(&clock, seconds(0));
+    sim.settle(&policy, seconds(0));
     let kept = sim.revision - sim.compact_revision;
     assert!((238..=241).contains(&kept), "{kept}");
 }
@@ -106,21 +109,21 @@ fn bytes_win_over_age_and_number_and_take_no_more_than_needed() {
 #[test]
 fn history_makes_way_for_current_rows() {
     let quota = 160 * MIB;
-    let clock = HistoryClock::new(limits(3_600, 10_000, 256 * MIB), quota);
+    let policy = CompactionPolicy::new(limits(3_600, 10_000, 256 * MIB), quota);
     let mut sim = Sim {
         revision: 101,
         compact_revision: -1,
         bytes_each: MIB,
         live_bytes: 40 * MIB,
     };
-    sim.settle(&clock, seconds(0));
+    sim.settle(&policy, seconds(0));
     assert_eq!(sim.compact_revision, -1, "there is room for both");
     sim.live_bytes = 100 * MIB;
-    sim.settle(&clock, seconds(0));
-    let history = sim.view().history_bytes;
+    sim.settle(&policy, seconds(0));
+    let history = sim.stats().history_bytes;
     assert!((40 * MIB..=50 * MIB).contains(&history), "{history}");
     sim.live_bytes = 2 * quota;
-    sim.settle(&clock, seconds(0));
+    sim.settle(&policy, seconds(0));
     assert_eq!(
         sim.compact_revision, sim.revision,
         "the newest stays readable"
@@ -146,10 +149,10 @@ fn compacted(fails_at: usize, error: ProposeError) -> (Result<Outcome, ProposeEr
         *left = left.saturating_sub(1);
         std::future::ready(outcome)
     };
-    let view = || View::of(&machine.borrow().image());
-    let heard = in_steps(view, propose, Caller::Nobody, to).now_or_never();
+    let view = || HistoryStats::of(&machine.borrow().image());
+    let result = compact_in_steps(view, propose, Caller::Anonymous, to).now_or_never();
     let gone = machine.borrow().image().compact_revision();
-    (heard.expect("nothing waits"), gone)
+    (result.expect("nothing waits"), gone)
 }
 
 #[test]
@@ -161,20 +164,20 @@ fn a_compaction_that_was_done_in_part_is_never_told_as_not_done() {
         ProposeError::NoQuorum,
         ProposeError::Stopped,
     ] {
-        let (heard, gone) = compacted(0, error.clone());
-        assert_eq!((heard.unwrap_err(), gone), (error.clone(), -1));
-        let goes_on_elsewhere = matches!(
+        let (result, gone) = compacted(0, error.clone());
+        assert_eq!((result.unwrap_err(), gone), (error.clone(), -1));
+        let is_resumable = matches!(
             error,
             ProposeError::NotLeader { .. } | ProposeError::NoQuorum
         );
-        let (heard, gone) = compacted(1, error);
+        let (result, gone) = compacted(1, error);
         assert_eq!(gone, 1 + STEP);
-        let heard = heard.unwrap_err();
-        let is_unknown = matches!(heard, ProposeError::OutcomeUnknown(_));
-        assert_eq!(is_unknown, !goes_on_elsewhere, "{heard}");
+        let result = result.unwrap_err();
+        let is_unknown = matches!(result, ProposeError::OutcomeUnknown(_));
+        assert_eq!(is_unknown, !is_resumable, "{result}");
     }
-    let (heard, gone) = compacted(9, ProposeError::Overloaded);
-    assert!(heard.unwrap().result.is_ok());
+    let (result, gone) = compacted(9, ProposeError::Overloaded);
+    assert!(result.unwrap().result.is_ok());
     assert_eq!(gone, 5_001);
 }
 
@@ -189,7 +192,7 @@ proptest! {
         bytes_each in 1_u64..5_000,
         steps in prop::collection::vec((0_u64..400, 0_i64..300), 1..200),
     ) {
-        let mut clock = HistoryClock::new(limits(keep, min_revisions, max_bytes), u64::MAX);
+        let mut policy = CompactionPolicy::new(limits(keep, min_revisions, max_bytes), u64::MAX);
         let mut sim = Sim { revision: 1, compact_revision: -1, bytes_each, live_bytes: 0 };
         let mut now = 0;
         // When each revision was the newest for the last time.
@@ -198,12 +201,12 @@ proptest! {
             now += pause;
             sim.revision += writes;
             newest_at.push((now, sim.revision));
-            clock.note(seconds(now), sim.revision);
-            let over = sim.view().history_bytes > max_bytes;
+            policy.observe(seconds(now), sim.revision);
+            let over = sim.stats().history_bytes > max_bytes;
             let before = sim.compact_revision;
-            sim.settle(&clock, seconds(now));
-            prop_assert!(clock.samples.len() <= SAMPLES as usize + 2);
-            prop_assert!(sim.view().history_bytes <= max_bytes.max(bytes_each));
+            sim.settle(&policy, seconds(now));
+            prop_assert!(policy.samples.len() <= SAMPLES_PER_RETENTION as usize + 2);
+            prop_assert!(sim.stats().history_bytes <= max_bytes.max(bytes_each));
             if !over && sim.compact_revision > before {
                 // What could be read then can be read still.
                 let old_enough = newest_at

@@ -23,9 +23,9 @@ use tokio::time::{Instant, timeout_at};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-use crate::forward::sender::{Relay, RelayError};
-use crate::limits::FORWARD_ANSWER_MAX;
-use crate::request::response::{Answer, Written};
+use crate::forward::sender::{ProposalSender, SendError};
+use crate::limits::FORWARD_RESPONSE_BYTES_MAX;
+use crate::request::response::{CommandResponse, WriteOutcome};
 use crate::write::WriteError;
 
 /// The metadata that names the caller's mesh, 16 hex digits, as on every call between nodes.
@@ -42,18 +42,18 @@ const KEEP_ALIVE: Duration = Duration::from_secs(2);
 const CHANNELS_MAX: usize = 64;
 
 /// Connections to whoever leads, by peer address.
-pub(crate) struct LeaderCalls {
+pub(crate) struct LeaderClient {
     channels: Mutex<HashMap<String, Channel>>,
-    relays: Mutex<HashMap<String, Relay>>,
+    senders: Mutex<HashMap<String, ProposalSender>>,
     status: watch::Receiver<RaftStatus>,
     tls: Option<Dialer>,
 }
 
-impl LeaderCalls {
+impl LeaderClient {
     pub(crate) fn new(status: watch::Receiver<RaftStatus>, tls: Option<Dialer>) -> Self {
         Self {
             channels: Mutex::default(),
-            relays: Mutex::default(),
+            senders: Mutex::default(),
             status,
             tls,
         }
@@ -65,11 +65,14 @@ impl LeaderCalls {
         leader: &Leader,
         proposal: &Proposal,
         deadline: Instant,
-    ) -> Result<Written, WriteError> {
-        let relay = self.relay(&leader.peer_addr).map_err(elsewhere)?;
+    ) -> Result<WriteOutcome, WriteError> {
+        let sender = self.sender(&leader.peer_addr).map_err(not_forwarded)?;
         let proposal = convert::proposal_to_pb(proposal);
-        let reply = relay.propose(proposal, deadline).await;
-        reply.map_or_else(|error| Err(lost(&error, leader)), written)
+        let reply = sender.propose(proposal, deadline).await;
+        reply.map_or_else(
+            |error| Err(write_error_from_send(&error, leader)),
+            outcome_from_reply,
+        )
     }
 
     /// Has the leader change the members.
@@ -80,7 +83,7 @@ impl LeaderCalls {
         deadline: Instant,
     ) -> Result<pb::ChangedMembers, WriteError> {
         use pb::change_members_reply::Result as Reply;
-        let mut client = self.client(&leader.peer_addr).map_err(elsewhere)?;
+        let mut client = self.client(&leader.peer_addr).map_err(not_forwarded)?;
         let request = pb::ChangeMembersRequest {
             change: Some(change),
         };
@@ -88,7 +91,7 @@ impl LeaderCalls {
         let unknown = |status| WriteError::Final(Proposed::Unknown.mark(status));
         let reply = match timeout_at(deadline, reply).await {
             Ok(Ok(reply)) => reply.into_inner(),
-            Ok(Err(status)) if never_processed(&status) => return Err(elsewhere(status)),
+            Ok(Err(status)) if never_processed(&status) => return Err(not_forwarded(status)),
             Ok(Err(_)) => return Err(unknown(errors::timeout_due_to_connection_lost())),
             Err(_elapsed) => return Err(unknown(errors::timeout())),
         };
@@ -135,17 +138,18 @@ impl LeaderCalls {
     }
 
     /// The stream of proposals to that node.
-    fn relay(&self, peer_addr: &str) -> Result<Relay, Status> {
-        let mut relays = self.relays.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(relay) = relays.get(peer_addr).filter(|relay| !relay.has_ended()) {
+    fn sender(&self, peer_addr: &str) -> Result<ProposalSender, Status> {
+        let mut senders = self.senders.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(relay) = senders.get(peer_addr).filter(|relay| !relay.has_ended()) {
             return Ok(relay.clone());
         }
-        relays.retain(|_, relay| !relay.has_ended());
+        senders.retain(|_, relay| !relay.has_ended());
         let client = self.client(peer_addr)?;
         let request = self.request(());
-        let relay = Relay::open(peer_addr.to_owned(), client, self.status.clone(), request);
-        relays.insert(peer_addr.to_owned(), relay.clone());
-        Ok(relay)
+        let sender =
+            ProposalSender::open(peer_addr.to_owned(), client, self.status.clone(), request);
+        senders.insert(peer_addr.to_owned(), sender.clone());
+        Ok(sender)
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
@@ -192,44 +196,44 @@ pub(crate) fn connect(peer_addr: &str, tls: Option<&Dialer>) -> Result<Channel, 
 }
 
 pub(crate) fn client(channel: Channel) -> ForwardClient<Channel> {
-    ForwardClient::new(channel).max_decoding_message_size(FORWARD_ANSWER_MAX)
+    ForwardClient::new(channel).max_decoding_message_size(FORWARD_RESPONSE_BYTES_MAX)
 }
 
-fn elsewhere(status: Status) -> WriteError {
+fn not_forwarded(status: Status) -> WriteError {
     tracing::debug!(%status, "a write was not forwarded");
-    WriteError::Elsewhere(None)
+    WriteError::NotLeader(None)
 }
 
 /// What is known about a proposal without an answer.
-fn lost(error: &RelayError, leader: &Leader) -> WriteError {
+fn write_error_from_send(error: &SendError, leader: &Leader) -> WriteError {
     tracing::debug!(?error, leader = %leader.id, "no answer to a proposal");
     WriteError::Final(match error {
-        RelayError::NotSent => return WriteError::Elsewhere(None),
-        RelayError::Full => Proposed::No.mark(errors::too_many_requests()),
-        RelayError::Lost => Proposed::Unknown.mark(errors::timeout_due_to_connection_lost()),
-        RelayError::Late => Proposed::Unknown.mark(errors::timeout()),
+        SendError::NotSent => return WriteError::NotLeader(None),
+        SendError::Full => Proposed::No.mark(errors::too_many_requests()),
+        SendError::Lost => Proposed::Unknown.mark(errors::timeout_due_to_connection_lost()),
+        SendError::TimedOut => Proposed::Unknown.mark(errors::timeout()),
     })
 }
 
-pub(crate) fn written(reply: pb::ProposeReply) -> Result<Written, WriteError> {
-    let answer = match reply.result {
-        Some(Reply::Put(answer)) => Answer::Put(answer),
-        Some(Reply::DeleteRange(answer)) => Answer::Delete(answer),
-        Some(Reply::Txn(answer)) => Answer::Txn(answer),
-        Some(Reply::Compaction(answer)) => Answer::Compact(answer),
-        Some(Reply::SetClusterVersion(_)) => Answer::SetClusterVersion,
-        Some(Reply::LeaseGrant(answer)) => Answer::Grant(answer),
-        Some(Reply::LeaseRevoke(answer)) => Answer::Revoke(answer),
-        Some(Reply::LeaseKeepAlive(answer)) => Answer::KeepAlive(answer.ttls),
-        Some(Reply::Auth(_)) => Answer::Auth,
+pub(crate) fn outcome_from_reply(reply: pb::ProposeReply) -> Result<WriteOutcome, WriteError> {
+    let response = match reply.result {
+        Some(Reply::Put(response)) => CommandResponse::Put(response),
+        Some(Reply::DeleteRange(response)) => CommandResponse::Delete(response),
+        Some(Reply::Txn(response)) => CommandResponse::Txn(response),
+        Some(Reply::Compaction(response)) => CommandResponse::Compact(response),
+        Some(Reply::SetClusterVersion(_)) => CommandResponse::SetClusterVersion,
+        Some(Reply::LeaseGrant(response)) => CommandResponse::Grant(response),
+        Some(Reply::LeaseRevoke(response)) => CommandResponse::Revoke(response),
+        Some(Reply::LeaseKeepAlive(response)) => CommandResponse::KeepAlive(response.ttls),
+        Some(Reply::Auth(_)) => CommandResponse::Auth,
         Some(Reply::Failure(failure)) => return Err(write_error(&failure)),
         None => return Err(WriteError::Final(Proposed::Unknown.mark(unknown_reply()))),
     };
     let config_revision = ConfigRevision(reply.config_revision);
-    Ok(Written {
+    Ok(WriteOutcome {
         revision: reply.revision,
         config_revision,
-        answer,
+        response,
     })
 }
 
@@ -237,7 +241,7 @@ fn write_error(failure: &pb::Failure) -> WriteError {
     let status = status_of(failure);
     match failure.proposed() {
         failure::Proposed::No if status.code() == Code::Unavailable => {
-            WriteError::Elsewhere(leader_of(failure))
+            WriteError::NotLeader(leader_of(failure))
         }
         failure::Proposed::No => WriteError::Final(Proposed::No.mark(status)),
         failure::Proposed::Unknown => WriteError::Final(Proposed::Unknown.mark(status)),

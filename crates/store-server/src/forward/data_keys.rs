@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use crate::forward::client::{client, connect, request_of};
-use crate::membership::join_client::ANSWER_WAIT;
+use crate::membership::join_client::RESPONSE_TIMEOUT;
 
 /// Tells the member at `peer_addr` the data keys of this node; answers with all that it has on its
 /// disk then.
@@ -26,7 +26,7 @@ pub async fn share_keys(
         sealed: sealed.into(),
     };
     let request = request_of(store.mesh_id().unwrap_or_default(), keys);
-    let answer = timeout(ANSWER_WAIT, client.share_keys(request)).await;
-    let answer = answer.map_err(|_| errors::timeout())??;
-    Ok(answer.into_inner().sealed.into())
+    let response = timeout(RESPONSE_TIMEOUT, client.share_keys(request)).await;
+    let response = response.map_err(|_| errors::timeout())??;
+    Ok(response.into_inner().sealed.into())
 }

@@ -13,22 +13,22 @@ use store_api::skeinpb as pb;
 use store_raft::PROPOSALS_MAX;
 use tonic::Status;
 
-use crate::limits::RELAY_MESSAGE_BYTES;
+use crate::limits::FORWARD_BATCH_BYTES;
 
 /// Answers each proposal of `messages` by `answer`. Reads on only while fewer than the store's
 /// queue holds are under way; ends when the messages have ended and all are answered.
 pub(crate) fn answers<M, F>(
     messages: M,
-    answer: impl Fn(pb::Proposal) -> F + Send + 'static,
+    propose: impl Fn(pb::Proposal) -> F + Send + 'static,
 ) -> impl Stream<Item = Result<pb::ProposeManyReply, Status>> + Send + 'static
 where
     M: Stream<Item = Result<pb::ProposeManyRequest, Status>> + Send + Unpin + 'static,
     F: Future<Output = pb::ProposeReply> + Send + 'static,
 {
-    let state = Relayed {
+    let state = ProposalReceiver {
         messages: Some(messages),
-        under_way: FuturesUnordered::new(),
-        answer,
+        in_flight: FuturesUnordered::new(),
+        propose,
     };
     stream::unfold(state, async |mut state| {
         let replies = state.next().await?;
@@ -36,14 +36,14 @@ where
     })
 }
 
-struct Relayed<M, A> {
+struct ProposalReceiver<M, A> {
     /// `None` once they have ended.
     messages: Option<M>,
-    under_way: FuturesUnordered<BoxFuture<'static, pb::NumberedReply>>,
-    answer: A,
+    in_flight: FuturesUnordered<BoxFuture<'static, pb::NumberedReply>>,
+    propose: A,
 }
 
-impl<M, A, F> Relayed<M, A>
+impl<M, A, F> ProposalReceiver<M, A>
 where
     M: Stream<Item = Result<pb::ProposeManyRequest, Status>> + Unpin,
     A: Fn(pb::Proposal) -> F,
@@ -52,41 +52,41 @@ where
     /// The answers of the next message; `None` at the end.
     async fn next(&mut self) -> Option<Vec<pb::NumberedReply>> {
         loop {
-            let room = self.under_way.len() < PROPOSALS_MAX;
+            let has_capacity = self.in_flight.len() < PROPOSALS_MAX;
             tokio::select! {
-                Some(first) = self.under_way.next(), if !self.under_way.is_empty() => {
-                    return Some(self.gather(first));
+                Some(first) = self.in_flight.next(), if !self.in_flight.is_empty() => {
+                    return Some(self.batch(first));
                 }
-                message = read(&mut self.messages), if room && self.messages.is_some() => {
-                    self.begin(message);
+                message = read(&mut self.messages), if has_capacity && self.messages.is_some() => {
+                    self.start_all(message);
                 }
                 else => return None,
             }
         }
     }
 
-    fn begin(&mut self, message: Option<pb::ProposeManyRequest>) {
+    fn start_all(&mut self, message: Option<pb::ProposeManyRequest>) {
         let Some(message) = message else {
             self.messages = None;
             return;
         };
         for numbered in message.proposals {
             let number = numbered.number;
-            let reply = (self.answer)(numbered.proposal.unwrap_or_default());
+            let reply = (self.propose)(numbered.proposal.unwrap_or_default());
             let reply = reply.map(move |reply| pb::NumberedReply {
                 number,
                 reply: Some(reply),
             });
-            self.under_way.push(reply.boxed());
+            self.in_flight.push(reply.boxed());
         }
     }
 
     /// `first`, and whatever else is ready.
-    fn gather(&mut self, first: pb::NumberedReply) -> Vec<pb::NumberedReply> {
+    fn batch(&mut self, first: pb::NumberedReply) -> Vec<pb::NumberedReply> {
         let mut bytes = first.encoded_len();
         let mut replies = vec![first];
-        while bytes < RELAY_MESSAGE_BYTES
-            && let Some(Some(reply)) = self.under_way.next().now_or_never()
+        while bytes < FORWARD_BATCH_BYTES
+            && let Some(Some(reply)) = self.in_flight.next().now_or_never()
         {
             bytes += reply.encoded_len();
             replies.push(reply);
@@ -131,10 +131,10 @@ mod tests {
     async fn what_is_ready_together_is_answered_together_and_the_rest_later() {
         let (sender, messages) = mpsc::channel(4);
         let (open, gate) = watch::channel(false);
-        let asked = std::sync::atomic::AtomicU64::new(0);
+        let calls = std::sync::atomic::AtomicU64::new(0);
         // Every third proposal waits for the gate.
-        let answer = move |_| {
-            let late = asked.fetch_add(1, std::sync::atomic::Ordering::Relaxed) % 3 == 2;
+        let propose = move |_| {
+            let late = calls.fetch_add(1, std::sync::atomic::Ordering::Relaxed) % 3 == 2;
             let mut gate = gate.clone();
             async move {
                 if late {
@@ -143,7 +143,7 @@ mod tests {
                 pb::ProposeReply::default()
             }
         };
-        let mut replies = Box::pin(answers(ReceiverStream::new(messages), answer));
+        let mut replies = Box::pin(answers(ReceiverStream::new(messages), propose));
         sender.try_send(message(1..=6)).unwrap();
         assert_eq!(numbers(replies.next().await), [1, 2, 4, 5]);
         drop(sender);
@@ -156,14 +156,14 @@ mod tests {
     async fn nothing_more_is_read_while_too_many_are_under_way() {
         let (sender, messages) = mpsc::channel(4);
         let (open, gate) = watch::channel(false);
-        let answer = move |_| {
+        let propose = move |_| {
             let mut gate = gate.clone();
             async move {
                 gate.wait_for(|open| *open).await.unwrap();
                 pb::ProposeReply::default()
             }
         };
-        let mut replies = Box::pin(answers(ReceiverStream::new(messages), answer));
+        let mut replies = Box::pin(answers(ReceiverStream::new(messages), propose));
         let many = PROPOSALS_MAX as u64;
         sender.try_send(message(0..many)).unwrap();
         sender.try_send(message([many])).unwrap();
@@ -180,8 +180,8 @@ mod tests {
     #[tokio::test]
     async fn a_broken_stream_ends_after_what_was_read_is_answered() {
         let messages = stream::iter([message([7]), Err(Status::cancelled("gone")), message([8])]);
-        let answer = |_| std::future::ready(pb::ProposeReply::default());
-        let mut replies = Box::pin(answers(messages, answer));
+        let propose = |_| std::future::ready(pb::ProposeReply::default());
+        let mut replies = Box::pin(answers(messages, propose));
         assert_eq!(numbers(replies.next().await), [7]);
         assert!(replies.next().await.is_none());
     }

@@ -21,11 +21,11 @@ use tokio::time::{Instant, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use crate::limits::{RELAY_MESSAGE_BYTES, RELAY_MESSAGE_PROPOSALS};
+use crate::limits::{FORWARD_BATCH_BYTES, FORWARD_BATCH_PROPOSALS};
 
 /// Why a relayed proposal has no answer.
 #[derive(Debug, Clone)]
-pub(crate) enum RelayError {
+pub(crate) enum SendError {
     /// Surely never sent, or refused unread.
     NotSent,
     /// More wait already than the leader takes. Surely never sent.
@@ -33,28 +33,28 @@ pub(crate) enum RelayError {
     /// Sent, and then the connection was lost: perhaps proposed.
     Lost,
     /// Sent, and not answered in time: perhaps proposed.
-    Late,
+    TimedOut,
 }
 
 /// A stream of proposals to one node. Clones feed the same stream.
 #[derive(Clone)]
-pub(crate) struct Relay {
-    queue: mpsc::Sender<Waiting>,
+pub(crate) struct ProposalSender {
+    queue: mpsc::Sender<QueuedProposal>,
 }
 
 /// A proposal that is not sent yet.
-struct Waiting {
+struct QueuedProposal {
     proposal: pb::Proposal,
     /// Set by whoever comes first: the sender, or the caller who gives up.
     claimed: Arc<AtomicBool>,
-    answer: oneshot::Sender<Option<pb::ProposeReply>>,
+    reply: oneshot::Sender<Option<pb::ProposeReply>>,
 }
 
 /// Those that were sent and wait for their answers, by their numbers. An answer of `None` means
 /// that the other side surely did nothing.
-type Sent = Arc<Mutex<HashMap<u64, oneshot::Sender<Option<pb::ProposeReply>>>>>;
+type InFlight = Arc<Mutex<HashMap<u64, oneshot::Sender<Option<pb::ProposeReply>>>>>;
 
-impl Relay {
+impl ProposalSender {
     /// Opens a stream to `peer_addr`, which lives while that node leads, as far as `status` tells.
     /// `call` brings the metadata.
     pub(crate) fn open(
@@ -63,29 +63,29 @@ impl Relay {
         status: watch::Receiver<RaftStatus>,
         call: Request<()>,
     ) -> Self {
-        let (queue, waiting) = mpsc::channel(PROPOSALS_MAX);
-        let sent = Sent::default();
+        let (queue, queued) = mpsc::channel(PROPOSALS_MAX);
+        let in_flight = InFlight::default();
         let outgoing = Outgoing {
             peer_addr,
             status,
-            waiting,
-            sent: sent.clone(),
-            numbered: 0,
+            queued,
+            in_flight: in_flight.clone(),
+            last_number: 0,
         };
         let (metadata, extensions, ()) = call.into_parts();
         tokio::spawn(async move {
             let messages = Box::pin(stream::unfold(outgoing, Outgoing::next));
             let request = Request::from_parts(metadata, extensions, messages);
-            if let Err(status) = deliver(&mut client, request, &sent).await {
+            if let Err(status) = dispatch_replies(&mut client, request, &in_flight).await {
                 tracing::debug!(%status, "a stream of proposals to the leader ended");
-                if refused_unread(&status) {
-                    for (_, answer) in lock(&sent).drain() {
-                        let _ = answer.send(None);
+                if was_never_read(&status) {
+                    for (_, response) in lock(&in_flight).drain() {
+                        let _ = response.send(None);
                     }
                 }
             }
             // The others learn that they are lost as their senders go.
-            lock(&sent).clear();
+            lock(&in_flight).clear();
         });
         Self { queue }
     }
@@ -100,26 +100,26 @@ impl Relay {
         &self,
         proposal: pb::Proposal,
         deadline: Instant,
-    ) -> Result<pb::ProposeReply, RelayError> {
-        let (answer, answered) = oneshot::channel();
+    ) -> Result<pb::ProposeReply, SendError> {
+        let (answer, replied) = oneshot::channel();
         let claimed = Arc::new(AtomicBool::new(false));
-        let waiting = Waiting {
+        let queued = QueuedProposal {
             proposal,
             claimed: claimed.clone(),
-            answer,
+            reply: answer,
         };
-        self.queue.try_send(waiting).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => RelayError::Full,
-            mpsc::error::TrySendError::Closed(_) => RelayError::NotSent,
+        self.queue.try_send(queued).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => SendError::Full,
+            mpsc::error::TrySendError::Closed(_) => SendError::NotSent,
         })?;
         // Also takes the proposal back when the caller drops this future.
         let withdraw = Withdraw(claimed);
-        match timeout_at(deadline, answered).await {
+        match timeout_at(deadline, replied).await {
             Ok(Ok(Some(reply))) => Ok(reply),
-            Ok(Ok(None)) => Err(RelayError::NotSent),
-            Ok(Err(_)) | Err(_) if withdraw.now() => Err(RelayError::NotSent),
-            Ok(Err(_)) => Err(RelayError::Lost),
-            Err(_) => Err(RelayError::Late),
+            Ok(Ok(None)) => Err(SendError::NotSent),
+            Ok(Err(_)) | Err(_) if withdraw.try_withdraw() => Err(SendError::NotSent),
+            Ok(Err(_)) => Err(SendError::Lost),
+            Err(_) => Err(SendError::TimedOut),
         }
     }
 }
@@ -129,14 +129,14 @@ struct Withdraw(Arc<AtomicBool>);
 
 impl Withdraw {
     /// Whether the proposal is now certain never to be sent.
-    fn now(&self) -> bool {
+    fn try_withdraw(&self) -> bool {
         !self.0.swap(true, Ordering::AcqRel)
     }
 }
 
 impl Drop for Withdraw {
     fn drop(&mut self) {
-        self.now();
+        self.try_withdraw();
     }
 }
 
@@ -144,9 +144,9 @@ impl Drop for Withdraw {
 struct Outgoing {
     peer_addr: String,
     status: watch::Receiver<RaftStatus>,
-    waiting: mpsc::Receiver<Waiting>,
-    sent: Sent,
-    numbered: u64,
+    queued: mpsc::Receiver<QueuedProposal>,
+    in_flight: InFlight,
+    last_number: u64,
 }
 
 impl Outgoing {
@@ -157,71 +157,71 @@ impl Outgoing {
             let Self {
                 peer_addr,
                 status,
-                waiting,
+                queued: waiting,
                 ..
             } = &mut self;
             let first = tokio::select! {
                 biased;
                 first = waiting.recv() => first?,
-                _ = status.wait_for(|now| !leads(now, peer_addr)) => return None,
+                _ = status.wait_for(|now| !is_leader(now, peer_addr)) => return None,
             };
             // Whoever is about to propose gets into the same message.
             tokio::task::yield_now().await;
-            let message = self.gather(first);
+            let message = self.batch(first);
             if !message.proposals.is_empty() {
                 return Some((message, self));
             }
         }
     }
 
-    fn gather(&mut self, first: Waiting) -> pb::ProposeManyRequest {
+    fn batch(&mut self, first: QueuedProposal) -> pb::ProposeManyRequest {
         let mut message = pb::ProposeManyRequest::default();
         let mut bytes = 0;
         let mut candidate = Some(first);
-        while let Some(waiting) = candidate {
+        while let Some(queued) = candidate {
             // Claimed already: its caller gave up.
-            if !waiting.claimed.swap(true, Ordering::AcqRel) {
-                bytes += waiting.proposal.encoded_len();
-                self.numbered += 1;
-                lock(&self.sent).insert(self.numbered, waiting.answer);
+            if !queued.claimed.swap(true, Ordering::AcqRel) {
+                bytes += queued.proposal.encoded_len();
+                self.last_number += 1;
+                lock(&self.in_flight).insert(self.last_number, queued.reply);
                 message.proposals.push(pb::NumberedProposal {
-                    number: self.numbered,
-                    proposal: Some(waiting.proposal),
+                    number: self.last_number,
+                    proposal: Some(queued.proposal),
                 });
             }
             let full =
-                bytes >= RELAY_MESSAGE_BYTES || message.proposals.len() >= RELAY_MESSAGE_PROPOSALS;
+                bytes >= FORWARD_BATCH_BYTES || message.proposals.len() >= FORWARD_BATCH_PROPOSALS;
             candidate = if full {
                 None
             } else {
-                self.waiting.try_recv().ok()
+                self.queued.try_recv().ok()
             };
         }
         message
     }
 }
 
-fn leads(status: &RaftStatus, peer_addr: &str) -> bool {
+fn is_leader(status: &RaftStatus, peer_addr: &str) -> bool {
     let leader = status.leader.as_ref();
     leader.is_some_and(|leader| leader.peer_addr == peer_addr)
 }
 
 /// Runs the call, handing out the answers, until one side ends it.
-async fn deliver<S>(
+async fn dispatch_replies<S>(
     client: &mut ForwardClient<Channel>,
     request: Request<S>,
-    sent: &Sent,
+    in_flight: &InFlight,
 ) -> Result<(), Status>
 where
     S: futures_util::Stream<Item = pb::ProposeManyRequest> + Send + 'static,
 {
-    let mut answers = client.propose_many(request).await?.into_inner();
-    while let Some(message) = answers.message().await? {
-        let mut sent = lock(sent);
+    let mut replies = client.propose_many(request).await?.into_inner();
+    while let Some(message) = replies.message().await? {
+        let mut sent = lock(in_flight);
         for numbered in message.replies {
             // Nobody waits for what was answered late.
-            if let Some(answer) = sent.remove(&numbered.number) {
-                let _ = answer.send(Some(numbered.reply.unwrap_or_default()));
+            if let Some(response) = sent.remove(&numbered.number) {
+                let _ = response.send(Some(numbered.reply.unwrap_or_default()));
             }
         }
     }
@@ -229,11 +229,13 @@ where
 }
 
 /// Whether the whole call came to nothing, so that none of its proposals was read.
-fn refused_unread(status: &Status) -> bool {
+fn was_never_read(status: &Status) -> bool {
     never_processed(status) || Proposed::of(status) == Some(Proposed::No)
 }
 
-fn lock(sent: &Sent) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<Option<pb::ProposeReply>>>> {
+fn lock(
+    sent: &InFlight,
+) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<Option<pb::ProposeReply>>>> {
     sent.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

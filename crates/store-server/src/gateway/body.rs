@@ -11,46 +11,51 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, header};
 
-use crate::limits::{JSON_BODY_WAIT, JSON_BYTES_MAX};
+use crate::limits::{JSON_BODY_TIMEOUT, JSON_BYTES_MAX};
 
 /// The whole body, which is one object or nothing.
 ///
 /// # Errors
 /// When it is too large, late, or breaks off.
-pub(super) async fn whole(headers: &HeaderMap, body: Body) -> Result<Bytes, Status> {
-    let told = headers.get(header::CONTENT_LENGTH);
-    let told = told.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
-    if told.is_some_and(|length| length > JSON_BYTES_MAX) {
+pub(super) async fn read_all(headers: &HeaderMap, body: Body) -> Result<Bytes, Status> {
+    let declared = headers.get(header::CONTENT_LENGTH);
+    let declared = declared.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+    if declared.is_some_and(|length| length > JSON_BYTES_MAX) {
         return Err(errors::request_too_large());
     }
-    match timeout(JSON_BODY_WAIT, Limited::new(body, JSON_BYTES_MAX).collect()).await {
+    match timeout(
+        JSON_BODY_TIMEOUT,
+        Limited::new(body, JSON_BYTES_MAX).collect(),
+    )
+    .await
+    {
         Ok(Ok(collected)) => Ok(collected.to_bytes()),
-        Ok(Err(fault)) if fault.is::<LengthLimitError>() => Err(errors::request_too_large()),
-        Ok(Err(fault)) => Err(broken_off(&*fault)),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(errors::request_too_large()),
+        Ok(Err(error)) => Err(interrupted(&*error)),
         Err(_) => Err(Status::deadline_exceeded(format!(
             "skein: the body did not arrive within {} s",
-            JSON_BODY_WAIT.as_secs()
+            JSON_BODY_TIMEOUT.as_secs()
         ))),
     }
 }
 
-fn broken_off(fault: &(dyn std::error::Error + Send + Sync)) -> Status {
-    Status::cancelled(format!("skein: the body broke off: {fault}"))
+fn interrupted(error: &(dyn std::error::Error + Send + Sync)) -> Status {
+    Status::cancelled(format!("skein: the body broke off: {error}"))
 }
 
 /// The objects of a body, one after the other, as they arrive.
-pub(super) struct Objects {
+pub(super) struct ObjectStream {
     body: Body,
-    arrived: BytesMut,
-    cut: Cut,
+    buffer: BytesMut,
+    splitter: ObjectSplitter,
 }
 
-impl Objects {
+impl ObjectStream {
     pub(super) fn new(body: Body) -> Self {
         Self {
             body,
-            arrived: BytesMut::new(),
-            cut: Cut::default(),
+            buffer: BytesMut::new(),
+            splitter: ObjectSplitter::default(),
         }
     }
 
@@ -60,24 +65,24 @@ impl Objects {
     /// When what arrives is no object, is too large, or breaks off.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            let object = self.cut.next(&mut self.arrived)?;
-            if object.as_ref().map_or(self.arrived.len(), Bytes::len) > JSON_BYTES_MAX {
+            let object = self.splitter.next(&mut self.buffer)?;
+            if object.as_ref().map_or(self.buffer.len(), Bytes::len) > JSON_BYTES_MAX {
                 return Err(errors::request_too_large());
             }
             if object.is_some() {
                 return Ok(object);
             }
             let Some(frame) = self.body.frame().await else {
-                return match self.arrived.is_empty() {
+                return match self.buffer.is_empty() {
                     true => Ok(None),
                     false => Err(Status::invalid_argument(
                         "skein: the body ends within a JSON object",
                     )),
                 };
             };
-            let frame = frame.map_err(|fault| broken_off(&fault))?;
+            let frame = frame.map_err(|error| interrupted(&error))?;
             if let Ok(data) = frame.into_data() {
-                self.arrived.extend_from_slice(&data);
+                self.buffer.extend_from_slice(&data);
             }
         }
     }
@@ -85,31 +90,31 @@ impl Objects {
 
 /// How far an object was looked at.
 #[derive(Debug, Default)]
-pub(super) struct Cut {
-    looked_at: usize,
+pub(super) struct ObjectSplitter {
+    scanned: usize,
     depth: usize,
     in_string: bool,
     escaped: bool,
 }
 
-impl Cut {
+impl ObjectSplitter {
     /// Cuts off the first object, if all of it has arrived.
-    pub(super) fn next(&mut self, arrived: &mut BytesMut) -> Result<Option<Bytes>, Status> {
-        if self.looked_at == 0 {
-            let space = arrived.iter().take_while(|byte| byte.is_ascii_whitespace());
+    pub(super) fn next(&mut self, buffer: &mut BytesMut) -> Result<Option<Bytes>, Status> {
+        if self.scanned == 0 {
+            let space = buffer.iter().take_while(|byte| byte.is_ascii_whitespace());
             let space = space.count();
-            drop(arrived.split_to(space));
-            if let Some(&first) = arrived.first().filter(|&&first| first != b'{') {
+            drop(buffer.split_to(space));
+            if let Some(&first) = buffer.first().filter(|&&first| first != b'{') {
                 return Err(Status::invalid_argument(format!(
                     "skein: a JSON object begins with `{{`, not with `{}`",
                     first.escape_ascii()
                 )));
             }
         }
-        while let Some(&byte) = arrived.get(self.looked_at) {
-            self.looked_at += 1;
-            if self.look(byte) {
-                let object = arrived.split_to(self.looked_at);
+        while let Some(&byte) = buffer.get(self.scanned) {
+            self.scanned += 1;
+            if self.scan(byte) {
+                let object = buffer.split_to(self.scanned);
                 *self = Self::default();
                 return Ok(Some(object.freeze()));
             }
@@ -118,7 +123,7 @@ impl Cut {
     }
 
     /// Whether the object ends with this byte.
-    fn look(&mut self, byte: u8) -> bool {
+    fn scan(&mut self, byte: u8) -> bool {
         if self.in_string {
             match byte {
                 _ if self.escaped => self.escaped = false,
@@ -145,15 +150,15 @@ mod tests {
 
     use super::*;
 
-    fn body(text: &'static [u8], piece: usize) -> Body {
-        let pieces = text
-            .chunks(piece)
-            .map(|piece| Ok::<_, std::convert::Infallible>(Frame::data(Bytes::from_static(piece))));
-        Body::new(StreamBody::new(futures_util::stream::iter(pieces)))
+    fn body(text: &'static [u8], chunk: usize) -> Body {
+        let chunks = text
+            .chunks(chunk)
+            .map(|chunk| Ok::<_, std::convert::Infallible>(Frame::data(Bytes::from_static(chunk))));
+        Body::new(StreamBody::new(futures_util::stream::iter(chunks)))
     }
 
-    async fn all(text: &'static [u8], piece: usize) -> (Vec<String>, Option<Status>) {
-        let (mut objects, mut found) = (Objects::new(body(text, piece)), Vec::new());
+    async fn all(text: &'static [u8], chunk: usize) -> (Vec<String>, Option<Status>) {
+        let (mut objects, mut found) = (ObjectStream::new(body(text, chunk)), Vec::new());
         loop {
             match objects.next().await {
                 Ok(Some(object)) => found.push(String::from_utf8_lossy(&object).into_owned()),
@@ -167,10 +172,10 @@ mod tests {
     async fn objects_are_found_however_they_are_cut() {
         let text = br#" {"a":{"b":"}\"{"}}{}
             {"c":["\\"]} "#;
-        for piece in [1, 2, 7, 1000] {
-            let (found, fault) = all(text, piece).await;
+        for chunk in [1, 2, 7, 1000] {
+            let (found, error) = all(text, chunk).await;
             assert_eq!(found, [r#"{"a":{"b":"}\"{"}}"#, "{}", r#"{"c":["\\"]}"#]);
-            assert!(fault.is_none(), "by {piece}: {fault:?}");
+            assert!(error.is_none(), "by {chunk}: {error:?}");
         }
         assert!(all(b" \n", 1).await.0.is_empty());
     }
@@ -183,12 +188,12 @@ mod tests {
             (b"{}[{}]", "not with `[`"),
             (b"{} {\"a\":", "the body ends within a JSON object"),
         ];
-        for (text, says) in cases {
-            for piece in [1, 1000] {
-                let (found, fault) = all(text, piece).await;
+        for (text, expected) in cases {
+            for chunk in [1, 1000] {
+                let (found, error) = all(text, chunk).await;
                 assert_eq!(found, ["{}"]);
-                let fault = fault.expect("a fault");
-                assert!(fault.message().contains(says), "{fault}");
+                let error = error.expect("a fault");
+                assert!(error.message().contains(expected), "{error}");
             }
         }
     }
@@ -198,9 +203,9 @@ mod tests {
         let endless = futures_util::stream::repeat_with(|| {
             Ok::<_, std::convert::Infallible>(Frame::data(Bytes::from_static(&[b'{'; 65_536])))
         });
-        let mut objects = Objects::new(Body::new(StreamBody::new(endless)));
-        let fault = objects.next().await.unwrap_err();
-        assert_eq!(fault.message(), errors::request_too_large().message());
-        assert!(objects.arrived.len() <= JSON_BYTES_MAX + 65_536);
+        let mut objects = ObjectStream::new(Body::new(StreamBody::new(endless)));
+        let error = objects.next().await.unwrap_err();
+        assert_eq!(error.message(), errors::request_too_large().message());
+        assert!(objects.buffer.len() <= JSON_BYTES_MAX + 65_536);
     }
 }

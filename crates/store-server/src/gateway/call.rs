@@ -11,7 +11,7 @@ use futures_util::future::{Fuse, FutureExt};
 use futures_util::stream::{self, Stream, StreamExt};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use rpc::{InProcess, KeptBody, Room};
+use rpc::{InProcess, Reservation, TrackedResponseBody};
 use store_api::errors;
 use tokio::sync::oneshot;
 use tonic::body::Body;
@@ -22,7 +22,7 @@ use tonic::codegen::http::{self, HeaderMap, HeaderName, StatusCode, header};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Status, Streaming};
 
-use super::body::{self, Objects};
+use super::body::{self, ObjectStream};
 use super::error;
 use super::routes::{Method, Shape};
 
@@ -38,11 +38,11 @@ pub(super) async fn call(
 ) -> http::Response<Body> {
     let (head, body) = request.into_parts();
     // The method ends a call at the caller's deadline, in gRPC's form: be ahead of it.
-    let deadline = rpc::answer_within(&head.headers);
+    let deadline = rpc::response_timeout(&head.headers);
     let work = async {
         match method.shape {
             Shape::Unary => unary(services, &method, head, body).await,
-            Shape::AnswersStream | Shape::BothStream => {
+            Shape::ServerStreaming | Shape::BidiStreaming => {
                 streaming(services, method, head, body).await
             }
         }
@@ -54,7 +54,7 @@ pub(super) async fn call(
             done.unwrap_or_else(|_| Err(errors::deadline_exceeded()))
         }
     };
-    done.unwrap_or_else(|status| error::answer(&status))
+    done.unwrap_or_else(|status| error::from_status(&status))
 }
 
 async fn unary(
@@ -63,22 +63,22 @@ async fn unary(
     head: Parts,
     body: Body,
 ) -> Result<http::Response<Body>, Status> {
-    let json = body::whole(&head.headers, body).await?;
+    let json = body::read_all(&head.headers, body).await?;
     let message = method.request.to_protobuf(&json)?;
     let path = method.grpc_path.clone();
-    let answer = client(services)
-        .unary(open(head, message), path, Encoded)
+    let response = client(services)
+        .unary(grpc_request(head, message), path, Encoded)
         .await?;
-    let (_, message, mut extensions) = answer.into_parts();
-    let mut json = method.answer.to_json(message)?;
+    let (_, message, mut extensions) = response.into_parts();
+    let mut json = method.response.to_json(message)?;
     json.push(b'\n');
     // It goes on taking the room that the same answer took as protobuf. Waiting for more, as JSON is
     // larger, could wait for others that do the same.
-    let json = match extensions.remove::<Room>() {
-        None => rpc::kept(Bytes::from(json)),
-        Some(room) => room.held_by(json),
+    let json = match extensions.remove::<Reservation>() {
+        None => rpc::tracked(Bytes::from(json)),
+        Some(reservation) => reservation.attach(json),
     };
-    Ok(error::json_answer(StatusCode::OK, json))
+    Ok(error::json_response(StatusCode::OK, json))
 }
 
 async fn streaming(
@@ -87,45 +87,49 @@ async fn streaming(
     head: Parts,
     body: Body,
 ) -> Result<http::Response<Body>, Status> {
-    let (tell, fault) = oneshot::channel();
+    let (error_sender, request_error) = oneshot::channel();
     let requests = match method.shape {
-        Shape::BothStream => {
-            let mut objects = Objects::new(body);
+        Shape::BidiStreaming => {
+            let mut objects = ObjectStream::new(body);
             let first = objects.next().await?.ok_or_else(|| {
                 Status::invalid_argument("skein: the body is empty; it needs a JSON object")
             })?;
             let first = method.request.to_protobuf(&first)?;
             let first = stream::once(std::future::ready(first));
-            first.chain(rest(objects, method.clone(), tell)).boxed()
+            first
+                .chain(rest(objects, method.clone(), error_sender))
+                .boxed()
         }
-        Shape::Unary | Shape::AnswersStream => {
-            let json = body::whole(&head.headers, body).await?;
+        Shape::Unary | Shape::ServerStreaming => {
+            let json = body::read_all(&head.headers, body).await?;
             let message = method.request.to_protobuf(&json)?;
             stream::once(std::future::ready(message)).boxed()
         }
     };
     let path = method.grpc_path.clone();
-    let answers = client(services)
-        .streaming(open(head, requests), path, Encoded)
+    let responses = client(services)
+        .streaming(grpc_request(head, requests), path, Encoded)
         .await?
         .into_inner();
-    let mut answers = Answers {
+    let mut responses = ResponseLines {
         method,
-        answers,
-        fault: fault.fuse(),
+        responses,
+        request_error: request_error.fuse(),
     };
     // An error before the first message still has the status of the answer to itself.
-    let first = answers.next().await.transpose()?;
-    let rest = stream::unfold(Some(answers), async |answers| {
-        let mut answers = answers?;
-        match answers.next().await? {
-            Ok(line) => Some((line, Some(answers))),
-            Err(status) => Some((error::line(&status), None)),
+    let first = responses.next().await.transpose()?;
+    let rest = stream::unfold(Some(responses), async |responses| {
+        let mut responses = responses?;
+        match responses.next().await? {
+            Ok(line) => Some((line, Some(responses))),
+            Err(status) => Some((error::stream_line(&status), None)),
         }
     });
     let lines = stream::iter(first).chain(rest);
     let frames = lines.map(|line| Ok::<_, Status>(Frame::data(Bytes::from(line))));
-    let mut response = http::Response::new(Body::new(KeptBody(Body::new(StreamBody::new(frames)))));
+    let mut response = http::Response::new(Body::new(TrackedResponseBody(Body::new(
+        StreamBody::new(frames),
+    ))));
     let kind = header::HeaderValue::from_static("application/json");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
     Ok(response)
@@ -134,23 +138,23 @@ async fn streaming(
 /// The messages after the first. What is wrong with one is told to the answering side, and ends
 /// them.
 fn rest(
-    objects: Objects,
+    objects: ObjectStream,
     method: Arc<Method>,
-    tell: oneshot::Sender<Status>,
+    error_sender: oneshot::Sender<Status>,
 ) -> impl Stream<Item = Bytes> + Send {
     stream::unfold(
-        (objects, method, tell),
-        async |(mut objects, method, tell)| {
+        (objects, method, error_sender),
+        async |(mut objects, method, error_sender)| {
             let message = match objects.next().await {
                 Ok(None) => return None,
                 Ok(Some(json)) => method.request.to_protobuf(&json),
                 Err(status) => Err(status),
             };
             match message {
-                Ok(message) => Some((message, (objects, method, tell))),
+                Ok(message) => Some((message, (objects, method, error_sender))),
                 Err(status) => {
                     // Nobody listens if the call is over.
-                    let _ = tell.send(status);
+                    let _ = error_sender.send(status);
                     None
                 }
             }
@@ -159,21 +163,21 @@ fn rest(
 }
 
 /// The answers of a stream, as lines.
-struct Answers {
+struct ResponseLines {
     method: Arc<Method>,
-    answers: Streaming<Bytes>,
-    fault: Fuse<oneshot::Receiver<Status>>,
+    responses: Streaming<Bytes>,
+    request_error: Fuse<oneshot::Receiver<Status>>,
 }
 
-impl Answers {
+impl ResponseLines {
     async fn next(&mut self) -> Option<Result<Vec<u8>, Status>> {
         let message = tokio::select! {
             biased;
-            Ok(status) = &mut self.fault => return Some(Err(status)),
-            message = self.answers.message() => message.transpose()?,
+            Ok(status) = &mut self.request_error => return Some(Err(status)),
+            message = self.responses.message() => message.transpose()?,
         };
         let json = match message {
-            Ok(message) => self.method.answer.to_json(message),
+            Ok(message) => self.method.response.to_json(message),
             Err(status) => Err(status),
         };
         Some(json.map(|json| [b"{\"result\":", &json[..], b"}\n"].concat()))
@@ -186,7 +190,7 @@ fn client(services: InProcess) -> Grpc<InProcess> {
 }
 
 /// The gRPC request with what the HTTP request says beside its body.
-fn open<T>(mut head: Parts, message: T) -> Request<T> {
+fn grpc_request<T>(mut head: Parts, message: T) -> Request<T> {
     let metadata = MetadataMap::from_headers(metadata(&head.headers));
     // Who calls, and over which connection, is known by them.
     let extensions = std::mem::take(&mut head.extensions);
@@ -202,8 +206,8 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
             metadata.append(name, value.clone());
         }
     }
-    if let Some(deadline) = headers.get(rpc::TIMEOUT) {
-        metadata.insert(rpc::TIMEOUT, deadline.clone());
+    if let Some(deadline) = headers.get(rpc::TIMEOUT_HEADER) {
+        metadata.insert(rpc::TIMEOUT_HEADER, deadline.clone());
     }
     if let Some(token) = headers.get(header::AUTHORIZATION) {
         // etcd takes the bare token; some clients cannot help saying what it is.
@@ -259,7 +263,7 @@ impl Decoder for Encoded {
 mod tests {
     use super::*;
 
-    fn seen(headers: &[(&'static str, &'static str)]) -> Vec<(String, String)> {
+    fn converted(headers: &[(&'static str, &'static str)]) -> Vec<(String, String)> {
         let headers = headers.iter().map(|&(name, value)| {
             let value = header::HeaderValue::from_static(value);
             (HeaderName::from_static(name), value)
@@ -274,26 +278,32 @@ mod tests {
     #[test]
     fn headers_become_the_metadata_that_etcds_gateway_makes_of_them() {
         let one = |name: &str, value: &str| vec![(name.to_owned(), value.to_owned())];
-        assert_eq!(seen(&[("authorization", "abc.7")]), one("token", "abc.7"));
         assert_eq!(
-            seen(&[("authorization", "Bearer abc.7")]),
+            converted(&[("authorization", "abc.7")]),
             one("token", "abc.7")
         );
         assert_eq!(
-            seen(&[("authorization", "bearer a b")]),
+            converted(&[("authorization", "Bearer abc.7")]),
+            one("token", "abc.7")
+        );
+        assert_eq!(
+            converted(&[("authorization", "bearer a b")]),
             one("token", "a b")
         );
         assert_eq!(
-            seen(&[("authorization", "Basic eA==")]),
+            converted(&[("authorization", "Basic eA==")]),
             one("token", "Basic eA==")
         );
         assert_eq!(
-            seen(&[("grpc-metadata-hasleader", "true")]),
+            converted(&[("grpc-metadata-hasleader", "true")]),
             one("hasleader", "true")
         );
-        assert_eq!(seen(&[("grpc-timeout", "5S")]), one("grpc-timeout", "5S"));
         assert_eq!(
-            seen(&[
+            converted(&[("grpc-timeout", "5S")]),
+            one("grpc-timeout", "5S")
+        );
+        assert_eq!(
+            converted(&[
                 ("content-type", "x/y"),
                 ("token", "t"),
                 ("grpc-metadata-", "")

@@ -35,24 +35,24 @@ pub(super) fn http_status(code: Code) -> StatusCode {
 }
 
 /// The answer to a call that failed.
-pub(super) fn answer(status: &Status) -> Response<Body> {
+pub(super) fn from_status(status: &Status) -> Response<Body> {
     let http = http_status(status.code());
-    let mut response = json_answer(http, told(status.code(), status.message()));
-    if let Some(word) = status.metadata().get(PROPOSED_KEY)
-        && let Ok(word) = HeaderValue::from_bytes(word.as_encoded_bytes())
+    let mut response = json_response(http, error_body(status.code(), status.message()));
+    if let Some(value) = status.metadata().get(PROPOSED_KEY)
+        && let Ok(value) = HeaderValue::from_bytes(value.as_encoded_bytes())
     {
-        response.headers_mut().insert(PROPOSED, word);
+        response.headers_mut().insert(PROPOSED, value);
     }
     response
 }
 
-fn told(code: Code, message: &str) -> Vec<u8> {
+fn error_body(code: Code, message: &str) -> Vec<u8> {
     let body = json!({ "error": message, "code": i32::from(code), "message": message });
     format!("{body}\n").into_bytes()
 }
 
 /// The last line of a stream that failed.
-pub(super) fn line(status: &Status) -> Vec<u8> {
+pub(super) fn stream_line(status: &Status) -> Vec<u8> {
     let http = http_status(status.code());
     let (code, message) = (i32::from(status.code()), status.message());
     let error = json!({
@@ -71,38 +71,42 @@ pub(super) fn not_found(path: &str) -> Response<Body> {
         "Not Found: nothing is at {path}; there are POST /v3/kv/range and etcd's other JSON calls, \
          GET /version, /health, /livez, /readyz and /metrics, and gRPC"
     );
-    json_answer(StatusCode::NOT_FOUND, told(Code::NotFound, &message))
+    json_response(StatusCode::NOT_FOUND, error_body(Code::NotFound, &message))
 }
 
 /// The path is asked with another method.
 pub(super) fn method_not_allowed(allow: &'static str) -> Response<Body> {
-    let body = told(
+    let body = error_body(
         Code::Unimplemented,
         &format!("Method Not Allowed: use {allow}"),
     );
-    let mut response = json_answer(StatusCode::METHOD_NOT_ALLOWED, body);
+    let mut response = json_response(StatusCode::METHOD_NOT_ALLOWED, body);
     let allow = HeaderValue::from_static(allow);
     response.headers_mut().insert(header::ALLOW, allow);
     response
 }
 
 /// A browser asks for a page of some site.
-pub(super) fn from_a_web_page() -> Response<Body> {
-    answer(&Status::permission_denied(
+pub(super) fn cross_origin() -> Response<Body> {
+    from_status(&Status::permission_denied(
         "skein: calls from web pages (with the header `origin`) are not taken",
     ))
 }
 
 /// An answer with a JSON body.
-pub(super) fn json_answer(status: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
-    whole(status, "application/json", body.into())
+pub(super) fn json_response(status: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
+    full_response(status, "application/json", body.into())
 }
 
 /// An answer with this body.
-pub(super) fn whole(status: StatusCode, kind: &'static str, body: Bytes) -> Response<Body> {
+pub(super) fn full_response(
+    status: StatusCode,
+    content_type: &'static str,
+    body: Bytes,
+) -> Response<Body> {
     let mut response = Response::new(Body::new(Full::new(body)));
     *response.status_mut() = status;
-    let kind = HeaderValue::from_static(kind);
+    let kind = HeaderValue::from_static(content_type);
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
     response
 }

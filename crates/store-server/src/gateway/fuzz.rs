@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::{Bytes, BytesMut};
 
-use super::body::Cut;
+use super::body::ObjectSplitter;
 use super::routes::{Method, Methods};
 
 /// The objects of a body are the same however it arrives, and a message that is understood says the same
@@ -39,12 +39,13 @@ pub(crate) fn calls(bytes: &[u8]) {
 }
 
 /// Those in front of the first fault.
-fn objects(body: &[u8], piece: usize) -> Vec<Bytes> {
-    let (mut cut, mut arrived, mut found) = (Cut::default(), BytesMut::new(), Vec::new());
-    for piece in body.chunks(piece) {
-        arrived.extend_from_slice(piece);
+fn objects(body: &[u8], chunk: usize) -> Vec<Bytes> {
+    let (mut splitter, mut buffer, mut found) =
+        (ObjectSplitter::default(), BytesMut::new(), Vec::new());
+    for chunk in body.chunks(chunk) {
+        buffer.extend_from_slice(chunk);
         loop {
-            match cut.next(&mut arrived) {
+            match splitter.next(&mut buffer) {
                 Ok(Some(object)) => found.push(object),
                 Ok(None) => break,
                 Err(_) => return found,

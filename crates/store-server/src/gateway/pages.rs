@@ -17,9 +17,9 @@ use tonic::body::Body;
 use tonic::codegen::http::{self, Method, Response, StatusCode};
 
 use super::error;
-use crate::limits::{Limits, METRICS_AT_ONCE_MAX};
-use crate::read::Reads;
-use crate::request::deadline::Patience;
+use crate::limits::{CONCURRENT_SCRAPES_MAX, Limits};
+use crate::read::Reader;
+use crate::request::deadline::LeaderDeadline;
 use crate::services::maintenance::{API_VERSION, MaintenanceService};
 
 /// Writes all metrics of the node in OpenMetrics' text. Called where blocking is allowed.
@@ -102,33 +102,33 @@ impl Check {
 /// The pages of one node.
 pub(crate) struct Pages {
     store: Store,
-    reads: Reads,
+    reader: Reader,
     maintenance: MaintenanceService,
     limits: Limits,
     metrics: MetricsText,
-    metrics_turn: Arc<Semaphore>,
+    metrics_permits: Arc<Semaphore>,
 }
 
 impl Pages {
     pub(crate) fn new(
         store: Store,
-        reads: Reads,
+        reader: Reader,
         maintenance: MaintenanceService,
         limits: Limits,
         metrics: MetricsText,
     ) -> Self {
         Self {
             store,
-            reads,
+            reader,
             maintenance,
             limits,
             metrics,
-            metrics_turn: Arc::new(Semaphore::new(METRICS_AT_ONCE_MAX)),
+            metrics_permits: Arc::new(Semaphore::new(CONCURRENT_SCRAPES_MAX)),
         }
     }
 
     /// Answers a request for `page`.
-    pub(super) async fn answer(&self, page: Page, request: http::Request<Body>) -> Response<Body> {
+    pub(super) async fn serve(&self, page: Page, request: http::Request<Body>) -> Response<Body> {
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             return error::method_not_allowed("GET, HEAD");
         }
@@ -151,35 +151,35 @@ impl Pages {
     }
 
     async fn metrics(&self, exposition: Exposition) -> Response<Body> {
-        let Ok(turn) = self.metrics_turn.clone().acquire_owned().await else {
+        let Ok(permit) = self.metrics_permits.clone().acquire_owned().await else {
             // The semaphore is never closed.
             return text(StatusCode::SERVICE_UNAVAILABLE, TEXT, String::new());
         };
         let metrics = self.metrics.clone();
         // The turn lasts as long as the work, also when nobody waits for it any more.
         let work = move || {
-            let _turn = turn;
+            let _permit = permit;
             exposition.body(metrics())
         };
         match tokio::task::spawn_blocking(work).await {
             Ok(body) => {
-                let mut response = error::whole(StatusCode::OK, TEXT, body.into());
+                let mut response = error::full_response(StatusCode::OK, TEXT, body.into());
                 for (name, value) in exposition.headers() {
                     let value = http::HeaderValue::from_static(value);
                     response.headers_mut().insert(name, value);
                 }
                 response
             }
-            Err(fault) => text(
+            Err(error) => text(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 TEXT,
-                format!("the metrics cannot be written: {fault}\n"),
+                format!("the metrics cannot be written: {error}\n"),
             ),
         }
     }
 
     async fn health(&self, query: Query<'_>) -> Response<Body> {
-        let (status, health, reason) = match self.sick(query).await {
+        let (status, health, reason) = match self.unhealthy_reason(query).await {
             None => (StatusCode::OK, "true", String::new()),
             Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, "false", reason),
         };
@@ -188,7 +188,7 @@ impl Pages {
     }
 
     /// Why this node, or with it the mesh, is not healthy.
-    async fn sick(&self, query: Query<'_>) -> Option<String> {
+    async fn unhealthy_reason(&self, query: Query<'_>) -> Option<String> {
         let serializable = query.values("serializable").next() == Some("true");
         for alarm in self.alarms().await {
             let name = alarm.as_str_name();
@@ -203,12 +203,12 @@ impl Pages {
             true => Check::SerializableRead,
             false => Check::LinearizableRead,
         };
-        let fault = self.check(check).await.err()?;
-        Some(format!("RANGE ERROR:{fault}"))
+        let error = self.check(check).await.err()?;
+        Some(format!("RANGE ERROR:{error}"))
     }
 
     async fn checks(&self, checks: &[Check], query: Query<'_>) -> Response<Body> {
-        let (mut report, mut all_well) = (String::new(), true);
+        let (mut report, mut all_ok) = (String::new(), true);
         for &check in checks {
             let name = check.name();
             if query.values("exclude").any(|excluded| excluded == name) {
@@ -216,13 +216,13 @@ impl Pages {
             }
             match self.check(check).await {
                 Ok(()) => report.push_str(&format!("[+]{name} ok\n")),
-                Err(fault) => {
-                    report.push_str(&format!("[-]{name} failed: {fault}\n"));
-                    all_well = false;
+                Err(error) => {
+                    report.push_str(&format!("[-]{name} failed: {error}\n"));
+                    all_ok = false;
                 }
             }
         }
-        if !all_well {
+        if !all_ok {
             return text(StatusCode::SERVICE_UNAVAILABLE, TEXT, report);
         }
         if query.values("verbose").next().is_none() {
@@ -243,7 +243,10 @@ impl Pages {
                 Err("not supported for learner".to_owned())
             }
             Check::LinearizableRead => {
-                let read = self.reads.linearizable(Patience::own(&self.limits)).await;
+                let read = self
+                    .reader
+                    .linearizable(LeaderDeadline::internal(&self.limits))
+                    .await;
                 read.map(drop).map_err(|status| status.message().to_owned())
             }
             Check::DataCorruption | Check::SerializableRead | Check::NonLearner => Ok(()),
@@ -281,5 +284,5 @@ impl<'a> Query<'a> {
 }
 
 fn text(status: StatusCode, kind: &'static str, body: String) -> Response<Body> {
-    error::whole(status, kind, body.into())
+    error::full_response(status, kind, body.into())
 }

@@ -134,7 +134,7 @@ const TABLE: &[(&str, &str, &[&str])] = &[
 pub(super) struct Method {
     pub(super) grpc_path: PathAndQuery,
     pub(super) request: Transcoder,
-    pub(super) answer: Transcoder,
+    pub(super) response: Transcoder,
     pub(super) shape: Shape,
 }
 
@@ -144,9 +144,9 @@ pub(super) enum Shape {
     /// One, and one back.
     Unary,
     /// One, and any number back.
-    AnswersStream,
+    ServerStreaming,
     /// Any number both ways.
-    BothStream,
+    BidiStreaming,
 }
 
 /// All methods, by path.
@@ -191,11 +191,11 @@ impl Method {
         Self {
             grpc_path: path.parse().expect("names of methods are good paths"),
             request: Transcoder::new(descriptor.input()),
-            answer: Transcoder::new(descriptor.output()),
+            response: Transcoder::new(descriptor.output()),
             shape: match streams {
                 (false, false) => Shape::Unary,
-                (false, true) => Shape::AnswersStream,
-                (true, _) => Shape::BothStream,
+                (false, true) => Shape::ServerStreaming,
+                (true, _) => Shape::BidiStreaming,
             },
         }
     }

@@ -11,7 +11,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::stream;
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
-use rpc::{Answer, Answering, Call, InProcess};
+use rpc::{Answering, Call, Handler, InProcess};
 use serde_json::{Value, json};
 use store_api::etcdserverpb as pb;
 use store_api::verdict::Proposed;
@@ -27,32 +27,32 @@ use super::routes::Methods;
 /// Stands for all services: takes note of what arrives, and says what it was told to.
 #[derive(Clone, Default)]
 struct Fake {
-    arrived: Arc<Mutex<Vec<Bytes>>>,
-    answers: Vec<Bytes>,
+    received: Arc<Mutex<Vec<Bytes>>>,
+    responses: Vec<Bytes>,
     fails: Option<Status>,
 }
 
-impl Answer for Fake {
-    fn answer(&self, call: Call) -> Answering {
+impl Handler for Fake {
+    fn handle(&self, call: Call) -> Answering {
         let fake = self.clone();
         Box::pin(async move {
             let mut body = call.into_body().collect().await.unwrap().to_bytes();
             while !body.is_empty() {
                 body.advance(1);
                 let length = body.get_u32() as usize;
-                fake.arrived.lock().unwrap().push(body.split_to(length));
+                fake.received.lock().unwrap().push(body.split_to(length));
             }
             let status = fake.fails.unwrap_or_else(|| Status::ok(""));
             let mut end = http::HeaderMap::new();
             status.add_header(&mut end).unwrap();
-            let answers = fake.answers.into_iter().map(|answer| {
+            let responses = fake.responses.into_iter().map(|response| {
                 let mut frame = BytesMut::new();
                 frame.put_u8(0);
-                frame.put_u32(u32::try_from(answer.len()).unwrap());
-                frame.put(answer);
+                frame.put_u32(u32::try_from(response.len()).unwrap());
+                frame.put(response);
                 Frame::data(frame.freeze())
             });
-            let frames = answers.chain([Frame::trailers(end)]);
+            let frames = responses.chain([Frame::trailers(end)]);
             let frames = frames.map(Ok::<_, Infallible>).collect::<Vec<_>>();
             http::Response::new(Body::new(StreamBody::new(stream::iter(frames))))
         })
@@ -60,20 +60,20 @@ impl Answer for Fake {
 }
 
 /// What came back.
-struct Told {
+struct Reply {
     status: u16,
     headers: http::HeaderMap,
     body: String,
 }
 
-impl Told {
+impl Reply {
     fn lines(&self) -> Vec<Value> {
         let lines = self.body.lines().map(serde_json::from_str);
         lines.collect::<Result<_, _>>().unwrap()
     }
 }
 
-async fn ask(fake: &Fake, path: &str, body: &str) -> Told {
+async fn post(fake: &Fake, path: &str, body: &str) -> Reply {
     let services = InProcess(Arc::new(fake.clone()));
     let method = Methods::all().find(path).cloned();
     let method = method.unwrap_or_else(|| panic!("no method at {path}"));
@@ -81,7 +81,7 @@ async fn ask(fake: &Fake, path: &str, body: &str) -> Told {
     let request = http::Request::new(Body::new(body));
     let (head, body) = call(services, method, request).await.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
-    Told {
+    Reply {
         status: head.status.as_u16(),
         headers: head.headers,
         body: String::from_utf8(body.to_vec()).unwrap(),
@@ -90,36 +90,36 @@ async fn ask(fake: &Fake, path: &str, body: &str) -> Told {
 
 #[tokio::test]
 async fn every_route_takes_and_gives_what_its_messages_say() {
-    let mut asked = Vec::new();
-    for pair in cases::all() {
+    let mut covered = Vec::new();
+    for case in cases::all() {
         for prefix in ["/v3/", "/v3beta/"] {
             let fake = Fake {
-                answers: vec![pair.answer.clone()],
+                responses: vec![case.response.clone()],
                 ..Fake::default()
             };
-            let path = format!("{prefix}{}", pair.path);
-            let told = ask(&fake, &path, &pair.json.to_string()).await;
-            assert_eq!(told.status, 200, "{path}: {}", told.body);
-            assert_eq!(told.headers["content-type"], "application/json");
+            let path = format!("{prefix}{}", case.path);
+            let reply = post(&fake, &path, &case.request_json.to_string()).await;
+            assert_eq!(reply.status, 200, "{path}: {}", reply.body);
+            assert_eq!(reply.headers["content-type"], "application/json");
             assert_eq!(
-                *fake.arrived.lock().unwrap(),
-                std::slice::from_ref(&pair.request),
+                *fake.received.lock().unwrap(),
+                std::slice::from_ref(&case.request),
                 "{path}"
             );
-            let expected = if pair.streams {
-                json!({ "result": pair.told })
+            let expected = if case.streams {
+                json!({ "result": case.response_json })
             } else {
-                pair.told.clone()
+                case.response_json.clone()
             };
-            assert_eq!(told.lines(), [expected], "{path}");
+            assert_eq!(reply.lines(), [expected], "{path}");
         }
-        asked.push(pair.path);
+        covered.push(case.path);
     }
     let mut all: Vec<&str> = Methods::all().paths().collect();
     all.sort_unstable();
-    asked.sort_unstable();
-    asked.dedup();
-    assert_eq!(asked, all, "each route has a pair");
+    covered.sort_unstable();
+    covered.dedup();
+    assert_eq!(covered, all, "each route has a pair");
 }
 
 #[tokio::test]
@@ -143,13 +143,13 @@ async fn either_spelling_strings_numbers_and_any_base64_are_taken() {
     ];
     for text in texts {
         let fake = Fake {
-            answers: vec![Bytes::new()],
+            responses: vec![Bytes::new()],
             ..Fake::default()
         };
-        let told = ask(&fake, "/v3/kv/range", text).await;
-        assert_eq!((told.status, told.body.as_str()), (200, "{}\n"));
+        let reply = post(&fake, "/v3/kv/range", text).await;
+        assert_eq!((reply.status, reply.body.as_str()), (200, "{}\n"));
         let expected = prost::Message::encode_to_vec(&expected);
-        assert_eq!(*fake.arrived.lock().unwrap(), [expected], "{text}");
+        assert_eq!(*fake.received.lock().unwrap(), [expected], "{text}");
     }
 }
 
@@ -157,12 +157,12 @@ async fn either_spelling_strings_numbers_and_any_base64_are_taken() {
 async fn no_body_and_an_empty_one_are_an_empty_message() {
     for body in ["", " \n", "{}"] {
         let fake = Fake {
-            answers: vec![Bytes::new()],
+            responses: vec![Bytes::new()],
             ..Fake::default()
         };
-        let told = ask(&fake, "/v3/maintenance/status", body).await;
-        assert_eq!((told.status, told.body.as_str()), (200, "{}\n"));
-        assert_eq!(*fake.arrived.lock().unwrap(), [Bytes::new()]);
+        let reply = post(&fake, "/v3/maintenance/status", body).await;
+        assert_eq!((reply.status, reply.body.as_str()), (200, "{}\n"));
+        assert_eq!(*fake.received.lock().unwrap(), [Bytes::new()]);
     }
 }
 
@@ -231,18 +231,18 @@ async fn what_is_no_such_message_is_said_and_goes_nowhere() {
         "}]}".repeat(80)
     );
     let deep = [("/v3/kv/txn", deep.as_str(), "recursion limit exceeded")];
-    for &(path, body, says) in MALFORMED.iter().chain(&deep) {
+    for &(path, body, expected) in MALFORMED.iter().chain(&deep) {
         let fake = Fake::default();
-        let told = ask(&fake, path, body).await;
-        assert_eq!(told.status, 400, "{body}: {}", told.body);
-        let [told] = &told.lines()[..] else {
+        let reply = post(&fake, path, body).await;
+        assert_eq!(reply.status, 400, "{body}: {}", reply.body);
+        let [reply] = &reply.lines()[..] else {
             panic!("one line");
         };
-        assert_eq!(told["code"], 3);
-        assert_eq!(told["error"], told["message"]);
-        let message = told["message"].as_str().unwrap();
-        assert!(message.contains(says), "{body}: {message}");
-        assert!(fake.arrived.lock().unwrap().is_empty());
+        assert_eq!(reply["code"], 3);
+        assert_eq!(reply["error"], reply["message"]);
+        let message = reply["message"].as_str().unwrap();
+        assert!(message.contains(expected), "{body}: {message}");
+        assert!(fake.received.lock().unwrap().is_empty());
     }
 }
 
@@ -252,12 +252,12 @@ async fn errors_have_grpc_gateways_form_and_status() {
         fails: Some(Proposed::No.mark(errors::compacted())),
         ..Fake::default()
     };
-    let told = ask(&fake, "/v3/kv/range", "{}").await;
+    let reply = post(&fake, "/v3/kv/range", "{}").await;
     let text = "etcdserver: mvcc: required revision has been compacted";
-    assert_eq!(told.status, 400);
-    assert_eq!(told.headers["grpc-metadata-skein-proposed"], "no");
+    assert_eq!(reply.status, 400);
+    assert_eq!(reply.headers["grpc-metadata-skein-proposed"], "no");
     assert_eq!(
-        told.lines(),
+        reply.lines(),
         [json!({"error": text, "code": 11, "message": text})]
     );
 
@@ -291,30 +291,30 @@ async fn an_error_in_a_stream_is_its_last_line_and_before_it_the_status() {
         ..Default::default()
     });
     let mut fake = Fake {
-        answers: vec![created.into()],
+        responses: vec![created.into()],
         fails: Some(errors::no_leader()),
         ..Fake::default()
     };
     let request = r#"{"create_request":{}} {"progress_request":{}}"#;
-    let told = ask(&fake, "/v3/watch", request).await;
-    assert_eq!(told.status, 200);
-    assert_eq!(fake.arrived.lock().unwrap().len(), 2);
+    let reply = post(&fake, "/v3/watch", request).await;
+    assert_eq!(reply.status, 200);
+    assert_eq!(fake.received.lock().unwrap().len(), 2);
     let error = json!({
         "code": 14, "message": "etcdserver: no leader",
         "grpc_code": 14, "http_code": 503, "http_status": "Service Unavailable",
     });
     assert_eq!(
-        told.lines(),
+        reply.lines(),
         [
             json!({"result": {"created": true}}),
             json!({ "error": error })
         ]
     );
 
-    fake.answers.clear();
-    let told = ask(&fake, "/v3/watch", request).await;
-    assert_eq!(told.status, 503);
-    assert_eq!(told.lines()[0]["message"], "etcdserver: no leader");
+    fake.responses.clear();
+    let reply = post(&fake, "/v3/watch", request).await;
+    assert_eq!(reply.status, 503);
+    assert_eq!(reply.lines()[0]["message"], "etcdserver: no leader");
 }
 
 #[tokio::test]
@@ -324,28 +324,28 @@ async fn a_large_message_goes_both_ways() {
         value: value.clone(),
         ..Default::default()
     });
-    let answer = pb::RangeResponse {
+    let response = pb::RangeResponse {
         kvs: kvs.collect(),
         ..Default::default()
     };
     let fake = Fake {
-        answers: vec![prost::Message::encode_to_vec(&answer).into()],
+        responses: vec![prost::Message::encode_to_vec(&response).into()],
         ..Fake::default()
     };
     let key = "B".repeat(2 << 20);
-    let told = ask(&fake, "/v3/kv/range", &json!({ "key": key }).to_string()).await;
-    assert_eq!(told.status, 200);
-    let told = told.lines();
-    let text = told[0]["kvs"][3]["value"].as_str().unwrap();
+    let reply = post(&fake, "/v3/kv/range", &json!({ "key": key }).to_string()).await;
+    assert_eq!(reply.status, 200);
+    let reply = reply.lines();
+    let text = reply[0]["kvs"][3]["value"].as_str().unwrap();
     assert_eq!(text.len(), (1_usize << 20).div_ceil(3) * 4);
-    assert!(fake.arrived.lock().unwrap()[0].len() > 1_500_000);
+    assert!(fake.received.lock().unwrap()[0].len() > 1_500_000);
 
     let key = "B".repeat(6 << 20);
     for path in ["/v3/kv/range", "/v3/watch"] {
-        let told = ask(&fake, path, &json!({ "key": key }).to_string()).await;
-        assert_eq!(told.status, 400);
+        let reply = post(&fake, path, &json!({ "key": key }).to_string()).await;
+        assert_eq!(reply.status, 400);
         assert_eq!(
-            told.lines()[0]["message"],
+            reply.lines()[0]["message"],
             "etcdserver: request is too large"
         );
     }

@@ -14,17 +14,17 @@ use super::stopwatch::{Step, Stopwatch};
 use crate::limits::Limits;
 
 /// How often it is looked whether there is something to count.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a tick that was not committed.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// This node's share in lease time. A clone shares it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct LeaseTime {
+pub(crate) struct LeaseClock {
     stopwatch: Arc<Mutex<Stopwatch>>,
 }
 
-impl LeaseTime {
+impl LeaseClock {
     /// Fills in what a lease command needs from the leader: the time of its arrival, and of a new
     /// lease the id, if none was asked for, and the least time to live.
     pub(crate) fn stamp(&self, command: Command, image: &Image, limits: &Limits) -> Command {
@@ -46,45 +46,47 @@ impl LeaseTime {
         loop {
             let term = leading_term(&status.borrow_and_update());
             let now = Instant::now();
-            let pause = match self.look(term, &store.image(), now) {
-                Next::Propose(step) => {
+            let pause = match self.next_action(term, &store.image(), now) {
+                Action::Propose(step) => {
                     tokio::select! {
                         pause = self.tick(&store, step) => pause,
                         () = shutdown.requested() => return,
                     }
                 }
-                Next::Wait(pause) => pause,
+                Action::Wait(pause) => pause,
             };
-            let turned = status.wait_for(|now| leading_term(now) != term);
+            let term_changed = status.wait_for(|now| leading_term(now) != term);
             tokio::select! {
-                _ = tokio::time::timeout(pause, turned) => {}
+                _ = tokio::time::timeout(pause, term_changed) => {}
                 () = shutdown.requested() => return,
             }
         }
     }
 
     /// What to do now, if this node leads in `term`.
-    fn look(&self, term: Option<u64>, image: &Image, now: Instant) -> Next {
+    fn next_action(&self, term: Option<u64>, image: &Image, now: Instant) -> Action {
         let mut stopwatch = self.lock();
-        let Some((term, first)) = term.zip(image.first_lease_to_end()) else {
+        let Some((term, first)) = term.zip(image.first_lease_to_expire()) else {
             stopwatch.stop();
-            return Next::Wait(LOOK_EVERY);
+            return Action::Wait(IDLE_INTERVAL);
         };
-        stopwatch.see(term, image.meta().lease_clock_ms, now);
+        stopwatch.observe(term, image.meta().lease_clock_ms, now);
         match (stopwatch.due(first.expires_at_ms), stopwatch.step(now)) {
-            (Some(due), Some(step)) if due <= now => Next::Propose(step),
-            (due, _) => Next::Wait(due.map_or(LOOK_EVERY, |due| due - now)),
+            (Some(due), Some(step)) if due <= now => Action::Propose(step),
+            (due, _) => Action::Wait(due.map_or(IDLE_INTERVAL, |due| due - now)),
         }
     }
 
     /// Proposes a tick; returns how long to wait then.
     async fn tick(&self, store: &Store, step: Step) -> Duration {
-        let outcome = store.propose(&Proposal::own(Command::Tick(step.op))).await;
+        let outcome = store
+            .propose(&Proposal::internal(Command::Tick(step.op)))
+            .await;
         match outcome.map(|outcome| outcome.result) {
             Ok(Ok(Response::Tick(result))) => {
-                self.lock().stepped(step, result, Instant::now());
-                if result.ended > 0 {
-                    tracing::debug!(leases = result.ended, more = result.more, "leases ended");
+                self.lock().on_applied(step, result, Instant::now());
+                if result.expired > 0 {
+                    tracing::debug!(leases = result.expired, more = result.more, "leases ended");
                 }
                 Duration::ZERO
             }
@@ -108,7 +110,7 @@ fn leading_term(status: &RaftStatus) -> Option<u64> {
     (status.role == Role::Leader).then_some(status.term)
 }
 
-enum Next {
+enum Action {
     Propose(Step),
     Wait(Duration),
 }

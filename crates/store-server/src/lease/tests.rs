@@ -22,7 +22,7 @@ enum Event {
     /// in an earlier term.
     Lead { node: usize, noticed: bool },
     /// The leader looks at the clock and ticks if it wants to; what becomes of the tick.
-    Tick(Fate),
+    Tick(TickOutcome),
     /// A client asks for a lease.
     Grant { id: i64, ttl: i64 },
     /// A client keeps one alive.
@@ -30,7 +30,7 @@ enum Event {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Fate {
+enum TickOutcome {
     /// It is applied, and the leader hears of it.
     Applied,
     /// Nobody ever hears of it.
@@ -40,12 +40,12 @@ enum Fate {
 }
 
 fn event() -> impl Strategy<Value = Event> {
-    let fate = prop_oneof![6 => Just(Fate::Applied), 1 => Just(Fate::Lost), 1 => Just(Fate::Late)];
+    let outcome = prop_oneof![6 => Just(TickOutcome::Applied), 1 => Just(TickOutcome::Lost), 1 => Just(TickOutcome::Late)];
     let time = prop_oneof![3 => 0..700_u64, 1 => 0..6_000_u64];
     prop_oneof![
         8 => time.prop_map(Event::Pass),
         1 => (0..NODES, any::<bool>()).prop_map(|(node, noticed)| Event::Lead { node, noticed }),
-        8 => fate.prop_map(Event::Tick),
+        8 => outcome.prop_map(Event::Tick),
         2 => (1..4_i64, 1..4_i64).prop_map(|(id, ttl)| Event::Grant { id, ttl }),
         2 => (1..4_i64).prop_map(|id| Event::KeepAlive { id }),
     ]
@@ -123,38 +123,38 @@ impl Mesh {
     }
 
     /// As the task does it.
-    fn tick(&mut self, fate: Fate) -> Option<TickResult> {
+    fn tick(&mut self, outcome: TickOutcome) -> Option<TickResult> {
         let (now, image) = (self.now(), self.machine.image());
         let stopwatch = &mut self.stopwatches[self.leader];
-        let Some(first) = image.first_lease_to_end() else {
+        let Some(first) = image.first_lease_to_expire() else {
             stopwatch.stop();
             return None;
         };
         let term = self.believed[self.leader];
-        stopwatch.see(term, image.meta().lease_clock_ms, now);
+        stopwatch.observe(term, image.meta().lease_clock_ms, now);
         stopwatch
             .due(first.expires_at_ms)
             .filter(|due| *due <= now)?;
         let step = stopwatch.step(now)?;
-        match fate {
-            Fate::Lost => None,
-            Fate::Late => {
+        match outcome {
+            TickOutcome::Lost => None,
+            TickOutcome::Late => {
                 self.late.push((step, self.term));
                 None
             }
-            Fate::Applied => {
+            TickOutcome::Applied => {
                 let Some(Response::Tick(result)) =
                     self.apply(Command::Tick(step.op.in_term(self.term)))
                 else {
                     panic!("a tick is never refused")
                 };
-                self.stopwatches[self.leader].stepped(step, result, now);
+                self.stopwatches[self.leader].on_applied(step, result, now);
                 Some(result)
             }
         }
     }
 
-    fn happens(&mut self, event: &Event) {
+    fn handle(&mut self, event: &Event) {
         match *event {
             Event::Pass(millis) => self.now_ms += millis,
             Event::Lead { node, noticed } => {
@@ -164,8 +164,8 @@ impl Mesh {
                     self.believed[node] = self.term;
                 }
             }
-            Event::Tick(fate) => {
-                self.tick(fate);
+            Event::Tick(outcome) => {
+                self.tick(outcome);
             }
             Event::Grant { id, ttl } => self.grant(id, ttl),
             Event::KeepAlive { id } => self.keep_alive(id),
@@ -187,7 +187,7 @@ proptest! {
     fn no_lease_ends_early_whoever_leads_and_whatever_gets_lost(events in vec(event(), 1..120)) {
         let mut mesh = Mesh::new();
         for event in &events {
-            mesh.happens(event);
+            mesh.handle(event);
             prop_assert_eq!(mesh.broken_promise(), None, "at {} ms, after {:?}", mesh.now_ms, event);
         }
     }
@@ -196,7 +196,7 @@ proptest! {
     fn lease_time_never_runs_ahead_of_real_time(events in vec(event(), 1..120)) {
         let mut mesh = Mesh::new();
         for event in &events {
-            mesh.happens(event);
+            mesh.handle(event);
             prop_assert!(mesh.machine.image().meta().lease_clock_ms <= mesh.now_ms);
         }
     }
@@ -205,20 +205,20 @@ proptest! {
     fn where_nothing_goes_wrong_leases_end_on_time(
         before in 0..3_000_u64,
         ttl in 1..20_i64,
-        look in 1..50_u64,
+        interval in 1..50_u64,
     ) {
         let mut mesh = Mesh::new();
         mesh.grant(9, 3_600);
         while mesh.now_ms < before {
-            mesh.now_ms += look;
-            mesh.tick(Fate::Applied);
+            mesh.now_ms += interval;
+            mesh.tick(TickOutcome::Applied);
         }
         mesh.grant(1, ttl);
         let promised = mesh.promised[&1];
         while mesh.machine.image().lease(1).is_some() {
-            mesh.now_ms += look;
-            mesh.tick(Fate::Applied);
-            prop_assert!(mesh.now_ms < promised + 2 * look + 21, "at {} ms", mesh.now_ms);
+            mesh.now_ms += interval;
+            mesh.tick(TickOutcome::Applied);
+            prop_assert!(mesh.now_ms < promised + 2 * interval + 21, "at {} ms", mesh.now_ms);
         }
         prop_assert_eq!(mesh.broken_promise(), None);
     }
@@ -231,20 +231,20 @@ fn a_new_leader_goes_on_where_the_log_stands() {
     let run = |mesh: &mut Mesh, millis: u64| {
         for _ in 0..millis / 100 {
             mesh.now_ms += 100;
-            mesh.tick(Fate::Applied);
+            mesh.tick(TickOutcome::Applied);
         }
     };
-    mesh.tick(Fate::Applied);
+    mesh.tick(TickOutcome::Applied);
     run(&mut mesh, 6_000);
     let clock_ms = mesh.machine.image().meta().lease_clock_ms;
     assert!(clock_ms >= 5_500, "{clock_ms}");
     // Nobody leads for long.
     mesh.now_ms += 60_000;
-    mesh.happens(&Event::Lead {
+    mesh.handle(&Event::Lead {
         node: 1,
         noticed: true,
     });
-    mesh.tick(Fate::Applied);
+    mesh.tick(TickOutcome::Applied);
     let image = mesh.machine.image();
     assert_eq!(
         image.meta().lease_clock_ms,
@@ -263,13 +263,13 @@ fn a_new_leader_goes_on_where_the_log_stands() {
 fn a_leader_that_was_paused_does_not_jump() {
     let mut mesh = Mesh::new();
     mesh.grant(1, 5);
-    mesh.tick(Fate::Applied);
+    mesh.tick(TickOutcome::Applied);
     mesh.now_ms += 3_600_000;
-    let result = mesh.tick(Fate::Applied).expect("it is due");
-    assert_eq!((result.clock_ms, result.ended), (LEASE_STEP_MAX_MS, 0));
+    let result = mesh.tick(TickOutcome::Applied).expect("it is due");
+    assert_eq!((result.clock_ms, result.expired), (LEASE_STEP_MAX_MS, 0));
     // What was left out is lost, not put off.
     mesh.now_ms += 500;
-    let result = mesh.tick(Fate::Applied).expect("it is due");
+    let result = mesh.tick(TickOutcome::Applied).expect("it is due");
     assert_eq!(result.clock_ms, LEASE_STEP_MAX_MS + 500);
 }
 
@@ -277,11 +277,13 @@ fn a_leader_that_was_paused_does_not_jump() {
 fn a_tick_that_comes_late_counts_once() {
     let mut mesh = Mesh::new();
     mesh.grant(1, 60);
-    mesh.tick(Fate::Applied);
+    mesh.tick(TickOutcome::Applied);
     mesh.now_ms += 500;
-    mesh.tick(Fate::Late);
+    mesh.tick(TickOutcome::Late);
     mesh.now_ms += 300;
-    let result = mesh.tick(Fate::Applied).expect("the first is still due");
+    let result = mesh
+        .tick(TickOutcome::Applied)
+        .expect("the first is still due");
     assert_eq!((result.moved, result.clock_ms), (false, 500));
 }
 
@@ -289,7 +291,7 @@ fn a_tick_that_comes_late_counts_once() {
 fn what_one_tick_left_behind_is_due_at_once() {
     let mut mesh = Mesh::new();
     let now = mesh.now();
-    mesh.stopwatches[0].see(1, 5_000, now);
+    mesh.stopwatches[0].observe(1, 5_000, now);
     assert_eq!(mesh.stopwatches[0].due(5_000), Some(now));
     assert_eq!(mesh.stopwatches[0].due(4_000), Some(now));
     let soon = Duration::from_millis(20);

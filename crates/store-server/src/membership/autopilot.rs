@@ -15,10 +15,10 @@ use model::{NodeId, Version};
 use store_raft::{MembershipError, RaftStatus, Role, Store};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use self::dead_members::Deaths;
+use self::dead_members::DeadMembers;
 
 /// How often the leader looks after the members.
-const EVERY: Duration = Duration::from_millis(500);
+const INTERVAL: Duration = Duration::from_millis(500);
 /// A learner has caught up when it lacks no more than so many entries.
 const LAG_MAX: u64 = 64;
 /// The most voters. Further nodes stay learners, which serve and forward alike: more votes make
@@ -32,7 +32,7 @@ pub const VOTERS_MIN: usize = 3;
 /// What the node knows about who lives.
 pub trait Liveness: Send + Sync + 'static {
     /// The judgement on one member. It may be asked about nodes it never heard of.
-    fn judge(&self, id: NodeId) -> Judgement;
+    fn state(&self, id: NodeId) -> MemberState;
 
     /// The version that another member runs, or ran when it was last heard of. `None`: nobody
     /// heard of it.
@@ -41,7 +41,7 @@ pub trait Liveness: Send + Sync + 'static {
 
 /// Whether a member lives, as far as this node can tell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Judgement {
+pub enum MemberState {
     /// It does.
     Alive,
     /// It does not, or it left for good.
@@ -58,11 +58,11 @@ enum Change {
     /// The learner gets a vote.
     Promote(NodeId),
     /// The learner gets the vote of the dead voter, who is a member no longer.
-    Replace { dead: NodeId, by: NodeId },
+    Replace { dead: NodeId, successor: NodeId },
     /// A dead learner has a successor, or has been dead for long; it is a member no longer.
-    Forget(NodeId),
+    RemoveLearner(NodeId),
     /// The voter has been dead for long, and the others do without it.
-    Remove(NodeId),
+    RemoveVoter(NodeId),
 }
 
 /// Runs until this node stops; acts only while it leads. Members that this leader saw dead for
@@ -73,19 +73,19 @@ pub(crate) async fn run(
     remove_after: Option<Duration>,
     mut shutdown: Shutdown,
 ) {
-    let mut deaths = Deaths::default();
-    let mut clock = interval(EVERY);
-    clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut dead_members = DeadMembers::default();
+    let mut ticker = interval(INTERVAL);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
-            _ = clock.tick() => {}
+            _ = ticker.tick() => {}
             () = shutdown.requested() => return,
         }
         let status = store.status();
-        let judge = |id| liveness.judge(id);
-        deaths.note(&status, judge, Instant::now());
-        let long_dead = remove_after.map(|after| deaths.since_before(after, Instant::now()));
-        let Some(change) = plan(&status, &long_dead.unwrap_or_default(), judge) else {
+        let state_of = |id| liveness.state(id);
+        dead_members.observe(&status, state_of, Instant::now());
+        let long_dead = remove_after.map(|after| dead_members.dead_for(after, Instant::now()));
+        let Some(change) = plan(&status, &long_dead.unwrap_or_default(), state_of) else {
             continue;
         };
         match apply(&store, change).await {
@@ -100,8 +100,11 @@ async fn apply(store: &Store, change: Change) -> Result<(), MembershipError> {
     match change {
         Change::Finish => store.finish_change().await,
         Change::Promote(id) => store.promote(id).await,
-        Change::Replace { dead, by } => store.replace_voter(dead, by).await,
-        Change::Forget(id) | Change::Remove(id) => store.remove(id).await,
+        Change::Replace {
+            dead,
+            successor: by,
+        } => store.replace_voter(dead, by).await,
+        Change::RemoveLearner(id) | Change::RemoveVoter(id) => store.remove(id).await,
     }
 }
 
@@ -109,7 +112,7 @@ async fn apply(store: &Store, change: Change) -> Result<(), MembershipError> {
 fn plan(
     status: &RaftStatus,
     long_dead: &BTreeSet<NodeId>,
-    judge: impl Fn(NodeId) -> Judgement,
+    state_of: impl Fn(NodeId) -> MemberState,
 ) -> Option<Change> {
     if status.role != Role::Leader || !status.quorum {
         return None;
@@ -117,8 +120,8 @@ fn plan(
     if status.joint {
         return Some(Change::Finish);
     }
-    let dead = |id: NodeId| id != status.id && judge(id) == Judgement::Dead;
-    let forgotten = status.learners.iter().find(|learner| {
+    let dead = |id: NodeId| id != status.id && state_of(id) == MemberState::Dead;
+    let superseded = status.learners.iter().find(|learner| {
         let successor = |other: &store_raft::Member| {
             other.name == learner.name && other.id != learner.id && !dead(other.id)
         };
@@ -129,10 +132,10 @@ fn plan(
                 .chain(status.learners.iter())
                 .any(successor)
     });
-    if let Some(learner) = forgotten {
-        return Some(Change::Forget(learner.id));
+    if let Some(learner) = superseded {
+        return Some(Change::RemoveLearner(learner.id));
     }
-    let caught_up = |id| caught_up(status, id) && judge(id) == Judgement::Alive;
+    let caught_up = |id| caught_up(status, id) && state_of(id) == MemberState::Alive;
     let mut ready = status
         .learners
         .iter()
@@ -145,7 +148,7 @@ fn plan(
         {
             Some(voter) if dead(voter.id) => Some(Change::Replace {
                 dead: voter.id,
-                by: learner.id,
+                successor: learner.id,
             }),
             // Its namesake lives, or may: two nodes of one name would be one too many.
             Some(_) => None,
@@ -153,30 +156,37 @@ fn plan(
             None => None,
         }
     });
-    vote.or_else(|| bury(status, long_dead, dead))
+    vote.or_else(|| plan_removal(status, long_dead, dead))
 }
 
 /// The removal of a member that has been dead for long.
-fn bury(
+fn plan_removal(
     status: &RaftStatus,
     long_dead: &BTreeSet<NodeId>,
     dead: impl Fn(NodeId) -> bool,
 ) -> Option<Change> {
     // Gossip may err about one that answers Raft.
-    let gone = |id: NodeId| long_dead.contains(&id) && dead(id) && !answers(status, id);
-    if let Some(learner) = status.learners.iter().find(|learner| gone(learner.id)) {
-        return Some(Change::Forget(learner.id));
+    let is_removable =
+        |id: NodeId| long_dead.contains(&id) && dead(id) && !is_responsive(status, id);
+    if let Some(learner) = status
+        .learners
+        .iter()
+        .find(|learner| is_removable(learner.id))
+    {
+        return Some(Change::RemoveLearner(learner.id));
     }
-    let voter = status.voters.iter().find(|voter| gone(voter.id))?;
-    let remain = || status.voters.iter().filter(|other| other.id != voter.id);
-    let living = remain().filter(|other| answers(status, other.id)).count();
-    let count = remain().count();
-    (count >= VOTERS_MIN && living > count / 2).then_some(Change::Remove(voter.id))
+    let voter = status.voters.iter().find(|voter| is_removable(voter.id))?;
+    let remaining = || status.voters.iter().filter(|other| other.id != voter.id);
+    let responsive = remaining()
+        .filter(|other| is_responsive(status, other.id))
+        .count();
+    let count = remaining().count();
+    (count >= VOTERS_MIN && responsive > count / 2).then_some(Change::RemoveVoter(voter.id))
 }
 
 /// Whether the member takes part in Raft now: this node, which leads, or one that answers it.
-pub(crate) fn answers(status: &RaftStatus, id: NodeId) -> bool {
-    id == status.id || status.answering.contains(&id)
+pub(crate) fn is_responsive(status: &RaftStatus, id: NodeId) -> bool {
+    id == status.id || status.responsive.contains(&id)
 }
 
 /// Whether a learner could vote at once. That takes evidence that it was reached at all: a vote of
@@ -184,7 +194,7 @@ pub(crate) fn answers(status: &RaftStatus, id: NodeId) -> bool {
 pub(crate) fn caught_up(status: &RaftStatus, id: NodeId) -> bool {
     let matched = status.matched.iter().find(|(member, _)| *member == id);
     let near = matched.is_some_and(|(_, index)| *index > 0 && index + LAG_MAX >= status.last_log);
-    near && status.answering.contains(&id)
+    near && status.responsive.contains(&id)
 }
 
 #[cfg(test)]

@@ -19,45 +19,45 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use crate::forward::client::{client, connect};
-use crate::membership::autopilot::{Judgement, Liveness, answers, caught_up};
-use crate::membership::cluster_version::Versions;
-use crate::membership::join_client::ANSWER_WAIT;
-use crate::membership::join_handler::check_claims;
+use crate::membership::autopilot::{Liveness, MemberState, caught_up, is_responsive};
+use crate::membership::cluster_version::ClusterVersion;
+use crate::membership::join_client::RESPONSE_TIMEOUT;
+use crate::membership::join_handler::check_unique;
 use crate::write::WriteError;
 
 /// How long voters get to answer before they are judged. A leader of a moment ago has not heard
 /// them yet.
-const VOTERS_ANSWER_WAIT: Duration = Duration::from_secs(1);
+const VOTER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The members, for whoever leads. A clone is another handle.
 #[derive(Clone)]
-pub(crate) struct Members {
+pub(crate) struct MembershipChanges {
     store: Store,
     liveness: Arc<dyn Liveness>,
-    versions: Versions,
+    versions: ClusterVersion,
     /// Each change is judged by what the one before left: two that may be made alone can cost the quorum together.
-    turn: Arc<Mutex<()>>,
+    serial: Arc<Mutex<()>>,
 }
 
-impl Members {
+impl MembershipChanges {
     pub(crate) fn new(store: Store, liveness: Arc<dyn Liveness>) -> Self {
-        let versions = Versions::new(store.clone(), liveness.clone());
+        let versions = ClusterVersion::new(store.clone(), liveness.clone());
         Self {
             store,
             liveness,
             versions,
-            turn: Arc::default(),
+            serial: Arc::default(),
         }
     }
 
     /// Makes a change on this node, which should lead; returns when it is committed.
     pub(crate) async fn change(&self, change: Change) -> Result<pb::ChangedMembers, WriteError> {
-        let _turn = self.turn.lock().await;
-        let status = self.settled().await;
+        let _guard = self.serial.lock().await;
+        let status = self.settled_status().await;
         match status.role {
             Role::Leader if status.quorum => {}
-            Role::Leader => return Err(fault(errors::unhealthy())),
-            _ => return Err(WriteError::Elsewhere(status.leader)),
+            Role::Leader => return Err(not_proposed(errors::unhealthy())),
+            _ => return Err(WriteError::NotLeader(status.leader)),
         }
         let added = match change {
             Change::Add(add) => Some(self.add(&status, &add).await?),
@@ -81,15 +81,16 @@ impl Members {
     }
 
     /// The status once all voters answer this leader, or have had the time to. Nobody waits for the dead.
-    async fn settled(&self) -> RaftStatus {
+    async fn settled_status(&self) -> RaftStatus {
         let mut statuses = self.store.status_watch();
         let is_settled = |status: &RaftStatus| {
-            let is_known = |id| answers(status, id) || self.liveness.judge(id) == Judgement::Dead;
+            let is_known =
+                |id| is_responsive(status, id) || self.liveness.state(id) == MemberState::Dead;
             let all = || status.voters.iter().all(|voter| is_known(voter.id));
             status.role != Role::Leader || (status.quorum && all())
         };
         // Whoever is silent after that, or a store that ended, is for the checks to name.
-        let _ = timeout(VOTERS_ANSWER_WAIT, statuses.wait_for(is_settled)).await;
+        let _ = timeout(VOTER_RESPONSE_TIMEOUT, statuses.wait_for(is_settled)).await;
         self.store.status()
     }
 
@@ -101,23 +102,24 @@ impl Members {
         status: &RaftStatus,
         request: &etcd::MemberAddRequest,
     ) -> Result<Member, WriteError> {
-        let peer_addr = peer_address(&request.peer_ur_ls).map_err(fault)?;
+        let peer_addr = peer_address(&request.peer_ur_ls).map_err(not_proposed)?;
         if status.members().any(|member| member.peer_addr == peer_addr) {
-            return Err(fault(errors::peer_url_exists()));
+            return Err(not_proposed(errors::peer_url_exists()));
         }
-        let node = introduce(self.store.peer_tls(), &peer_addr)
+        let node = describe_node(self.store.peer_tls(), &peer_addr)
             .await
-            .map_err(fault)?;
+            .map_err(not_proposed)?;
         let version = node.version.map(convert::version_from_pb).transpose();
-        let version = version.map_err(|error| refused(&error.to_string()))?;
+        let version = version.map_err(|error| rejected(&error.to_string()))?;
         let own_mesh = status.mesh_id.unwrap_or_default();
-        let member = joinable(node, &peer_addr, own_mesh).map_err(fault)?;
+        let member = joinable(node, &peer_addr, own_mesh).map_err(not_proposed)?;
         if status.member(member.id).is_some() {
-            return Err(fault(errors::member_exists()));
+            return Err(not_proposed(errors::member_exists()));
         }
-        check_claims(status, &member, |id| self.liveness.judge(id)).map_err(|why| refused(&why))?;
-        let fits = self.versions.admit_node(version.unwrap_or(Version::FIRST));
-        fits.map_err(|why| refused(&why))?;
+        check_unique(status, &member, |id| self.liveness.state(id))
+            .map_err(|reason| rejected(&reason))?;
+        let compatible = self.versions.check_node(version.unwrap_or(Version::FIRST));
+        compatible.map_err(|reason| rejected(&reason))?;
         self.store
             .add_learner(member.clone())
             .await
@@ -126,17 +128,17 @@ impl Members {
     }
 
     async fn remove(&self, status: &RaftStatus, id: NodeId) -> Result<(), WriteError> {
-        may_remove(status, id).map_err(fault)?;
+        check_remove(status, id).map_err(not_proposed)?;
         if id == status.id {
             // Whoever takes over removes this one, and goes on serving meanwhile.
             self.store.transfer_leadership(None).await.map_err(failed)?;
-            return Err(WriteError::Elsewhere(self.store.status().leader));
+            return Err(WriteError::NotLeader(self.store.status().leader));
         }
         self.store.remove(id).await.map_err(failed)
     }
 
     async fn promote(&self, status: &RaftStatus, id: NodeId) -> Result<(), WriteError> {
-        let changed = match may_promote(status, id).map_err(fault)? {
+        let changed = match check_promote(status, id).map_err(not_proposed)? {
             Some(predecessor) => self.store.replace_voter(predecessor, id).await,
             None => self.store.promote(id).await,
         };
@@ -149,12 +151,12 @@ impl Members {
         request: &etcd::MemberUpdateRequest,
     ) -> Result<(), WriteError> {
         let Some(member) = status.member(NodeId(request.id)) else {
-            return Err(fault(errors::member_not_found()));
+            return Err(not_proposed(errors::member_not_found()));
         };
-        let peer_addr = peer_address(&request.peer_ur_ls).map_err(fault)?;
+        let peer_addr = peer_address(&request.peer_ur_ls).map_err(not_proposed)?;
         let mut others = status.members().filter(|other| other.id != member.id);
         if others.any(|other| other.peer_addr == peer_addr) {
-            return Err(fault(errors::peer_url_exists()));
+            return Err(not_proposed(errors::peer_url_exists()));
         }
         let member = Member {
             peer_addr,
@@ -165,22 +167,22 @@ impl Members {
 }
 
 /// Surely nothing was done.
-fn fault(status: Status) -> WriteError {
+fn not_proposed(status: Status) -> WriteError {
     WriteError::Final(Proposed::No.mark(status))
 }
 
-fn refused(why: &str) -> WriteError {
-    fault(Status::failed_precondition(format!("skein: {why}")))
+fn rejected(reason: &str) -> WriteError {
+    not_proposed(Status::failed_precondition(format!("skein: {reason}")))
 }
 
 fn failed(error: MembershipError) -> WriteError {
     match error {
-        MembershipError::NotLeader { leader } => WriteError::Elsewhere(leader),
-        MembershipError::AlreadyFormed(text) | MembershipError::Refused(text) => refused(&text),
+        MembershipError::NotLeader { leader } => WriteError::NotLeader(leader),
+        MembershipError::AlreadyFormed(text) | MembershipError::Rejected(text) => rejected(&text),
         MembershipError::TimedOut(_) => {
             WriteError::Final(Proposed::Unknown.mark(errors::timeout()))
         }
-        MembershipError::Stopped => fault(errors::stopped()),
+        MembershipError::Stopped => not_proposed(errors::stopped()),
     }
 }
 
@@ -200,17 +202,20 @@ pub(crate) fn peer_address(urls: &[String]) -> Result<String, Status> {
 }
 
 /// Asks who is at an address.
-async fn introduce(tls: Option<&Dialer>, peer_addr: &str) -> Result<pb::IntroduceReply, Status> {
-    let nobody = |why: &str| {
+async fn describe_node(
+    tls: Option<&Dialer>,
+    peer_addr: &str,
+) -> Result<pb::IntroduceReply, Status> {
+    let unreachable = |reason: &str| {
         Status::failed_precondition(format!(
-            "skein: no node that could become a member answers at {peer_addr} ({why}); start it \
+            "skein: no node that could become a member answers at {peer_addr} ({reason}); start it \
              with `skein node --join …`: it becomes a member by itself"
         ))
     };
     let mut forward = client(connect(peer_addr, tls)?);
-    let reply = timeout(ANSWER_WAIT, forward.introduce(pb::IntroduceRequest {})).await;
-    let reply = reply.map_err(|_| nobody("no answer"))?;
-    let reply = reply.map_err(|status| nobody(status.message()))?;
+    let reply = timeout(RESPONSE_TIMEOUT, forward.introduce(pb::IntroduceRequest {})).await;
+    let reply = reply.map_err(|_| unreachable("no answer"))?;
+    let reply = reply.map_err(|status| unreachable(status.message()))?;
     Ok(reply.into_inner())
 }
 
@@ -221,12 +226,12 @@ pub(crate) fn joinable(
     own_mesh: MeshId,
 ) -> Result<Member, Status> {
     let node = reply.node.unwrap_or_default();
-    let refused = |why: String| {
-        let text = format!("skein: the node at {peer_addr} {why}");
+    let rejected = |reason: String| {
+        let text = format!("skein: the node at {peer_addr} {reason}");
         Err(Status::failed_precondition(text))
     };
     if node.mesh_id == own_mesh.0 {
-        return refused(
+        return rejected(
             "was a member of this mesh before, and ids are used once; empty its data directory, \
              and start it with `skein node --join …`"
                 .to_owned(),
@@ -234,20 +239,20 @@ pub(crate) fn joinable(
     }
     if node.mesh_id != 0 {
         let mesh = MeshId(node.mesh_id);
-        return refused(format!(
+        return rejected(format!(
             "is of mesh {mesh}, and meshes never merge; empty its data directory first"
         ));
     }
     if reply.promised {
-        return refused(
+        return rejected(
             "is promised to others, to found a mesh with them; start it without \
              --bootstrap-expect, on an empty data directory"
                 .to_owned(),
         );
     }
     if node.peer_addr != peer_addr {
-        let told = node.peer_addr;
-        return refused(format!("calls itself {told}; add it at that address"));
+        let advertised = node.peer_addr;
+        return rejected(format!("calls itself {advertised}; add it at that address"));
     }
     Ok(Member {
         id: NodeId(node.node_id),
@@ -259,17 +264,19 @@ pub(crate) fn joinable(
 
 /// Whether the mesh could still write without this member: of the voters that remain, a quorum must
 /// answer now.
-fn may_remove(status: &RaftStatus, id: NodeId) -> Result<(), Status> {
+fn check_remove(status: &RaftStatus, id: NodeId) -> Result<(), Status> {
     if status.member(id).is_none() {
         return Err(errors::member_not_found());
     }
     if !status.voters.iter().any(|voter| voter.id == id) {
         return Ok(());
     }
-    let remain = || status.voters.iter().filter(|voter| voter.id != id);
-    let living = remain().filter(|voter| answers(status, voter.id)).count();
-    let count = remain().count();
-    if count == 0 || living < count / 2 + 1 {
+    let remaining = || status.voters.iter().filter(|voter| voter.id != id);
+    let responsive = remaining()
+        .filter(|voter| is_responsive(status, voter.id))
+        .count();
+    let count = remaining().count();
+    if count == 0 || responsive < count / 2 + 1 {
         return Err(errors::member_not_enough_started());
     }
     Ok(())
@@ -277,7 +284,7 @@ fn may_remove(status: &RaftStatus, id: NodeId) -> Result<(), Status> {
 
 /// Whether a learner may have a vote, and whose it is then: a voter of its name is what it was before it lost its
 /// disk. With a vote beside that one's, the mesh would need a larger quorum and have no more nodes for it.
-fn may_promote(status: &RaftStatus, id: NodeId) -> Result<Option<NodeId>, Status> {
+fn check_promote(status: &RaftStatus, id: NodeId) -> Result<Option<NodeId>, Status> {
     let learner = status.member(id).ok_or_else(errors::member_not_found)?;
     if status.voters.iter().any(|voter| voter.id == id) {
         return Err(errors::member_not_learner());
@@ -287,11 +294,13 @@ fn may_promote(status: &RaftStatus, id: NodeId) -> Result<Option<NodeId>, Status
     }
     let name = &learner.name;
     match status.voters.iter().find(|voter| voter.name == *name) {
-        Some(voter) if answers(status, voter.id) => Err(Status::failed_precondition(format!(
-            "skein: the voter {} is called {name}, too, and answers; stop or remove one of the two",
-            voter.id
-        ))),
-        namesake => Ok(namesake.map(|voter| voter.id)),
+        Some(voter) if is_responsive(status, voter.id) => {
+            Err(Status::failed_precondition(format!(
+                "skein: the voter {} is called {name}, too, and answers; stop or remove one of the two",
+                voter.id
+            )))
+        }
+        predecessor => Ok(predecessor.map(|voter| voter.id)),
     }
 }
 

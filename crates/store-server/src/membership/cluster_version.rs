@@ -18,27 +18,27 @@ use tonic::Status;
 use crate::membership::autopilot::Liveness;
 
 /// How often the leader looks at the members' versions.
-const EVERY: Duration = Duration::from_millis(500);
+const INTERVAL: Duration = Duration::from_millis(500);
 
 /// What the members of a store run.
 #[derive(Clone)]
-pub(crate) struct Versions {
+pub(crate) struct ClusterVersion {
     store: Store,
     liveness: Arc<dyn Liveness>,
 }
 
-impl Versions {
+impl ClusterVersion {
     pub(crate) fn new(store: Store, liveness: Arc<dyn Liveness>) -> Self {
         Self { store, liveness }
     }
 
     /// Raises the mesh's version while this node leads; runs until it stops.
     pub(crate) async fn run(self, mut shutdown: Shutdown) {
-        let mut clock = interval(EVERY);
-        clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticker = interval(INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                _ = clock.tick() => {}
+                _ = ticker.tick() => {}
                 () = shutdown.requested() => return,
             }
             let status = self.store.status();
@@ -46,10 +46,13 @@ impl Versions {
                 continue;
             }
             let agreed = self.store.image().meta().version;
-            let Some(op) = next(agreed, members(&status).map(|member| self.of(member))) else {
+            let Some(op) = next(
+                agreed,
+                members(&status).map(|member| self.version_of(member)),
+            ) else {
                 continue;
             };
-            let proposal = Proposal::own(Command::SetClusterVersion(op));
+            let proposal = Proposal::internal(Command::SetClusterVersion(op));
             match self.store.propose(&proposal).await.map(|it| it.result) {
                 Ok(Ok(_)) => tracing::info!(version = %op.version, "agreed on the mesh's version"),
                 // The next round begins from what is then the case.
@@ -63,11 +66,11 @@ impl Versions {
     ///
     /// # Errors
     /// `FailedPrecondition` names the nodes to upgrade, or those that a downgrade would strand.
-    pub(crate) fn admit(&self, command: &Command) -> Result<(), Status> {
+    pub(crate) fn check_command(&self, command: &Command) -> Result<(), Status> {
         if let Command::SetClusterVersion(op) = command
             && op.downgrade
         {
-            return self.admit_downgrade(op.version);
+            return self.check_downgrade(op.version);
         }
         let since = command.since();
         if since <= Version::FIRST {
@@ -79,16 +82,22 @@ impl Versions {
         }
         let status = self.store.status();
         let older = members(&status)
-            .filter(|member| self.of(member).is_none_or(|version| version < since))
+            .filter(|member| {
+                self.version_of(member)
+                    .is_none_or(|version| version < since)
+            })
             .map(|member| member.name.as_str());
         Err(too_new(command.name(), since, mesh, older))
     }
 
-    fn admit_downgrade(&self, target: Version) -> Result<(), Status> {
+    fn check_downgrade(&self, target: Version) -> Result<(), Status> {
         let status = self.store.status();
-        let strands = |member: &&Member| self.of(member).is_some_and(|it| !it.fits(target));
+        let is_too_new = |member: &&Member| {
+            self.version_of(member)
+                .is_some_and(|it| !it.is_compatible_with(target))
+        };
         let newer: Vec<&str> = members(&status)
-            .filter(strands)
+            .filter(is_too_new)
             .map(|member| member.name.as_str())
             .collect();
         if newer.is_empty() {
@@ -105,20 +114,23 @@ impl Versions {
     ///
     /// # Errors
     /// The reason, with the remedy.
-    pub(crate) fn admit_node(&self, version: Version) -> Result<(), String> {
+    pub(crate) fn check_node(&self, version: Version) -> Result<(), String> {
         let (mesh, fits) = match self.store.image().meta().version {
             // The log that it would be sent has what the older version does not know.
-            Some(agreed) if agreed.downgrade && version.before() != Some(agreed.version) => {
+            Some(agreed) if agreed.downgrade && version.previous() != Some(agreed.version) => {
                 return Err(format!(
                     "a downgrade to version {} is under way: start the new node with the version \
                      after it, and downgrade it like the others",
                     agreed.version
                 ));
             }
-            Some(agreed) => (agreed.version, version.fits(agreed.version)),
+            Some(agreed) => (agreed.version, version.is_compatible_with(agreed.version)),
             None => {
                 let own = self.store.version();
-                (own, version.fits(own) || own.fits(version))
+                (
+                    own,
+                    version.is_compatible_with(own) || own.is_compatible_with(version),
+                )
             }
         };
         if fits {
@@ -134,7 +146,7 @@ impl Versions {
         ))
     }
 
-    fn of(&self, member: &Member) -> Option<Version> {
+    fn version_of(&self, member: &Member) -> Option<Version> {
         if member.id == self.store.id() {
             Some(self.store.version())
         } else {
@@ -170,7 +182,7 @@ fn next(
 }
 
 fn too_new<'a>(
-    what: &str,
+    feature: &str,
     since: Version,
     mesh: Version,
     older: impl Iterator<Item = &'a str>,
@@ -182,7 +194,7 @@ fn too_new<'a>(
         format!("upgrade {}", older.join(", "))
     };
     Proposed::No.mark(Status::failed_precondition(format!(
-        "skein: {what} needs every node at version {since} or newer; the mesh is at {mesh}: {remedy}"
+        "skein: {feature} needs every node at version {since} or newer; the mesh is at {mesh}: {remedy}"
     )))
 }
 

@@ -30,7 +30,7 @@ pub(crate) fn plan(
             if agreed.downgrade {
                 return Err(errors::downgrade_in_process());
             }
-            if agreed.version.before() != Some(target) {
+            if agreed.version.previous() != Some(target) {
                 return Err(errors::invalid_downgrade_target_version());
             }
             SetVersionOp {

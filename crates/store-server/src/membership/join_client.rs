@@ -17,9 +17,9 @@ use tonic::Code;
 use crate::forward::client::{client, connect, leader_of, status_of};
 
 /// How long one node may take to answer. A change of members commits in far less.
-pub(crate) const ANSWER_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Nodes point to the leader they know; after so many calls the search is given up.
-const CALLS_MAX: usize = 16;
+const ATTEMPTS_MAX: usize = 16;
 
 /// The mesh has a new member.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub async fn request_join(
         version: Some(convert::version_to_pb(version)),
         ..join_request(me, mesh_id.unwrap_or_default(), false)
     };
-    search(tls, peer_addrs, &request).await
+    join_via_leader(tls, peer_addrs, &request).await
 }
 
 /// As [`request_join`], for a node that was a member of `mesh_id` before: the leader records what
@@ -68,13 +68,13 @@ pub async fn request_join(
 ///
 /// # Errors
 /// [`JoinError`].
-pub async fn request_record(
+pub async fn request_rejoin(
     tls: Option<&Dialer>,
     peer_addrs: &[String],
     me: &Member,
     mesh_id: MeshId,
 ) -> Result<Joined, JoinError> {
-    search(tls, peer_addrs, &join_request(me, mesh_id, true)).await
+    join_via_leader(tls, peer_addrs, &join_request(me, mesh_id, true)).await
 }
 
 pub(crate) fn join_request(me: &Member, mesh_id: MeshId, returning: bool) -> pb::JoinRequest {
@@ -89,19 +89,19 @@ pub(crate) fn join_request(me: &Member, mesh_id: MeshId, returning: bool) -> pb:
     }
 }
 
-async fn search(
+async fn join_via_leader(
     tls: Option<&Dialer>,
     peer_addrs: &[String],
     request: &pb::JoinRequest,
 ) -> Result<Joined, JoinError> {
-    let mut to_ask: VecDeque<String> = peer_addrs.iter().cloned().collect();
+    let mut candidates: VecDeque<String> = peer_addrs.iter().cloned().collect();
     let mut reasons = Vec::new();
-    for _ in 0..CALLS_MAX {
-        let Some(peer_addr) = to_ask.pop_front() else {
+    for _ in 0..ATTEMPTS_MAX {
+        let Some(peer_addr) = candidates.pop_front() else {
             break;
         };
-        let failure = match ask(tls, &peer_addr, request.clone()).await {
-            Ok(Reply::Joined(joined)) => return Ok(members(joined)),
+        let failure = match send_join(tls, &peer_addr, request.clone()).await {
+            Ok(Reply::Joined(joined)) => return Ok(joined_from_pb(joined)),
             Ok(Reply::Removed(removed)) => return Err(JoinError::Removed(removed.message)),
             Ok(Reply::Failure(failure)) => failure,
             Err(reason) => {
@@ -115,20 +115,20 @@ async fn search(
         }
         reasons.push(format!("{peer_addr}: {}", failure.message));
         if let Some(leader) = leader_of(&failure) {
-            to_ask.push_front(leader.peer_addr);
+            candidates.push_front(leader.peer_addr);
         }
     }
     Err(JoinError::Unavailable(reasons.join("; ")))
 }
 
-async fn ask(
+async fn send_join(
     tls: Option<&Dialer>,
     peer_addr: &str,
     request: pb::JoinRequest,
 ) -> Result<Reply, String> {
     let channel = connect(peer_addr, tls).map_err(|status| status.message().to_owned())?;
     let mut forward = client(channel);
-    let reply = timeout(ANSWER_WAIT, forward.join(request)).await;
+    let reply = timeout(RESPONSE_TIMEOUT, forward.join(request)).await;
     let reply = reply.map_err(|_| "no answer".to_owned())?;
     let reply = reply
         .map_err(|status| status.message().to_owned())?
@@ -138,7 +138,7 @@ async fn ask(
         .ok_or_else(|| "an answer of an unknown kind".to_owned())
 }
 
-pub(crate) fn members(joined: pb::Joined) -> Joined {
+pub(crate) fn joined_from_pb(joined: pb::Joined) -> Joined {
     let member = |member: pb::Member| Member {
         id: NodeId(member.node_id),
         name: member.name,

@@ -11,15 +11,15 @@ use tonic::metadata::MetadataMap;
 use crate::limits::Limits;
 
 /// After a failed attempt the next one waits for news about the leader, but at most so long.
-const LEADER_NEWS_WAIT: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Until when a request looks for a leader. After that it ends, and surely did nothing.
 #[derive(Debug, Clone, Copy)]
-pub struct Patience {
-    pub(crate) leader_by: Instant,
+pub struct LeaderDeadline {
+    pub(crate) at: Instant,
 }
 
-impl Patience {
+impl LeaderDeadline {
     /// The patience of a request that arrived now. It ends before the caller's, so that the caller
     /// is told that nothing was done, instead of having to guess.
     pub fn of(metadata: &MetadataMap, limits: &Limits) -> Self {
@@ -28,26 +28,26 @@ impl Patience {
 
     /// The same, of a request that is not gRPC's yet.
     pub(crate) fn of_headers(headers: &HeaderMap, limits: &Limits) -> Self {
-        let told = rpc::answer_within(headers);
-        let wait = told.map_or(limits.leader_wait, |told| told.min(limits.leader_wait));
+        let timeout = rpc::response_timeout(headers);
+        let wait = timeout.map_or(limits.leader_wait, |reply| reply.min(limits.leader_wait));
         Self {
-            leader_by: Instant::now() + wait,
+            at: Instant::now() + wait,
         }
     }
 
     /// The patience of a request of the node's own.
-    pub fn own(limits: &Limits) -> Self {
+    pub fn internal(limits: &Limits) -> Self {
         Self::of(&MetadataMap::new(), limits)
     }
 
     /// When to look again if there is no news before.
-    pub(crate) fn next_look(self) -> Instant {
-        (Instant::now() + LEADER_NEWS_WAIT).min(self.leader_by)
+    pub(crate) fn next_attempt(self) -> Instant {
+        (Instant::now() + RETRY_INTERVAL).min(self.at)
     }
 
     /// Whether it is at its end.
-    pub(crate) fn is_over(self) -> bool {
-        Instant::now() >= self.leader_by
+    pub(crate) fn is_expired(self) -> bool {
+        Instant::now() >= self.at
     }
 }
 
@@ -58,10 +58,10 @@ mod tests {
     #[test]
     fn the_shorter_of_limit_and_caller_counts() {
         let limits = Limits::default();
-        let of = |told: &str| {
+        let of = |timeout: &str| {
             let mut metadata = MetadataMap::new();
-            metadata.insert(rpc::TIMEOUT, told.parse().unwrap());
-            Patience::of(&metadata, &limits).leader_by
+            metadata.insert(rpc::TIMEOUT_HEADER, timeout.parse().unwrap());
+            LeaderDeadline::of(&metadata, &limits).at
         };
         let now = Instant::now();
         assert!(of("800m") < now + Duration::from_millis(790));

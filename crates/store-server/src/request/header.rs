@@ -8,11 +8,11 @@ use tokio::sync::watch;
 
 /// Makes headers of this node.
 #[derive(Debug, Clone)]
-pub(crate) struct Headers {
+pub(crate) struct HeaderBuilder {
     status: watch::Receiver<RaftStatus>,
 }
 
-impl Headers {
+impl HeaderBuilder {
     pub(crate) fn new(status: watch::Receiver<RaftStatus>) -> Self {
         Self { status }
     }

@@ -3,15 +3,17 @@
 //! Owns the choice which of them are done aside, so that writes, heartbeats and other clients do not
 //! wait behind them.
 
-use lifecycle::aside;
+use lifecycle::block_in_place;
 use store_api::mvccpb::KeyValue;
-use store_mvcc::{CommandError, Image, LONG_ROWS, RangeOp, RangeResult, Row, TxnOp, TxnResult};
+use store_mvcc::{
+    CommandError, Image, RangeOp, RangeResult, SCAN_BUDGET, SharedKeyValue, TxnOp, TxnResult,
+};
 use store_raft::convert;
 
 /// [`Image::range`].
 pub(crate) fn range(image: &Image, op: &RangeOp) -> Result<RangeResult, CommandError> {
-    if image.is_long(op) {
-        aside(|| image.range(op))
+    if image.is_expensive(op) {
+        block_in_place(|| image.range(op))
     } else {
         image.range(op)
     }
@@ -19,8 +21,8 @@ pub(crate) fn range(image: &Image, op: &RangeOp) -> Result<RangeResult, CommandE
 
 /// [`Image::read_txn`].
 pub(crate) fn read_txn(image: &Image, txn: &TxnOp) -> Result<TxnResult, CommandError> {
-    if image.is_long_txn(txn) {
-        aside(|| image.read_txn(txn))
+    if image.is_expensive_txn(txn) {
+        block_in_place(|| image.read_txn(txn))
     } else {
         image.read_txn(txn)
     }
@@ -28,17 +30,21 @@ pub(crate) fn read_txn(image: &Image, txn: &TxnOp) -> Result<TxnResult, CommandE
 
 /// [`Image::hash`], which looks at everything.
 pub(crate) fn hash(image: &Image, revision: i64) -> u32 {
-    aside(|| image.hash(revision))
+    block_in_place(|| image.hash(revision))
 }
 
 /// Rows as clients get them.
-pub(crate) fn rows(rows: Vec<Row>) -> Vec<KeyValue> {
-    let is_long = rows.len() > LONG_ROWS;
-    let answer = || {
-        let rows = rows.into_iter();
-        rows.map(|row| convert::row_to_pb(&row)).collect()
+pub(crate) fn key_values(kvs: Vec<SharedKeyValue>) -> Vec<KeyValue> {
+    let is_long = kvs.len() > SCAN_BUDGET;
+    let to_pb = || {
+        let kvs = kvs.into_iter();
+        kvs.map(|kv| convert::kv_to_pb(&kv)).collect()
     };
-    if is_long { aside(answer) } else { answer() }
+    if is_long {
+        block_in_place(to_pb)
+    } else {
+        to_pb()
+    }
 }
 
 #[cfg(test)]
@@ -46,12 +52,12 @@ mod tests {
     use store_mvcc::{Command, KeyRange, Machine, Op, Proposal, PutOp};
 
     use super::*;
-    use crate::fixture::others_run;
+    use crate::fixture::other_task_polls;
 
-    fn machine(rows: u32) -> Machine {
+    fn machine(keys: u32) -> Machine {
         let mut machine = Machine::default();
-        for row in 0..rows {
-            let put = PutOp::new(format!("k{row:06}"), "v");
+        for key in 0..keys {
+            let put = PutOp::new(format!("k{key:06}"), "v");
             machine.apply(&Proposal::new(Command::Put(put)));
         }
         machine
@@ -62,7 +68,7 @@ mod tests {
         let machine = machine(5_000);
         let long = machine.image();
         let all = RangeOp::new(KeyRange::all());
-        let found = long.range(&all).unwrap().rows;
+        let found = long.range(&all).unwrap().kvs;
         let txn = TxnOp {
             success: vec![Op::Range(all.clone())],
             ..TxnOp::default()
@@ -72,21 +78,23 @@ mod tests {
             ..TxnOp::default()
         };
         let image = long.clone();
-        assert!(others_run(move || assert_eq!(range(&image, &all).unwrap().rows.len(), 5_000)) > 0);
+        assert!(
+            other_task_polls(move || assert_eq!(range(&image, &all).unwrap().kvs.len(), 5_000)) > 0
+        );
         let image = long.clone();
-        assert!(others_run(move || drop(read_txn(&image, &txn).unwrap())) > 0);
+        assert!(other_task_polls(move || drop(read_txn(&image, &txn).unwrap())) > 0);
         let image = long.clone();
-        assert!(others_run(move || drop(read_txn(&image, &nested).unwrap())) > 0);
-        assert!(others_run(move || assert_eq!(rows(found.clone()).len(), 5_000)) > 0);
+        assert!(other_task_polls(move || drop(read_txn(&image, &nested).unwrap())) > 0);
+        assert!(other_task_polls(move || assert_eq!(key_values(found.clone()).len(), 5_000)) > 0);
         let image = long.clone();
-        assert!(others_run(move || assert_ne!(hash(&image, image.revision()), 0)) > 0);
+        assert!(other_task_polls(move || assert_ne!(hash(&image, image.revision()), 0)) > 0);
 
         let one = RangeOp::new(KeyRange::key("k000007"));
         let few = RangeOp::new(KeyRange::prefix("k00000"));
         assert_eq!(
-            others_run(move || {
-                assert_eq!(range(&long, &one).unwrap().rows.len(), 1);
-                assert_eq!(rows(range(&long, &few).unwrap().rows).len(), 10);
+            other_task_polls(move || {
+                assert_eq!(range(&long, &one).unwrap().kvs.len(), 1);
+                assert_eq!(key_values(range(&long, &few).unwrap().kvs).len(), 10);
             }),
             0
         );

@@ -20,12 +20,12 @@ const KEY: &str = "hasleader";
 const ELECTIONS: u32 = 3;
 
 /// How long streams outlive their leader.
-pub(crate) fn patience(timings: Timings) -> Duration {
+pub(crate) fn grace_period(timings: Timings) -> Duration {
     timings.election_min * ELECTIONS
 }
 
 /// Whether the caller wants a leader to be known.
-pub(crate) fn is_asked(headers: &HeaderMap) -> bool {
+pub(crate) fn is_required(headers: &HeaderMap) -> bool {
     headers.get(KEY).is_some_and(|value| value == "true")
 }
 
@@ -49,7 +49,7 @@ impl RequireLeader {
 impl RequireLeader {
     /// Refuses a call with these headers, if it wants a leader that there is not.
     pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), Status> {
-        if is_asked(headers) && !has_leader(&self.status.borrow()) {
+        if is_required(headers) && !has_leader(&self.status.borrow()) {
             return Err(Proposed::No.mark(errors::no_leader()));
         }
         Ok(())
@@ -58,16 +58,16 @@ impl RequireLeader {
 
 /// Tells `leaderless` when there has been no leader for all the `patience`, and when there is one again. One
 /// task does this for all streams, since the status changes with every write. Runs until dropped.
-pub(crate) async fn follow(
+pub(crate) async fn monitor(
     mut status: watch::Receiver<RaftStatus>,
-    patience: Duration,
+    grace_period: Duration,
     leaderless: &watch::Sender<bool>,
 ) {
     loop {
         if status.wait_for(|now| !has_leader(now)).await.is_err() {
             return std::future::pending().await;
         }
-        if let Ok(Ok(_)) = timeout(patience, status.wait_for(has_leader)).await {
+        if let Ok(Ok(_)) = timeout(grace_period, status.wait_for(has_leader)).await {
             continue;
         }
         leaderless.send_replace(true);
@@ -110,28 +110,28 @@ mod tests {
     async fn a_loss_is_told_and_a_short_one_is_waited_out() {
         let status = watch::Sender::new(leading_status());
         let leaderless = watch::Sender::new(false);
-        let mut told = leaderless.subscribe();
-        let impatient = follow(status.subscribe(), Duration::ZERO, &leaderless);
-        let story = async {
+        let mut changes = leaderless.subscribe();
+        let without_grace = monitor(status.subscribe(), Duration::ZERO, &leaderless);
+        let scenario = async {
             status.send_modify(|status| status.leader = None);
-            told.wait_for(|leaderless| *leaderless).await.unwrap();
+            changes.wait_for(|leaderless| *leaderless).await.unwrap();
             status.send_replace(leading_status());
-            told.wait_for(|leaderless| !*leaderless).await.unwrap();
+            changes.wait_for(|leaderless| !*leaderless).await.unwrap();
         };
         tokio::select! {
-            () = impatient => panic!("it goes on"),
-            () = story => {}
+            () = without_grace => panic!("it goes on"),
+            () = scenario => {}
         }
-        let patient = follow(status.subscribe(), Duration::from_secs(3600), &leaderless);
-        let story = async {
+        let with_grace = monitor(status.subscribe(), Duration::from_secs(3600), &leaderless);
+        let scenario = async {
             status.send_modify(|status| status.leader = None);
             tokio::task::yield_now().await;
             status.send_replace(leading_status());
             tokio::task::yield_now().await;
         };
         tokio::select! {
-            () = patient => panic!("it goes on"),
-            () = story => {}
+            () = with_grace => panic!("it goes on"),
+            () = scenario => {}
         }
         assert!(!*leaderless.borrow());
     }

@@ -16,18 +16,18 @@ use crate::request::offload;
 
 /// A command that was committed and did what it should.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Written {
+pub struct WriteOutcome {
     /// The newest revision after it.
     pub revision: i64,
     /// The config revision after it.
     pub config_revision: ConfigRevision,
     /// The answer, without a header.
-    pub answer: Answer,
+    pub response: CommandResponse,
 }
 
 /// The answer to a command.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Answer {
+pub enum CommandResponse {
     /// To a put.
     Put(pb::PutResponse),
     /// To a delete.
@@ -48,7 +48,7 @@ pub enum Answer {
     Auth,
 }
 
-impl Answer {
+impl CommandResponse {
     /// The answer that a response is, as of `revision`. A range is no command, and a tick is
     /// nobody's, so there is none.
     pub(crate) fn new(response: Response, revision: i64) -> Option<Self> {
@@ -74,7 +74,7 @@ impl Answer {
 pub(crate) fn range(result: RangeResult) -> pb::RangeResponse {
     pb::RangeResponse {
         header: None,
-        kvs: offload::rows(result.rows),
+        kvs: offload::key_values(result.kvs),
         more: result.more,
         count: count(result.count),
     }
@@ -83,7 +83,7 @@ pub(crate) fn range(result: RangeResult) -> pb::RangeResponse {
 fn put(result: PutResult) -> pb::PutResponse {
     pb::PutResponse {
         header: None,
-        prev_kv: result.prev.map(|row| convert::row_to_pb(&row)),
+        prev_kv: result.prev.map(|kv| convert::kv_to_pb(&kv)),
     }
 }
 
@@ -91,53 +91,53 @@ fn delete(result: DeleteResult) -> pb::DeleteRangeResponse {
     pb::DeleteRangeResponse {
         header: None,
         deleted: count(result.deleted),
-        prev_kvs: offload::rows(result.prev),
+        prev_kvs: offload::key_values(result.prev),
     }
 }
 
 /// The response to a transaction after which the store is at `revision`.
 pub(crate) fn txn(result: TxnResult, revision: i64) -> pb::TxnResponse {
-    let before = revision - i64::from(changes(&result));
-    parts(
+    let before = revision - i64::from(has_changes(&result));
+    txn_response(
         result,
-        &mut Revision {
+        &mut TxnRevision {
             before,
-            now: before,
+            current: before,
         },
     )
 }
 
 /// The revision that the parts of a transaction's response tell, as etcd's do: the one before the
 /// transaction until something is changed, and then the transaction's own.
-struct Revision {
+struct TxnRevision {
     before: i64,
-    now: i64,
+    current: i64,
 }
 
-impl Revision {
+impl TxnRevision {
     fn header(&mut self, changes: bool) -> Option<pb::ResponseHeader> {
         if changes {
-            self.now = self.before + 1;
+            self.current = self.before + 1;
         }
         Some(pb::ResponseHeader {
-            revision: self.now,
+            revision: self.current,
             ..Default::default()
         })
     }
 }
 
-fn changes(result: &TxnResult) -> bool {
+fn has_changes(result: &TxnResult) -> bool {
     result.responses.iter().any(|response| match response {
         Response::Put(_) => true,
         Response::Delete(result) => result.deleted > 0,
-        Response::Txn(result) => changes(result),
+        Response::Txn(result) => has_changes(result),
         _ => false,
     })
 }
 
-fn parts(result: TxnResult, revision: &mut Revision) -> pb::TxnResponse {
+fn txn_response(result: TxnResult, revision: &mut TxnRevision) -> pb::TxnResponse {
     use pb::response_op::Response as Part;
-    let part = |response| {
+    let op_response = |response| {
         let part = match response {
             Response::Range(result) => Part::ResponseRange(pb::RangeResponse {
                 header: revision.header(false),
@@ -154,7 +154,7 @@ fn parts(result: TxnResult, revision: &mut Revision) -> pb::TxnResponse {
             // Its own parts tell a revision, it does not.
             Response::Txn(result) => Part::ResponseTxn(pb::TxnResponse {
                 header: Some(pb::ResponseHeader::default()),
-                ..parts(result, revision)
+                ..txn_response(result, revision)
             }),
             // The others are no operations of a transaction.
             _ => return None,
@@ -166,7 +166,11 @@ fn parts(result: TxnResult, revision: &mut Revision) -> pb::TxnResponse {
     pb::TxnResponse {
         header: None,
         succeeded: result.succeeded,
-        responses: result.responses.into_iter().filter_map(part).collect(),
+        responses: result
+            .responses
+            .into_iter()
+            .filter_map(op_response)
+            .collect(),
     }
 }
 
@@ -175,7 +179,7 @@ fn count(count: usize) -> i64 {
 }
 
 /// An outcome that does not fit its command would be a fault of the leader's version.
-pub(crate) fn misfit() -> Status {
+pub(crate) fn unexpected_response() -> Status {
     Status::internal("skein: the leader's answer does not fit the command; see the versions")
 }
 
@@ -183,7 +187,7 @@ pub(crate) fn misfit() -> Status {
 pub(crate) fn command_error(error: &CommandError) -> Status {
     match error {
         CommandError::EmptyKey => errors::empty_key(),
-        CommandError::KeyMissing => errors::key_not_found(),
+        CommandError::KeyNotFound => errors::key_not_found(),
         CommandError::ValueProvided => errors::value_provided(),
         CommandError::LeaseProvided => errors::lease_provided(),
         CommandError::LeaseNotFound => errors::lease_not_found(),
@@ -195,7 +199,7 @@ pub(crate) fn command_error(error: &CommandError) -> Status {
         CommandError::FutureRevision { .. } => errors::future_revision(),
         CommandError::DuplicateKey => errors::duplicate_key(),
         CommandError::TooManyOps { .. } => errors::too_many_ops(),
-        CommandError::ConfigGuardMismatch { .. } | CommandError::VersionMoved { .. } => {
+        CommandError::ConfigGuardMismatch { .. } | CommandError::VersionConflict { .. } => {
             Status::aborted(format!("skein: {error}"))
         }
     }

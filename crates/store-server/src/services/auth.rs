@@ -19,43 +19,48 @@ use crate::auth::lockout::ROOT;
 use crate::auth::passwords::Passwords;
 use crate::auth::tokens::{Tokens, now_ms};
 use crate::limits::Limits;
-use crate::read::Reads;
-use crate::request::deadline::Patience;
-use crate::request::header::Headers;
-use crate::request::response::{Answer, auth_error, misfit};
-use crate::write::Writes;
+use crate::read::Reader;
+use crate::request::deadline::LeaderDeadline;
+use crate::request::header::HeaderBuilder;
+use crate::request::response::{CommandResponse, auth_error, unexpected_response};
+use crate::write::Writer;
 
 #[derive(Clone)]
 pub(crate) struct AuthService {
-    writes: Writes,
-    reads: Reads,
-    headers: Headers,
+    writer: Writer,
+    reader: Reader,
+    headers: HeaderBuilder,
     passwords: Passwords,
     limits: Limits,
 }
 
 /// What all requests have that are not looked into yet.
-struct Call {
+struct CallContext {
     caller: Caller,
     /// Of its client certificate, even if a token names the caller.
     common_name: Option<CommonName>,
-    patience: Patience,
+    leader_deadline: LeaderDeadline,
 }
 
 impl AuthService {
-    pub(crate) fn new(writes: Writes, reads: Reads, headers: Headers, limits: &Limits) -> Self {
+    pub(crate) fn new(
+        writer: Writer,
+        reader: Reader,
+        headers: HeaderBuilder,
+        limits: &Limits,
+    ) -> Self {
         Self {
-            writes,
-            reads,
+            writer,
+            reader,
             headers,
             passwords: Passwords::default(),
             limits: limits.clone(),
         }
     }
 
-    fn open<T>(&self, request: Request<T>) -> (T, Call) {
-        let call = Call {
-            patience: Patience::of(request.metadata(), &self.limits),
+    fn split_request<T>(&self, request: Request<T>) -> (T, CallContext) {
+        let call = CallContext {
+            leader_deadline: LeaderDeadline::of(request.metadata(), &self.limits),
             caller: caller_of(&request),
             common_name: request.extensions().get().cloned(),
         };
@@ -63,9 +68,13 @@ impl AuthService {
     }
 
     /// Makes a change; the header of its answer.
-    async fn change(&self, call: &Call, op: AuthOp) -> Result<Option<pb::ResponseHeader>, Status> {
+    async fn change(
+        &self,
+        call: &CallContext,
+        op: AuthOp,
+    ) -> Result<Option<pb::ResponseHeader>, Status> {
         if crate::auth::lockout::is_possible(&op) {
-            let image = self.reads.linearizable(call.patience).await;
+            let image = self.reader.linearizable(call.leader_deadline).await;
             let image = image.map_err(|status| Proposed::No.mark(status))?;
             let common_name = call.common_name.as_ref().map(|name| &*name.0);
             // Nodes of version 0.1 do not authenticate by certificate.
@@ -74,17 +83,22 @@ impl AuthService {
             crate::auth::lockout::check(image.auth(), &op, common_name)?;
         }
         let command = Command::Auth(op);
-        let written = self.writes.submit(&call.caller, command, call.patience);
-        let written = written.await?;
-        match written.answer {
-            Answer::Auth => Ok(Some(self.headers.at(written.revision))),
-            _ => Err(misfit()),
+        let outcome = self
+            .writer
+            .submit(&call.caller, command, call.leader_deadline);
+        let outcome = outcome.await?;
+        match outcome.response {
+            CommandResponse::Auth => Ok(Some(self.headers.at(outcome.revision))),
+            _ => Err(unexpected_response()),
         }
     }
 
     /// What is asked of users and roles is asked of all that was acknowledged.
-    async fn read(&self, call: &Call) -> Result<(Image, Option<pb::ResponseHeader>), Status> {
-        let image = self.reads.linearizable(call.patience).await?;
+    async fn read(
+        &self,
+        call: &CallContext,
+    ) -> Result<(Image, Option<pb::ResponseHeader>), Status> {
+        let image = self.reader.linearizable(call.leader_deadline).await?;
         let header = Some(self.headers.at(image.revision()));
         Ok((image, header))
     }
@@ -99,7 +113,7 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthEnableRequest>,
     ) -> Result<Response<pb::AuthEnableResponse>, Status> {
-        let (_, call) = self.open(request);
+        let (_, call) = self.split_request(request);
         let key = TokenKey(rand::random());
         let header = self.change(&call, AuthOp::Enable { key }).await?;
         Ok(Response::new(pb::AuthEnableResponse { header }))
@@ -109,7 +123,7 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthDisableRequest>,
     ) -> Result<Response<pb::AuthDisableResponse>, Status> {
-        let (_, call) = self.open(request);
+        let (_, call) = self.split_request(request);
         let header = self.change(&call, AuthOp::Disable).await?;
         Ok(Response::new(pb::AuthDisableResponse { header }))
     }
@@ -118,7 +132,7 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthStatusRequest>,
     ) -> Result<Response<pb::AuthStatusResponse>, Status> {
-        let (_, call) = self.open(request);
+        let (_, call) = self.split_request(request);
         let (image, header) = self.read(&call).await?;
         let auth = image.auth();
         auth.check_root(&call.caller).map_err(auth_error)?;
@@ -133,13 +147,13 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthenticateRequest>,
     ) -> Result<Response<pb::AuthenticateResponse>, Status> {
-        let (request, call) = self.open(request);
+        let (request, call) = self.split_request(request);
         let pb::AuthenticateRequest { name, password } = request;
         let (image, header) = self.read(&call).await?;
         let auth = image.auth();
         let key = auth.token_key().ok_or_else(errors::auth_not_enabled)?;
         let hash = auth.user(&name).and_then(|user| user.password_hash.clone());
-        if !self.passwords.is_right(password, hash).await? {
+        if !self.passwords.verify(password, hash).await? {
             return Err(errors::auth_failed());
         }
         // As of the image that the password was looked up in: should it be changed by now, the token
@@ -152,13 +166,13 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthUserAddRequest>,
     ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
-        let (request, call) = self.open(request);
+        let (request, call) = self.split_request(request);
         let name = request.name;
         if name.is_empty() {
             return Err(Proposed::No.mark(errors::user_empty()));
         }
-        let has_none = request.options.is_some_and(|options| options.no_password);
-        let hash = match has_none {
+        let no_password = request.options.is_some_and(|options| options.no_password);
+        let hash = match no_password {
             true => None,
             false => Some(self.passwords.hash(request.password).await?),
         };
@@ -170,11 +184,11 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthUserGetRequest>,
     ) -> Result<Response<pb::AuthUserGetResponse>, Status> {
-        let (request, call) = self.open(request);
+        let (request, call) = self.split_request(request);
         let (image, header) = self.read(&call).await?;
         let auth = image.auth();
-        let may = auth.check_see_user(&call.caller, &request.name);
-        may.map_err(auth_error)?;
+        let authorized = auth.check_see_user(&call.caller, &request.name);
+        authorized.map_err(auth_error)?;
         let user = auth.user(&request.name);
         let user = user.ok_or_else(errors::user_not_found)?;
         let roles = user.roles.iter().cloned().collect();
@@ -185,7 +199,7 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthUserListRequest>,
     ) -> Result<Response<pb::AuthUserListResponse>, Status> {
-        let (_, call) = self.open(request);
+        let (_, call) = self.split_request(request);
         let (image, header) = self.read(&call).await?;
         let auth = image.auth();
         auth.check_root(&call.caller).map_err(auth_error)?;
@@ -197,7 +211,7 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthUserDeleteRequest>,
     ) -> Result<Response<pb::AuthUserDeleteResponse>, Status> {
-        let (request, call) = self.open(request);
+        let (request, call) = self.split_request(request);
         let name = request.name;
         let header = self.change(&call, AuthOp::DeleteUser { name }).await?;
         Ok(Response::new(pb::AuthUserDeleteResponse { header }))
@@ -207,7 +221,7 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthUserChangePasswordRequest>,
     ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
-        let (request, call) = self.open(request);
+        let (request, call) = self.split_request(request);
         let hash = self.passwords.hash(request.password).await?;
         let name = request.name;
         let op = AuthOp::ChangePassword { name, hash };
@@ -219,7 +233,7 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthUserGrantRoleRequest>,
     ) -> Result<Response<pb::AuthUserGrantRoleResponse>, Status> {
-        let (request, call) = self.open(request);
+        let (request, call) = self.split_request(request);
         let pb::AuthUserGrantRoleRequest { user, role } = request;
         let header = self.change(&call, AuthOp::GrantRole { user, role }).await?;
         Ok(Response::new(pb::AuthUserGrantRoleResponse { header }))
@@ -229,7 +243,7 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthUserRevokeRoleRequest>,
     ) -> Result<Response<pb::AuthUserRevokeRoleResponse>, Status> {
-        let (request, call) = self.open(request);
+        let (request, call) = self.split_request(request);
         let pb::AuthUserRevokeRoleRequest { name: user, role } = request;
         let op = AuthOp::RevokeRole { user, role };
         let header = self.change(&call, op).await?;
@@ -240,7 +254,7 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthRoleAddRequest>,
     ) -> Result<Response<pb::AuthRoleAddResponse>, Status> {
-        let (request, call) = self.open(request);
+        let (request, call) = self.split_request(request);
         let name = request.name;
         let header = self.change(&call, AuthOp::AddRole { name }).await?;
         Ok(Response::new(pb::AuthRoleAddResponse { header }))
@@ -250,15 +264,15 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthRoleGetRequest>,
     ) -> Result<Response<pb::AuthRoleGetResponse>, Status> {
-        let (request, call) = self.open(request);
+        let (request, call) = self.split_request(request);
         let (image, header) = self.read(&call).await?;
         let auth = image.auth();
-        let may = auth.check_see_role(&call.caller, &request.role);
-        may.map_err(auth_error)?;
+        let authorized = auth.check_see_role(&call.caller, &request.role);
+        authorized.map_err(auth_error)?;
         let role = auth.role(&request.role);
         let role = role.ok_or_else(errors::role_not_found)?;
         let perm = match request.role.as_str() {
-            ROOT => vec![everything()],
+            ROOT => vec![root_permission()],
             _ => role.permissions().iter().map(permission_to_pb).collect(),
         };
         Ok(Response::new(pb::AuthRoleGetResponse { header, perm }))
@@ -268,7 +282,7 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthRoleListRequest>,
     ) -> Result<Response<pb::AuthRoleListResponse>, Status> {
-        let (_, call) = self.open(request);
+        let (_, call) = self.split_request(request);
         let (image, header) = self.read(&call).await?;
         let auth = image.auth();
         auth.check_root(&call.caller).map_err(auth_error)?;
@@ -280,7 +294,7 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthRoleDeleteRequest>,
     ) -> Result<Response<pb::AuthRoleDeleteResponse>, Status> {
-        let (request, call) = self.open(request);
+        let (request, call) = self.split_request(request);
         let name = request.role;
         let header = self.change(&call, AuthOp::DeleteRole { name }).await?;
         Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
@@ -290,7 +304,7 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<pb::AuthRoleGrantPermissionResponse>, Status> {
-        let (request, call) = self.open(request);
+        let (request, call) = self.split_request(request);
         let permission = request.perm.ok_or_else(no_permission)?;
         let permission = permission_from_pb(permission).map_err(|_| no_permission())?;
         let role = request.name;
@@ -305,7 +319,7 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthRoleRevokePermissionRequest>,
     ) -> Result<Response<pb::AuthRoleRevokePermissionResponse>, Status> {
-        let (request, call) = self.open(request);
+        let (request, call) = self.split_request(request);
         let pb::AuthRoleRevokePermissionRequest {
             role,
             key,
@@ -321,7 +335,7 @@ impl Auth for AuthService {
 }
 
 /// The permission that etcd tells of the role root.
-fn everything() -> authpb::Permission {
+fn root_permission() -> authpb::Permission {
     authpb::Permission {
         perm_type: authpb::permission::Type::Readwrite.into(),
         key: Bytes::new(),

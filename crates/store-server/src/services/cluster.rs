@@ -1,7 +1,7 @@
 //! etcd's Cluster service: who the members are, and changes of them.
 //!
 //! Owns the way of a change to the leader. Goes on after a failure only if surely nothing was done.
-//! Never decides about a change: that is the leader's [`Members`].
+//! Never decides about a change: that is the leader's [`MembershipChanges`].
 
 use std::sync::Arc;
 
@@ -16,21 +16,21 @@ use tokio::time::{Instant, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use crate::forward::client::LeaderCalls;
+use crate::forward::client::LeaderClient;
 use crate::limits::Limits;
-use crate::membership::changes::{Members, list};
-use crate::read::Reads;
-use crate::request::deadline::Patience;
-use crate::request::header::Headers;
+use crate::membership::changes::{MembershipChanges, list};
+use crate::read::Reader;
+use crate::request::deadline::LeaderDeadline;
+use crate::request::header::HeaderBuilder;
 use crate::write::WriteError;
 
 #[derive(Clone)]
 pub(crate) struct ClusterService {
     pub(crate) store: Store,
-    pub(crate) reads: Reads,
-    pub(crate) members: Members,
-    pub(crate) leader: Arc<LeaderCalls>,
-    pub(crate) headers: Headers,
+    pub(crate) reader: Reader,
+    pub(crate) members: MembershipChanges,
+    pub(crate) leader: Arc<LeaderClient>,
+    pub(crate) headers: HeaderBuilder,
     pub(crate) limits: Limits,
 }
 
@@ -46,7 +46,7 @@ impl ClusterService {
         metadata: &MetadataMap,
         change: Change,
     ) -> Result<ChangedMembers, Status> {
-        let patience = Patience::of(metadata, &self.limits);
+        let leader_deadline = LeaderDeadline::of(metadata, &self.limits);
         let deadline = Instant::now() + self.limits.request_deadline;
         let mut status = self.store.status_watch();
         loop {
@@ -61,21 +61,21 @@ impl ClusterService {
                     let change = change.clone();
                     self.leader.change_members(leader, change, deadline).await
                 }
-                (_, None) => Err(WriteError::Elsewhere(None)),
+                (_, None) => Err(WriteError::NotLeader(None)),
             };
             match attempt {
                 Ok(changed) => return Ok(changed),
                 Err(WriteError::Final(status)) => return Err(status),
-                Err(WriteError::Elsewhere(_)) if !patience.is_over() => {}
-                Err(WriteError::Elsewhere(_)) if leader.is_none() => {
+                Err(WriteError::NotLeader(_)) if !leader_deadline.is_expired() => {}
+                Err(WriteError::NotLeader(_)) if leader.is_none() => {
                     return Err(Proposed::No.mark(errors::no_leader()));
                 }
-                Err(WriteError::Elsewhere(_)) => {
+                Err(WriteError::NotLeader(_)) => {
                     return Err(Proposed::No.mark(errors::timeout()));
                 }
             }
-            let news = status.wait_for(|now| (now.role, &now.leader) != (role, &leader));
-            let _ = timeout_at(patience.next_look(), news).await;
+            let leader_change = status.wait_for(|now| (now.role, &now.leader) != (role, &leader));
+            let _ = timeout_at(leader_deadline.next_attempt(), leader_change).await;
         }
     }
 }
@@ -86,8 +86,8 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
         if request.get_ref().linearizable {
-            let patience = Patience::of(request.metadata(), &self.limits);
-            self.reads.linearizable(patience).await?;
+            let leader_deadline = LeaderDeadline::of(request.metadata(), &self.limits);
+            self.reader.linearizable(leader_deadline).await?;
         }
         let members = list(&self.store);
         let header = self.header();

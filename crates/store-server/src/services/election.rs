@@ -5,27 +5,27 @@
 use futures_util::stream::{self, BoxStream, StreamExt};
 use store_api::v3electionpb as pb;
 use store_api::v3electionpb::election_server::Election;
-use store_mvcc::{Caller, KeyRange, Op, PutOp, Row};
+use store_mvcc::{Caller, KeyRange, Op, PutOp, SharedKeyValue};
 use store_raft::convert;
 use tonic::{Request, Response, Status};
 
 use crate::auth::guard::caller_of;
 use crate::request::response::auth_error;
-use crate::services::wait_queue::{Asked, Turns, first, line};
-use crate::watch::Wants;
+use crate::services::wait_queue::{WaitQueues, WaitRequest, holder, queue_range};
+use crate::watch::WatchFilter;
 
 #[derive(Clone)]
 pub(crate) struct ElectionService {
-    turns: Turns,
+    queues: WaitQueues,
 }
 
 impl ElectionService {
-    pub(crate) fn new(turns: Turns) -> Self {
-        Self { turns }
+    pub(crate) fn new(queues: WaitQueues) -> Self {
+        Self { queues }
     }
 }
 
-fn named(leader: Option<pb::LeaderKey>) -> Result<pb::LeaderKey, Status> {
+fn required_leader(leader: Option<pb::LeaderKey>) -> Result<pb::LeaderKey, Status> {
     leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))
 }
 
@@ -36,21 +36,21 @@ impl Election for ElectionService {
         &self,
         request: Request<pb::CampaignRequest>,
     ) -> Result<Response<pb::CampaignResponse>, Status> {
-        let patience = self.turns.patience(&request);
+        let leader_deadline = self.queues.leader_deadline(&request);
         let caller = caller_of(&request);
         let pb::CampaignRequest { name, lease, value } = request.into_inner();
-        let asked = Asked {
+        let wait_request = WaitRequest {
             name: name.clone(),
             lease,
             value: Some(value),
         };
-        let turn = self.turns.take_turn(&caller, asked, patience);
-        let (place, header) = turn.await?;
+        let acquiring = self.queues.acquire(&caller, wait_request, leader_deadline);
+        let (entry, header) = acquiring.await?;
         let leader = pb::LeaderKey {
             name,
-            key: place.key,
-            rev: place.created,
-            lease: place.lease,
+            key: entry.key,
+            rev: entry.created,
+            lease: entry.lease,
         };
         Ok(Response::new(pb::CampaignResponse {
             header: Some(header),
@@ -62,20 +62,20 @@ impl Election for ElectionService {
         &self,
         request: Request<pb::ProclaimRequest>,
     ) -> Result<Response<pb::ProclaimResponse>, Status> {
-        let patience = self.turns.patience(&request);
+        let leader_deadline = self.queues.leader_deadline(&request);
         let caller = caller_of(&request);
         let pb::ProclaimRequest { leader, value } = request.into_inner();
-        let leader = named(leader)?;
+        let leader = required_leader(leader)?;
         // On the lease that it has: the request may name none.
         let put = PutOp {
             ignore_lease: true,
             ..PutOp::new(leader.key.clone(), value)
         };
         let (created, put) = (Some(leader.rev), Op::Put(put));
-        let said = self
-            .turns
-            .change(&caller, &leader.key, created, put, patience);
-        match said.await? {
+        let proclaiming =
+            self.queues
+                .apply_if_created(&caller, &leader.key, created, put, leader_deadline);
+        match proclaiming.await? {
             (true, header) => Ok(Response::new(pb::ProclaimResponse {
                 header: Some(header),
             })),
@@ -87,17 +87,17 @@ impl Election for ElectionService {
         &self,
         request: Request<pb::LeaderRequest>,
     ) -> Result<Response<pb::LeaderResponse>, Status> {
-        let patience = self.turns.patience(&request);
-        let image = self.turns.reads.linearizable(patience).await?;
+        let leader_deadline = self.queues.leader_deadline(&request);
+        let image = self.queues.reader.linearizable(leader_deadline).await?;
         let caller = caller_of(&request);
-        let line = line(&request.into_inner().name);
-        let may = image.auth().check_read(&caller, &line);
-        may.map_err(auth_error)?;
-        let leader = first(&image, &line);
+        let queue = queue_range(&request.into_inner().name);
+        let authorized = image.auth().check_read(&caller, &queue);
+        authorized.map_err(auth_error)?;
+        let leader = holder(&image, &queue);
         let leader = leader.ok_or_else(|| Status::unknown("election: no leader"))?;
         Ok(Response::new(pb::LeaderResponse {
-            header: Some(self.turns.headers.at(image.revision())),
-            kv: Some(convert::row_to_pb(leader)),
+            header: Some(self.queues.headers.at(image.revision())),
+            kv: Some(convert::kv_to_pb(leader)),
         }))
     }
 
@@ -105,24 +105,26 @@ impl Election for ElectionService {
         &self,
         request: Request<pb::LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
-        let patience = self.turns.patience(&request);
+        let leader_deadline = self.queues.leader_deadline(&request);
         let caller = caller_of(&request);
-        let line = line(&request.into_inner().name);
-        self.turns.check_read(&caller, &line, patience).await?;
+        let queue = queue_range(&request.into_inner().name);
+        self.queues
+            .check_read(&caller, &queue, leader_deadline)
+            .await?;
         let observer = Observer {
-            turns: self.turns.clone(),
+            queues: self.queues.clone(),
             caller,
-            line,
-            told: None,
+            queue,
+            last_sent: None,
         };
-        let answers = stream::unfold(Some(observer), async |observer| {
+        let responses = stream::unfold(Some(observer), async |observer| {
             let mut observer = observer?;
             match observer.next_leader().await {
                 Ok(leader) => Some((Ok(leader), Some(observer))),
                 Err(status) => Some((Err(status), None)),
             }
         });
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn resign(
@@ -130,10 +132,10 @@ impl Election for ElectionService {
         request: Request<pb::ResignRequest>,
     ) -> Result<Response<pb::ResignResponse>, Status> {
         let caller = caller_of(&request);
-        let leader = named(request.into_inner().leader)?;
+        let leader = required_leader(request.into_inner().leader)?;
         // One who leads no longer has nothing to give up.
         let created = Some(leader.rev);
-        let (_, header) = self.turns.leave(&caller, &leader.key, created).await?;
+        let (_, header) = self.queues.release(&caller, &leader.key, created).await?;
         Ok(Response::new(pb::ResignResponse {
             header: Some(header),
         }))
@@ -143,37 +145,40 @@ impl Election for ElectionService {
 /// One who wants to know who leads. It sees the newest state whenever it looks, so what a leader
 /// said in between may be left out.
 struct Observer {
-    turns: Turns,
+    queues: WaitQueues,
     caller: Caller,
-    line: KeyRange,
+    queue: KeyRange,
     /// The leader's row that was told last.
-    told: Option<Row>,
+    last_sent: Option<SharedKeyValue>,
 }
 
 impl Observer {
     async fn next_leader(&mut self) -> Result<pb::LeaderResponse, Status> {
-        let wants = Wants {
-            range: self.line.clone(),
+        let filter = WatchFilter {
+            range: self.queue.clone(),
             puts: true,
             deletes: true,
             prev_kv: false,
         };
         loop {
-            let image = self.turns.hub.image();
+            let image = self.queues.hub.image();
             // It may have lost the right meanwhile.
-            let may = image.auth().check_read(&self.caller, &self.line);
-            may.map_err(auth_error)?;
-            let leader = first(&image, &self.line);
+            let authorized = image.auth().check_read(&self.caller, &self.queue);
+            authorized.map_err(auth_error)?;
+            let leader = holder(&image, &self.queue);
             if let Some(leader) = leader
-                && self.told.as_ref() != Some(leader)
+                && self.last_sent.as_ref() != Some(leader)
             {
-                self.told = Some(leader.clone());
+                self.last_sent = Some(leader.clone());
                 return Ok(pb::LeaderResponse {
-                    header: Some(self.turns.headers.at(image.revision())),
-                    kv: Some(convert::row_to_pb(leader)),
+                    header: Some(self.queues.headers.at(image.revision())),
+                    kv: Some(convert::kv_to_pb(leader)),
                 });
             }
-            self.turns.hub.wait_after(&wants, image.revision()).await?;
+            self.queues
+                .hub
+                .wait_after(&filter, image.revision())
+                .await?;
         }
     }
 }

@@ -24,24 +24,24 @@ use crate::forward::client::mesh_of;
 use crate::forward::receiver;
 use crate::limits::{FORWARD_BYTES_MAX, REPLY_BYTES_MAX};
 use crate::membership::autopilot::Liveness;
-use crate::membership::changes::Members;
-use crate::membership::join_handler::{Gate, Refused, member_to_pb};
-use crate::request::response::{Answer, Written};
-use crate::write::{WriteError, Writes};
+use crate::membership::changes::MembershipChanges;
+use crate::membership::join_handler::{JoinHandler, JoinRejection, member_to_pb};
+use crate::request::response::{CommandResponse, WriteOutcome};
+use crate::write::{WriteError, Writer};
 
 /// Serves the other nodes of the mesh, and those that want to join it.
 #[derive(Clone)]
 pub struct ForwardService {
     store: Store,
-    writes: Writes,
-    gate: Gate,
-    members: Members,
-    introduction: Arc<dyn Fn() -> Introduction + Send + Sync>,
-    keys: Arc<dyn KeyShelf>,
+    writer: Writer,
+    join_handler: JoinHandler,
+    members: MembershipChanges,
+    describe: Arc<dyn Fn() -> NodeDescription + Send + Sync>,
+    keys: Arc<dyn DataKeyStore>,
 }
 
 /// The data keys of this node. The store carries them from node to node and knows none.
-pub trait KeyShelf: Send + Sync + 'static {
+pub trait DataKeyStore: Send + Sync + 'static {
     /// Keeps the keys that another node tells, on disk, and answers with all that are here then. May
     /// block.
     ///
@@ -52,29 +52,29 @@ pub trait KeyShelf: Send + Sync + 'static {
 
 /// Who this node is, for a leader that is asked to take it in.
 #[derive(Debug, Clone)]
-pub struct Introduction {
+pub struct NodeDescription {
     /// The member that it is, or would be.
     pub node: Member,
     /// Whether it promised itself to others, to found a mesh with them.
-    pub promised: bool,
+    pub is_bootstrapping: bool,
 }
 
 impl ForwardService {
     pub(crate) fn new(
         store: Store,
-        writes: Writes,
-        members: Members,
+        writer: Writer,
+        members: MembershipChanges,
         liveness: Arc<dyn Liveness>,
-        introduction: Arc<dyn Fn() -> Introduction + Send + Sync>,
-        keys: Arc<dyn KeyShelf>,
+        describe: Arc<dyn Fn() -> NodeDescription + Send + Sync>,
+        keys: Arc<dyn DataKeyStore>,
     ) -> Self {
-        let gate = Gate::new(store.clone(), liveness);
+        let join_handler = JoinHandler::new(store.clone(), liveness);
         Self {
             store,
-            writes,
-            gate,
+            writer,
+            join_handler,
             members,
-            introduction,
+            describe,
             keys,
         }
     }
@@ -94,13 +94,13 @@ impl ForwardService {
         }
         Err(Status::failed_precondition(format!(
             "skein: this node is of mesh {}, the caller of {}: an address is out of date",
-            named(ours),
-            named(theirs)
+            mesh_name(ours),
+            mesh_name(theirs)
         )))
     }
 }
 
-fn named(mesh: Option<MeshId>) -> String {
+fn mesh_name(mesh: Option<MeshId>) -> String {
     mesh.map_or_else(|| "none".to_owned(), |mesh| mesh.to_string())
 }
 
@@ -114,9 +114,9 @@ impl Forward for ForwardService {
         self.check_mesh(&request)
             .map_err(|status| Proposed::No.mark(status))?;
         let service = self.clone();
-        let answer = move |proposal| service.clone().propose(proposal);
-        let answers = receiver::answers(request.into_inner(), answer);
-        Ok(Response::new(answers.boxed()))
+        let propose = move |proposal| service.clone().propose(proposal);
+        let responses = receiver::answers(request.into_inner(), propose);
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn read_index(
@@ -127,7 +127,7 @@ impl Forward for ForwardService {
         self.check_mesh(&request)?;
         let result = match self.store.read_index().await {
             Ok(index) => Reply::Index(index),
-            Err(ReadError::NotLeader { leader }) => Reply::Failure(elsewhere(leader)),
+            Err(ReadError::NotLeader { leader }) => Reply::Failure(not_leader(leader)),
             Err(ReadError::Overloaded) => {
                 Reply::Failure(failure(&errors::too_many_requests(), failure::Proposed::No))
             }
@@ -148,12 +148,14 @@ impl Forward for ForwardService {
         request: Request<pb::JoinRequest>,
     ) -> Result<Response<pb::JoinReply>, Status> {
         use pb::join_reply::Result as Reply;
-        let result = match self.gate.admit(request.into_inner()).await {
+        let result = match self.join_handler.join(request.into_inner()).await {
             Ok(joined) => Reply::Joined(joined),
-            Err(Refused::Removed(message)) => Reply::Removed(pb::Removed { message }),
-            Err(Refused::Elsewhere(leader)) => Reply::Failure(elsewhere(leader)),
-            Err(Refused::Final(status)) => Reply::Failure(failure(&status, failure::Proposed::No)),
-            Err(Refused::Unknown(status)) => {
+            Err(JoinRejection::Removed(message)) => Reply::Removed(pb::Removed { message }),
+            Err(JoinRejection::NotLeader(leader)) => Reply::Failure(not_leader(leader)),
+            Err(JoinRejection::Rejected(status)) => {
+                Reply::Failure(failure(&status, failure::Proposed::No))
+            }
+            Err(JoinRejection::OutcomeUnknown(status)) => {
                 Reply::Failure(failure(&status, failure::Proposed::Unknown))
             }
         };
@@ -187,7 +189,10 @@ impl Forward for ForwardService {
         &self,
         _: Request<pb::IntroduceRequest>,
     ) -> Result<Response<pb::IntroduceReply>, Status> {
-        let Introduction { node, promised } = (self.introduction)();
+        let NodeDescription {
+            node,
+            is_bootstrapping: promised,
+        } = (self.describe)();
         let mesh_id = self.store.mesh_id().unwrap_or_default();
         Ok(Response::new(pb::IntroduceReply {
             node: Some(member_to_pb(&node, mesh_id)),
@@ -201,10 +206,11 @@ impl Forward for ForwardService {
         request: Request<pb::DataKeys>,
     ) -> Result<Response<pb::DataKeys>, Status> {
         self.check_mesh(&request)?;
-        let (keys, told) = (Arc::clone(&self.keys), request.into_inner().sealed);
-        let shared = tokio::task::spawn_blocking(move || keys.share(&told)).await;
-        let shared = shared.map_err(|ended| Status::internal(format!("skein: {ended}")))?;
-        let sealed = shared.map_err(|why| Status::failed_precondition(format!("skein: {why}")))?;
+        let (keys, received) = (Arc::clone(&self.keys), request.into_inner().sealed);
+        let shared = tokio::task::spawn_blocking(move || keys.share(&received)).await;
+        let shared = shared.map_err(|error| Status::internal(format!("skein: {error}")))?;
+        let sealed =
+            shared.map_err(|reason| Status::failed_precondition(format!("skein: {reason}")))?;
         Ok(Response::new(pb::DataKeys {
             sealed: sealed.into(),
         }))
@@ -217,7 +223,7 @@ impl ForwardService {
         let result = match self.propose_checked(proposal).await {
             Ok(written) => {
                 let reply = reply(written, self.store.status_watch().borrow().term);
-                return fitting(reply, REPLY_BYTES_MAX);
+                return limit_size(reply, REPLY_BYTES_MAX);
             }
             Err(error) => failure_of(error),
         };
@@ -227,35 +233,35 @@ impl ForwardService {
         }
     }
 
-    async fn propose_checked(&self, proposal: pb::Proposal) -> Result<Written, WriteError> {
+    async fn propose_checked(&self, proposal: pb::Proposal) -> Result<WriteOutcome, WriteError> {
         let proposal = convert::proposal_from_pb(proposal).map_err(|error| {
             let unknown = Status::unimplemented(format!("skein: {error}"));
             WriteError::Final(Proposed::No.mark(unknown))
         })?;
         // What the mesh does by itself, its leader does.
         let caller = match proposal.caller {
-            Caller::Own => Caller::Nobody,
+            Caller::Internal => Caller::Anonymous,
             caller => caller,
         };
-        self.writes.submit_here(caller, proposal.command).await
+        self.writer.submit_as_leader(caller, proposal.command).await
     }
 }
 
-fn reply(written: Written, term: u64) -> pb::ProposeReply {
-    let result = match written.answer {
-        Answer::Put(answer) => Reply::Put(answer),
-        Answer::Delete(answer) => Reply::DeleteRange(answer),
-        Answer::Txn(answer) => Reply::Txn(answer),
-        Answer::Compact(answer) => Reply::Compaction(answer),
-        Answer::SetClusterVersion => Reply::SetClusterVersion(pb::ClusterVersionSet {}),
-        Answer::Grant(answer) => Reply::LeaseGrant(answer),
-        Answer::Revoke(answer) => Reply::LeaseRevoke(answer),
-        Answer::KeepAlive(ttls) => Reply::LeaseKeepAlive(pb::LeasesKeptAlive { ttls }),
-        Answer::Auth => Reply::Auth(pb::AuthChanged {}),
+fn reply(outcome: WriteOutcome, term: u64) -> pb::ProposeReply {
+    let result = match outcome.response {
+        CommandResponse::Put(response) => Reply::Put(response),
+        CommandResponse::Delete(response) => Reply::DeleteRange(response),
+        CommandResponse::Txn(response) => Reply::Txn(response),
+        CommandResponse::Compact(response) => Reply::Compaction(response),
+        CommandResponse::SetClusterVersion => Reply::SetClusterVersion(pb::ClusterVersionSet {}),
+        CommandResponse::Grant(response) => Reply::LeaseGrant(response),
+        CommandResponse::Revoke(response) => Reply::LeaseRevoke(response),
+        CommandResponse::KeepAlive(ttls) => Reply::LeaseKeepAlive(pb::LeasesKeptAlive { ttls }),
+        CommandResponse::Auth => Reply::Auth(pb::AuthChanged {}),
     };
     pb::ProposeReply {
-        revision: written.revision,
-        config_revision: written.config_revision.0,
+        revision: outcome.revision,
+        config_revision: outcome.config_revision.0,
         term,
         result: Some(result),
     }
@@ -263,7 +269,7 @@ fn reply(written: Written, term: u64) -> pb::ProposeReply {
 
 /// The reply, or, if it is larger than this, an error in its place: one that the other node cannot take ends the
 /// stream for all proposals that wait there.
-fn fitting(reply: pb::ProposeReply, max: usize) -> pb::ProposeReply {
+fn limit_size(reply: pb::ProposeReply, max: usize) -> pb::ProposeReply {
     let bytes = reply.encoded_len();
     if bytes <= max {
         return reply;
@@ -290,7 +296,7 @@ fn failure(status: &Status, proposed: failure::Proposed) -> pb::Failure {
 
 fn failure_of(error: WriteError) -> pb::Failure {
     match error {
-        WriteError::Elsewhere(leader) => elsewhere(leader),
+        WriteError::NotLeader(leader) => not_leader(leader),
         WriteError::Final(status) => {
             let proposed = match Proposed::of(&status) {
                 Some(Proposed::No) => failure::Proposed::No,
@@ -303,7 +309,7 @@ fn failure_of(error: WriteError) -> pb::Failure {
 }
 
 /// Nothing was done here; the leader, if it is known, may do it.
-fn elsewhere(leader: Option<Leader>) -> pb::Failure {
+fn not_leader(leader: Option<Leader>) -> pb::Failure {
     let nothing_done = failure(&errors::leader_changed(), failure::Proposed::No);
     match leader {
         Some(leader) => pb::Failure {
@@ -321,16 +327,16 @@ mod tests {
 
     #[test]
     fn an_answer_that_is_too_large_fails_alone() {
-        let answer = pb::ProposeReply {
+        let response = pb::ProposeReply {
             revision: 7,
             result: Some(Reply::Put(store_api::etcdserverpb::PutResponse::default())),
             ..Default::default()
         };
-        let bytes = answer.encoded_len();
-        assert_eq!(fitting(answer.clone(), bytes), answer);
-        let told = fitting(answer, bytes - 1);
-        let Some(Reply::Failure(failure)) = told.result else {
-            panic!("{told:?}");
+        let bytes = response.encoded_len();
+        assert_eq!(limit_size(response.clone(), bytes), response);
+        let limited = limit_size(response, bytes - 1);
+        let Some(Reply::Failure(failure)) = limited.result else {
+            panic!("{limited:?}");
         };
         // It was done: nobody may do it again.
         assert_eq!(failure.proposed(), failure::Proposed::Unknown);

@@ -6,7 +6,7 @@
 use futures_util::{Stream, stream};
 use lifecycle::Shutdown;
 use rpc::{Answering, Call, MessageLimits, Service};
-use store_raft::{RaftStatus, Role, Soundness};
+use store_raft::{Integrity, RaftStatus, Role};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
@@ -31,14 +31,14 @@ pub(crate) struct HealthCheckResponse {
 #[derive(Debug, Clone)]
 pub(crate) struct HealthService {
     status: watch::Receiver<RaftStatus>,
-    soundness: watch::Receiver<Soundness>,
+    soundness: watch::Receiver<Integrity>,
     shutdown: Shutdown,
 }
 
 impl HealthService {
     pub(crate) fn new(
         status: watch::Receiver<RaftStatus>,
-        soundness: watch::Receiver<Soundness>,
+        soundness: watch::Receiver<Integrity>,
         shutdown: Shutdown,
     ) -> Self {
         Self {
@@ -48,9 +48,9 @@ impl HealthService {
         }
     }
 
-    fn now(&mut self) -> i32 {
+    fn current_status(&mut self) -> i32 {
         let stopped = self.status.borrow_and_update().role == Role::Stopped;
-        let damaged = self.soundness.borrow_and_update().damage.is_some();
+        let damaged = self.soundness.borrow_and_update().corruption.is_some();
         if stopped || damaged || self.shutdown.is_requested() {
             NOT_SERVING
         } else {
@@ -65,7 +65,7 @@ impl HealthService {
         if !request.get_ref().service.is_empty() {
             return Err(Status::not_found("unknown service"));
         }
-        let status = self.now();
+        let status = self.current_status();
         Ok(Response::new(HealthCheckResponse { status }))
     }
 
@@ -75,16 +75,16 @@ impl HealthService {
         service: &str,
     ) -> impl Stream<Item = Result<HealthCheckResponse, Status>> + use<> {
         let is_known = service.is_empty();
-        stream::unfold((self, None), move |(mut health, told)| async move {
+        stream::unfold((self, None), move |(mut health, last_sent)| async move {
             loop {
                 let status = if is_known {
-                    health.now()
+                    health.current_status()
                 } else {
                     SERVICE_UNKNOWN
                 };
-                if told != Some(status) {
-                    let answer = Ok(HealthCheckResponse { status });
-                    return Some((answer, (health, Some(status))));
+                if last_sent != Some(status) {
+                    let response = Ok(HealthCheckResponse { status });
+                    return Some((response, (health, Some(status))));
                 }
                 if health.shutdown.is_requested() {
                     return None;
@@ -109,8 +109,8 @@ impl Service for HealthService {
             "Check" => rpc::unary(call, limits, move |request| health.check(request)),
             "Watch" => {
                 let watch = move |request: Request<HealthCheckRequest>| {
-                    let told = health.watch(&request.get_ref().service);
-                    std::future::ready(Ok(Response::new(told)))
+                    let statuses = health.watch(&request.get_ref().service);
+                    std::future::ready(Ok(Response::new(statuses)))
                 };
                 rpc::answers_stream(call, limits, watch)
             }

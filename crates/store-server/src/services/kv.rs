@@ -1,7 +1,7 @@
 //! etcd's KV service.
 //!
 //! Owns the checks of a request's size and the choice of the image that a read sees. Writes go to
-//! [`Writes`]; nothing is decided here about who leads.
+//! [`Writer`]; nothing is decided here about who leads.
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use prost::Message;
@@ -10,57 +10,59 @@ use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::kv_server::Kv;
 use store_api::etcdserverpb::request_op::Request as Op;
 use store_api::verdict::Proposed;
-use store_mvcc::{Caller, Command, Image, RangeResult, Row};
+use store_mvcc::{Caller, Command, Image, RangeResult, SharedKeyValue};
 use store_raft::{Store, convert};
 use tonic::{Request, Response, Status};
 
 use crate::auth::guard::caller_of;
 use crate::corruption;
 use crate::limits::Limits;
-use crate::read::Reads;
-use crate::request::deadline::Patience;
-use crate::request::header::Headers;
+use crate::read::Reader;
+use crate::request::deadline::LeaderDeadline;
+use crate::request::header::HeaderBuilder;
 use crate::request::offload;
-use crate::request::response::{self, Answer, Written, auth_error, command_error, misfit};
-use crate::write::{TxnSize, Writes};
+use crate::request::response::{
+    self, CommandResponse, WriteOutcome, auth_error, command_error, unexpected_response,
+};
+use crate::write::{TxnLimit, Writer};
 
 /// Rows in the first piece of a streamed range: the client sees something soon.
-const FIRST_PIECE_ROWS: usize = 10;
+const FIRST_CHUNK_KEYS: usize = 10;
 /// Later pieces are closed past this size, in bytes.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Serves ranges and writes on any node.
 #[derive(Clone)]
 pub(crate) struct KvService {
     store: Store,
-    writes: Writes,
-    reads: Reads,
-    headers: Headers,
+    writer: Writer,
+    reader: Reader,
+    headers: HeaderBuilder,
     limits: Limits,
 }
 
 impl KvService {
     pub(crate) fn new(
         store: Store,
-        writes: Writes,
-        reads: Reads,
-        headers: Headers,
+        writer: Writer,
+        reader: Reader,
+        headers: HeaderBuilder,
         limits: Limits,
     ) -> Self {
         Self {
             store,
-            writes,
-            reads,
+            writer,
+            reader,
             headers,
             limits,
         }
     }
 
     /// A request's message, who asks, and how long it looks for a leader.
-    fn open<T>(&self, request: Request<T>) -> (T, Caller, Patience) {
-        let patience = Patience::of(request.metadata(), &self.limits);
+    fn split_request<T>(&self, request: Request<T>) -> (T, Caller, LeaderDeadline) {
+        let leader_deadline = LeaderDeadline::of(request.metadata(), &self.limits);
         let caller = caller_of(&request);
-        (request.into_inner(), caller, patience)
+        (request.into_inner(), caller, leader_deadline)
     }
 
     fn check_size(&self, request: &impl Message) -> Result<(), Status> {
@@ -71,28 +73,32 @@ impl KvService {
     }
 
     /// The image that a read is answered from.
-    async fn image(&self, consistency: Consistency, patience: Patience) -> Result<Image, Status> {
-        let here = self.store.image();
+    async fn image(
+        &self,
+        consistency: Consistency,
+        leader_deadline: LeaderDeadline,
+    ) -> Result<Image, Status> {
+        let local = self.store.image();
         match consistency {
-            Consistency::Serializable { revision } if revision <= here.revision() => Ok(here),
-            _ => self.reads.linearizable(patience).await,
+            Consistency::Serializable { revision } if revision <= local.revision() => Ok(local),
+            _ => self.reader.linearizable(leader_deadline).await,
         }
     }
 
-    async fn find(
+    async fn read_range(
         &self,
         request: pb::RangeRequest,
         caller: &Caller,
-        patience: Patience,
+        leader_deadline: LeaderDeadline,
     ) -> Result<(Image, RangeResult), Status> {
         let consistency = Consistency::of(&request);
         // The only thing in a range that can be of an unknown kind is its order.
         let op = convert::range_from_pb(request).map_err(|_| errors::invalid_sort_option())?;
-        op.check().map_err(|error| command_error(&error))?;
-        let image = self.image(consistency, patience).await?;
+        op.validate().map_err(|error| command_error(&error))?;
+        let image = self.image(consistency, leader_deadline).await?;
         // On the very state that is read.
-        let may = image.auth().check_read(caller, &op.range);
-        may.map_err(auth_error)?;
+        let authorized = image.auth().check_read(caller, &op.range);
+        authorized.map_err(auth_error)?;
         let result = offload::range(&image, &op).map_err(|error| command_error(&error))?;
         Ok((image, result))
     }
@@ -101,16 +107,16 @@ impl KvService {
         &self,
         caller: &Caller,
         command: Command,
-        patience: Patience,
-    ) -> Result<(Answer, pb::ResponseHeader), Status> {
-        let written = self
-            .writes
-            .submit_sized(caller, command, TxnSize::Clients, patience)
+        leader_deadline: LeaderDeadline,
+    ) -> Result<(CommandResponse, pb::ResponseHeader), Status> {
+        let outcome = self
+            .writer
+            .submit_limited(caller, command, TxnLimit::Client, leader_deadline)
             .await?;
-        let Written {
-            revision, answer, ..
-        } = written;
-        Ok((answer, self.headers.at(revision)))
+        let WriteOutcome {
+            revision, response, ..
+        } = outcome;
+        Ok((response, self.headers.at(revision)))
     }
 }
 
@@ -137,11 +143,11 @@ impl Consistency {
     /// said nothing.
     fn of_txn(request: &pb::TxnRequest) -> Self {
         let ops = request.success.iter().chain(&request.failure);
-        let asked = ops.map(|op| match &op.request {
+        let levels = ops.map(|op| match &op.request {
             Some(Op::RequestRange(range)) => Self::of(range),
             _ => Self::Linearizable,
         });
-        asked.max().unwrap_or(Self::Linearizable)
+        levels.max().unwrap_or(Self::Linearizable)
     }
 }
 
@@ -152,8 +158,8 @@ impl Kv for KvService {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
-        let (request, caller, patience) = self.open(request);
-        let (image, result) = self.find(request, &caller, patience).await?;
+        let (request, caller, leader_deadline) = self.split_request(request);
+        let (image, result) = self.read_range(request, &caller, leader_deadline).await?;
         let header = Some(self.headers.at(image.revision()));
         Ok(Response::new(pb::RangeResponse {
             header,
@@ -165,40 +171,40 @@ impl Kv for KvService {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let (request, caller, patience) = self.open(request);
+        let (request, caller, leader_deadline) = self.split_request(request);
         if !is_streamable(&request) {
             return Err(Status::unimplemented(
                 "etcdserver: a range with a sort order or a revision filter is not streamed; \
                  use Range",
             ));
         }
-        let (image, result) = self.find(request, &caller, patience).await?;
+        let (image, result) = self.read_range(request, &caller, leader_deadline).await?;
         let header = self.headers.at(image.revision());
         let store = self.store.clone();
-        let pieces = pieces(result, header);
-        let pieces = pieces.map(move |piece| corruption::check(&store).and(piece));
-        Ok(Response::new(pieces.boxed()))
+        let chunks = chunks(result, header);
+        let chunks = chunks.map(move |chunk| corruption::check(&store).and(chunk));
+        Ok(Response::new(chunks.boxed()))
     }
 
     async fn put(
         &self,
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
-        let (request, caller, patience) = self.open(request);
+        let (request, caller, leader_deadline) = self.split_request(request);
         self.check_size(&request)?;
         match self
             .write(
                 &caller,
                 Command::Put(convert::put_from_pb(request)),
-                patience,
+                leader_deadline,
             )
             .await?
         {
-            (Answer::Put(answer), header) => Ok(Response::new(pb::PutResponse {
+            (CommandResponse::Put(response), header) => Ok(Response::new(pb::PutResponse {
                 header: Some(header),
-                ..answer
+                ..response
             })),
-            _ => Err(misfit()),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -206,21 +212,23 @@ impl Kv for KvService {
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let (request, caller, patience) = self.open(request);
+        let (request, caller, leader_deadline) = self.split_request(request);
         self.check_size(&request)?;
         match self
             .write(
                 &caller,
                 Command::Delete(convert::delete_from_pb(request)),
-                patience,
+                leader_deadline,
             )
             .await?
         {
-            (Answer::Delete(answer), header) => Ok(Response::new(pb::DeleteRangeResponse {
-                header: Some(header),
-                ..answer
-            })),
-            _ => Err(misfit()),
+            (CommandResponse::Delete(response), header) => {
+                Ok(Response::new(pb::DeleteRangeResponse {
+                    header: Some(header),
+                    ..response
+                }))
+            }
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -228,35 +236,38 @@ impl Kv for KvService {
         &self,
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
-        let (request, caller, patience) = self.open(request);
+        let (request, caller, leader_deadline) = self.split_request(request);
         self.check_size(&request)?;
         let consistency = Consistency::of_txn(&request);
         let txn = convert::txn_from_pb(request).map_err(|error| {
             Proposed::No.mark(Status::invalid_argument(format!("etcdserver: {error}")))
         })?;
         if txn.is_read_only() {
-            txn.check(self.limits.txn_ops)
+            txn.validate(self.limits.txn_ops)
                 .map_err(|error| command_error(&error))?;
             // Clients take every transaction for a write, and would be left in doubt.
-            let image = self.image(consistency, patience).await;
+            let image = self.image(consistency, leader_deadline).await;
             let image = image.map_err(|status| Proposed::No.mark(status))?;
             let command = Command::Txn(txn);
-            let may = image.check_command(&caller, &command);
-            may.map_err(auth_error)?;
+            let authorized = image.check_command(&caller, &command);
+            authorized.map_err(auth_error)?;
             let Command::Txn(txn) = command else {
-                return Err(misfit());
+                return Err(unexpected_response());
             };
             let result = offload::read_txn(&image, &txn).map_err(|error| command_error(&error))?;
             let header = Some(self.headers.at(image.revision()));
-            let answer = response::txn(result, image.revision());
-            return Ok(Response::new(pb::TxnResponse { header, ..answer }));
+            let response = response::txn(result, image.revision());
+            return Ok(Response::new(pb::TxnResponse { header, ..response }));
         }
-        match self.write(&caller, Command::Txn(txn), patience).await? {
-            (Answer::Txn(answer), header) => Ok(Response::new(pb::TxnResponse {
+        match self
+            .write(&caller, Command::Txn(txn), leader_deadline)
+            .await?
+        {
+            (CommandResponse::Txn(response), header) => Ok(Response::new(pb::TxnResponse {
                 header: Some(header),
-                ..answer
+                ..response
             })),
-            _ => Err(misfit()),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -265,14 +276,14 @@ impl Kv for KvService {
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
         // Compaction is physical at once: apply drops the rows.
-        let (request, caller, patience) = self.open(request);
+        let (request, caller, leader_deadline) = self.split_request(request);
         let revision = request.revision;
         let command = Command::Compact { revision };
-        match self.write(&caller, command, patience).await? {
-            (Answer::Compact(_), header) => Ok(Response::new(pb::CompactionResponse {
+        match self.write(&caller, command, leader_deadline).await? {
+            (CommandResponse::Compact(_), header) => Ok(Response::new(pb::CompactionResponse {
                 header: Some(header),
             })),
-            _ => Err(misfit()),
+            _ => Err(unexpected_response()),
         }
     }
 }
@@ -288,57 +299,57 @@ fn is_streamable(request: &pb::RangeRequest) -> bool {
 
 /// The answer in pieces, each made when the one before it was taken. The rows are shared with the
 /// image, so waiting for a slow client costs little.
-fn pieces(
+fn chunks(
     result: RangeResult,
     header: pb::ResponseHeader,
 ) -> impl futures_util::Stream<Item = Result<pb::RangeStreamResponse, Status>> {
     let (more, count) = (result.more, i64::try_from(result.count).unwrap_or(i64::MAX));
-    let mut rows = result.rows.into_iter();
+    let mut rows = result.kvs.into_iter();
     let mut first = true;
     let next = move || {
-        let rows_max = if std::mem::take(&mut first) {
-            FIRST_PIECE_ROWS
+        let keys_max = if std::mem::take(&mut first) {
+            FIRST_CHUNK_KEYS
         } else {
             usize::MAX
         };
-        let kvs = take_piece(&mut rows, rows_max);
-        let piece = pb::RangeResponse {
+        let kvs = take_chunk(&mut rows, keys_max);
+        let chunk = pb::RangeResponse {
             kvs,
             ..Default::default()
         };
         let last = rows.as_slice().is_empty();
-        let piece = if last {
+        let chunk = if last {
             pb::RangeResponse {
                 header: Some(header),
                 more,
                 count,
-                ..piece
+                ..chunk
             }
         } else {
-            piece
+            chunk
         };
-        (piece, last)
+        (chunk, last)
     };
     stream::unfold(Some(next), async |next| {
         let mut next = next?;
-        let (piece, last) = next();
-        let piece = pb::RangeStreamResponse {
-            range_response: Some(piece),
+        let (chunk, last) = next();
+        let chunk = pb::RangeStreamResponse {
+            range_response: Some(chunk),
         };
-        Some((Ok(piece), if last { None } else { Some(next) }))
+        Some((Ok(chunk), if last { None } else { Some(next) }))
     })
 }
 
-fn take_piece(
-    rows: &mut std::vec::IntoIter<Row>,
-    rows_max: usize,
+fn take_chunk(
+    rows: &mut std::vec::IntoIter<SharedKeyValue>,
+    keys_max: usize,
 ) -> Vec<store_api::mvccpb::KeyValue> {
     let mut bytes = 0;
     let mut kvs = Vec::new();
-    while bytes < PIECE_BYTES && kvs.len() < rows_max {
-        let Some(row) = rows.next() else { break };
-        bytes += row.key.len() + row.value.len();
-        kvs.push(convert::row_to_pb(&row));
+    while bytes < CHUNK_BYTES && kvs.len() < keys_max {
+        let Some(kv) = rows.next() else { break };
+        bytes += kv.key.len() + kv.value.len();
+        kvs.push(convert::kv_to_pb(&kv));
     }
     kvs
 }

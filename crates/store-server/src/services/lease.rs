@@ -14,47 +14,47 @@ use store_api::etcdserverpb::lease_server::Lease;
 use store_mvcc::{Caller, Command, GrantOp};
 use tonic::{Request, Response, Status, Streaming};
 
-pub(crate) use crate::lease::clock::LeaseTime;
+pub(crate) use crate::lease::clock::LeaseClock;
 
-use self::renewals::{Kept, Renewals};
+use self::renewals::{Renewal, Renewals};
 use crate::auth::guard::caller_of;
 use crate::limits::Limits;
-use crate::read::Reads;
-use crate::request::deadline::Patience;
-use crate::request::header::Headers;
-use crate::request::response::{Answer, auth_error, misfit};
-use crate::write::Writes;
+use crate::read::Reader;
+use crate::request::deadline::LeaderDeadline;
+use crate::request::header::HeaderBuilder;
+use crate::request::response::{CommandResponse, auth_error, unexpected_response};
+use crate::write::Writer;
 
 /// The most keep-alives of one stream that are renewed, and then answered, together. A stream
 /// gets one piece into each round, and a client sends each lease's keep-alive three times per TTL: at
 /// twenty rounds or more per TTL, this keeps over 200,000 leases alive.
-const PIECE: usize = 32 * 1024;
+const KEEP_ALIVE_BATCH_MAX: usize = 32 * 1024;
 
 /// What etcd answers as the time to live of a lease that does not exist.
-const GONE: i64 = -1;
+const EXPIRED_TTL: i64 = -1;
 
 #[derive(Clone)]
 pub(crate) struct LeaseService {
-    writes: Writes,
-    reads: Reads,
+    writer: Writer,
+    reader: Reader,
     renewals: Renewals,
-    headers: Headers,
+    headers: HeaderBuilder,
     limits: Limits,
     shutdown: Shutdown,
 }
 
 impl LeaseService {
     pub(crate) fn new(
-        writes: Writes,
-        reads: Reads,
-        headers: Headers,
+        writer: Writer,
+        reader: Reader,
+        headers: HeaderBuilder,
         limits: Limits,
         shutdown: Shutdown,
     ) -> Self {
         Self {
-            renewals: Renewals::new(writes.clone(), limits.clone()),
-            writes,
-            reads,
+            renewals: Renewals::new(writer.clone(), limits.clone()),
+            writer,
+            reader,
             headers,
             limits,
             shutdown,
@@ -62,10 +62,10 @@ impl LeaseService {
     }
 
     /// A request's message, who asks, and how long it looks for a leader.
-    fn open<T>(&self, request: Request<T>) -> (T, Caller, Patience) {
-        let patience = Patience::of(request.metadata(), &self.limits);
+    fn split_request<T>(&self, request: Request<T>) -> (T, Caller, LeaderDeadline) {
+        let leader_deadline = LeaderDeadline::of(request.metadata(), &self.limits);
         let caller = caller_of(&request);
-        (request.into_inner(), caller, patience)
+        (request.into_inner(), caller, leader_deadline)
     }
 }
 
@@ -76,19 +76,22 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        let (request, caller, patience) = self.open(request);
+        let (request, caller, leader_deadline) = self.split_request(request);
         let command = Command::Grant(GrantOp {
             id: request.id,
             ttl: request.ttl,
             age_ms: 0,
         });
-        let written = self.writes.submit(&caller, command, patience).await?;
-        let Answer::Grant(answer) = written.answer else {
-            return Err(misfit());
+        let outcome = self
+            .writer
+            .submit(&caller, command, leader_deadline)
+            .await?;
+        let CommandResponse::Grant(response) = outcome.response else {
+            return Err(unexpected_response());
         };
         Ok(Response::new(pb::LeaseGrantResponse {
-            header: Some(self.headers.at(written.revision)),
-            ..answer
+            header: Some(self.headers.at(outcome.revision)),
+            ..response
         }))
     }
 
@@ -96,14 +99,17 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let (request, caller, patience) = self.open(request);
+        let (request, caller, leader_deadline) = self.split_request(request);
         let command = Command::Revoke { lease: request.id };
-        let written = self.writes.submit(&caller, command, patience).await?;
-        let Answer::Revoke(_) = written.answer else {
-            return Err(misfit());
+        let outcome = self
+            .writer
+            .submit(&caller, command, leader_deadline)
+            .await?;
+        let CommandResponse::Revoke(_) = outcome.response else {
+            return Err(unexpected_response());
         };
         Ok(Response::new(pb::LeaseRevokeResponse {
-            header: Some(self.headers.at(written.revision)),
+            header: Some(self.headers.at(outcome.revision)),
         }))
     }
 
@@ -111,9 +117,9 @@ impl Lease for LeaseService {
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let session = Session {
+        let session = KeepAliveStream {
             caller: caller_of(&request),
-            reads: self.reads.clone(),
+            reader: self.reader.clone(),
             requests: request.into_inner().fuse(),
             renewals: self.renewals.clone(),
             headers: self.headers.clone(),
@@ -122,49 +128,49 @@ impl Lease for LeaseService {
         };
         // The next piece is read when the last one was taken, so a client that does not read
         // stops its own stream and nothing else.
-        let answers = stream::unfold(Some(session), async |session| {
+        let responses = stream::unfold(Some(session), async |session| {
             let mut session = session?;
-            match session.next_answer().await {
-                Ok(Some(answer)) => Some((Ok(answer), Some(session))),
+            match session.next_response().await {
+                Ok(Some(response)) => Some((Ok(response), Some(session))),
                 Ok(None) => None,
                 Err(status) => Some((Err(status), None)),
             }
         });
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn lease_time_to_live(
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        let (request, caller, patience) = self.open(request);
-        let image = self.reads.linearizable(patience).await?;
-        let mut answer = pb::LeaseTimeToLiveResponse {
+        let (request, caller, leader_deadline) = self.split_request(request);
+        let image = self.reader.linearizable(leader_deadline).await?;
+        let mut response = pb::LeaseTimeToLiveResponse {
             header: Some(self.headers.at(image.revision())),
             id: request.id,
-            ttl: GONE,
+            ttl: EXPIRED_TTL,
             ..Default::default()
         };
         if let Some(lease) = image.lease(request.id) {
             let left = lease.remaining_ms(image.meta().lease_clock_ms) / 1_000;
             // A lease is granted from its arrival on, which the clock has not reached yet.
-            answer.ttl = i64::try_from(left).unwrap_or(i64::MAX).min(lease.ttl);
-            answer.granted_ttl = lease.ttl;
+            response.ttl = i64::try_from(left).unwrap_or(i64::MAX).min(lease.ttl);
+            response.granted_ttl = lease.ttl;
             if request.keys {
-                let may = image.check_lease_read(&caller, request.id);
-                may.map_err(auth_error)?;
-                answer.keys = image.lease_keys(request.id).cloned().collect();
+                let authorized = image.check_lease_read(&caller, request.id);
+                authorized.map_err(auth_error)?;
+                response.keys = image.lease_keys(request.id).cloned().collect();
             }
         }
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
     async fn lease_leases(
         &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        let (_, _, patience) = self.open(request);
-        let image = self.reads.linearizable(patience).await?;
+        let (_, _, leader_deadline) = self.split_request(request);
+        let image = self.reader.linearizable(leader_deadline).await?;
         let leases = image.leases().map(|lease| pb::LeaseStatus { id: lease.id });
         Ok(Response::new(pb::LeaseLeasesResponse {
             header: Some(self.headers.at(image.revision())),
@@ -174,47 +180,47 @@ impl Lease for LeaseService {
 }
 
 /// One stream of keep-alives.
-struct Session {
+struct KeepAliveStream {
     caller: Caller,
-    reads: Reads,
+    reader: Reader,
     requests: Fuse<Streaming<pb::LeaseKeepAliveRequest>>,
     renewals: Renewals,
-    headers: Headers,
+    headers: HeaderBuilder,
     shutdown: Shutdown,
     /// The last piece, while some of its responses were not taken yet.
-    ready: Option<Renewed>,
+    ready: Option<RenewedBatch>,
 }
 
 /// A piece whose responses are made one at a time, so that an unread one takes little memory.
-struct Renewed {
+struct RenewedBatch {
     ids: Vec<i64>,
-    kept: Kept,
+    renewal: Renewal,
     header: pb::ResponseHeader,
     sent: usize,
 }
 
-impl Session {
+impl KeepAliveStream {
     /// The next answer; `None` when the client asks for no more.
-    async fn next_answer(&mut self) -> Result<Option<pb::LeaseKeepAliveResponse>, Status> {
-        let mut piece = match self.ready.take() {
-            Some(piece) => piece,
-            None => match self.next_piece().await? {
+    async fn next_response(&mut self) -> Result<Option<pb::LeaseKeepAliveResponse>, Status> {
+        let mut batch = match self.ready.take() {
+            Some(batch) => batch,
+            None => match self.next_batch().await? {
                 Some(ids) => self.renew(ids).await?,
                 None => return Ok(None),
             },
         };
         let response = pb::LeaseKeepAliveResponse {
-            header: Some(piece.header),
-            id: piece.ids[piece.sent],
-            ttl: piece.kept.ttls()[piece.sent],
+            header: Some(batch.header),
+            id: batch.ids[batch.sent],
+            ttl: batch.renewal.ttls()[batch.sent],
         };
-        piece.sent += 1;
-        self.ready = (piece.sent < piece.ids.len()).then_some(piece);
+        batch.sent += 1;
+        self.ready = (batch.sent < batch.ids.len()).then_some(batch);
         Ok(Some(response))
     }
 
     /// Waits for a keep-alive, and takes those with it that have arrived too.
-    async fn next_piece(&mut self) -> Result<Option<Vec<i64>>, Status> {
+    async fn next_batch(&mut self) -> Result<Option<Vec<i64>>, Status> {
         let first = tokio::select! {
             first = self.requests.next() => first,
             () = self.shutdown.requested() => return Err(errors::stopped()),
@@ -223,7 +229,7 @@ impl Session {
             return Ok(None);
         };
         let mut ids = vec![first?.id];
-        while ids.len() < PIECE
+        while ids.len() < KEEP_ALIVE_BATCH_MAX
             && let Some(Some(request)) = self.requests.next().now_or_never()
         {
             ids.push(request?.id);
@@ -231,15 +237,15 @@ impl Session {
         Ok(Some(ids))
     }
 
-    async fn renew(&self, ids: Vec<i64>) -> Result<Renewed, Status> {
+    async fn renew(&self, ids: Vec<i64>) -> Result<RenewedBatch, Status> {
         // The stream may outlive its user.
-        let may = self.reads.here().auth().check_user(&self.caller);
-        may.map_err(auth_error)?;
-        let kept = self.renewals.keep_alive(&ids).await?;
-        Ok(Renewed {
-            header: self.headers.at(kept.revision()),
+        let authorized = self.reader.local().auth().check_user(&self.caller);
+        authorized.map_err(auth_error)?;
+        let renewal = self.renewals.keep_alive(&ids).await?;
+        Ok(RenewedBatch {
+            header: self.headers.at(renewal.revision()),
             ids,
-            kept,
+            renewal,
             sent: 0,
         })
     }

@@ -7,16 +7,16 @@ use store_api::v3lockpb::lock_server::Lock;
 use tonic::{Request, Response, Status};
 
 use crate::auth::guard::caller_of;
-use crate::services::wait_queue::{Asked, Turns};
+use crate::services::wait_queue::{WaitQueues, WaitRequest};
 
 #[derive(Clone)]
 pub(crate) struct LockService {
-    turns: Turns,
+    queues: WaitQueues,
 }
 
 impl LockService {
-    pub(crate) fn new(turns: Turns) -> Self {
-        Self { turns }
+    pub(crate) fn new(queues: WaitQueues) -> Self {
+        Self { queues }
     }
 }
 
@@ -25,19 +25,19 @@ impl Lock for LockService {
         &self,
         request: Request<pb::LockRequest>,
     ) -> Result<Response<pb::LockResponse>, Status> {
-        let patience = self.turns.patience(&request);
+        let leader_deadline = self.queues.leader_deadline(&request);
         let caller = caller_of(&request);
         let pb::LockRequest { name, lease } = request.into_inner();
-        let asked = Asked {
+        let wait_request = WaitRequest {
             name,
             lease,
             value: None,
         };
-        let turn = self.turns.take_turn(&caller, asked, patience);
-        let (place, header) = turn.await?;
+        let acquiring = self.queues.acquire(&caller, wait_request, leader_deadline);
+        let (entry, header) = acquiring.await?;
         Ok(Response::new(pb::LockResponse {
             header: Some(header),
-            key: place.key,
+            key: entry.key,
         }))
     }
 
@@ -47,7 +47,7 @@ impl Lock for LockService {
     ) -> Result<Response<pb::UnlockResponse>, Status> {
         let caller = caller_of(&request);
         let key = request.into_inner().key;
-        let (_, header) = self.turns.leave(&caller, &key, None).await?;
+        let (_, header) = self.queues.release(&caller, &key, None).await?;
         Ok(Response::new(pb::UnlockResponse {
             header: Some(header),
         }))

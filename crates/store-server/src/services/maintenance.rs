@@ -19,18 +19,18 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Request, Response, Status};
 
 use crate::alarms;
-use crate::auth::guard::{Access, caller_of};
+use crate::auth::guard::{Authorizer, caller_of};
 use crate::auth::lockout;
 use crate::corruption;
-use crate::limits::{Limits, SNAPSHOT_STALL, SNAPSHOTS_MAX};
+use crate::limits::{Limits, SNAPSHOT_IDLE_TIMEOUT, SNAPSHOTS_MAX};
 use crate::membership::downgrade;
-use crate::read::Reads;
-use crate::request::deadline::Patience;
-use crate::request::header::Headers;
+use crate::read::Reader;
+use crate::request::deadline::LeaderDeadline;
+use crate::request::header::HeaderBuilder;
 use crate::request::offload;
 use crate::request::require_leader::has_leader;
 use crate::request::response::auth_error;
-use crate::write::Writes;
+use crate::write::Writer;
 
 /// The version of etcd's interface that is spoken here: clients choose features by it.
 pub(crate) const API_VERSION: &str = "3.7.0";
@@ -38,34 +38,34 @@ pub(crate) const API_VERSION: &str = "3.7.0";
 #[derive(Clone)]
 pub(crate) struct MaintenanceService {
     store: Store,
-    writes: Writes,
-    reads: Reads,
-    access: Access,
-    headers: Headers,
+    writer: Writer,
+    reader: Reader,
+    authorizer: Authorizer,
+    headers: HeaderBuilder,
     limits: Limits,
     /// Turns at taking a snapshot away.
-    snapshots: Arc<Semaphore>,
+    snapshot_permits: Arc<Semaphore>,
     shutdown: Shutdown,
 }
 
 impl MaintenanceService {
     /// On `shutdown` snapshots under way end with an error.
     pub(crate) fn new(
-        writes: Writes,
-        reads: Reads,
-        access: Access,
-        headers: Headers,
+        writer: Writer,
+        reader: Reader,
+        authorizer: Authorizer,
+        headers: HeaderBuilder,
         limits: Limits,
         shutdown: Shutdown,
     ) -> Self {
         Self {
-            store: access.store().clone(),
-            writes,
-            reads,
-            access,
+            store: authorizer.store().clone(),
+            writer,
+            reader,
+            authorizer,
             headers,
             limits,
-            snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
+            snapshot_permits: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
             shutdown,
         }
     }
@@ -74,14 +74,14 @@ impl MaintenanceService {
 impl MaintenanceService {
     /// Those that operators raised, and those that this member raises by itself.
     fn alarms(&self) -> Vec<pb::AlarmMember> {
-        let full = self.writes.quota().is_full().then(|| pb::AlarmMember {
+        let full = self.writer.quota().is_full().then(|| pb::AlarmMember {
             member_id: self.store.id().0,
             alarm: AlarmType::Nospace.into(),
         });
-        let mut all: Vec<_> = alarms::raised(&self.store.image()).collect();
-        for own in corruption::alarm(&self.store).into_iter().chain(full) {
-            if !all.contains(&own) {
-                all.push(own);
+        let mut all: Vec<_> = alarms::active(&self.store.image()).collect();
+        for local in corruption::alarm(&self.store).into_iter().chain(full) {
+            if !all.contains(&local) {
+                all.push(local);
             }
         }
         all
@@ -92,7 +92,7 @@ impl MaintenanceService {
         &self,
         request: pb::AlarmRequest,
         caller: &Caller,
-        patience: Patience,
+        leader_deadline: LeaderDeadline,
     ) -> Result<Option<pb::AlarmMember>, Status> {
         if request.alarm() == AlarmType::None {
             return Ok(None);
@@ -101,7 +101,7 @@ impl MaintenanceService {
             member_id: request.member_id,
             alarm: request.alarm,
         };
-        let image = self.reads.linearizable(patience).await?;
+        let image = self.reader.linearizable(leader_deadline).await?;
         let command = match request.action() {
             AlarmAction::Activate => Some(alarms::activate(&image, alarm)?),
             _ => alarms::deactivate(&image, alarm),
@@ -109,47 +109,47 @@ impl MaintenanceService {
         let Some(command) = command else {
             return Ok(None);
         };
-        self.writes.submit(caller, command, patience).await?;
+        self.writer.submit(caller, command, leader_deadline).await?;
         Ok(Some(alarm))
     }
 }
 
 /// A snapshot on its way to one client.
-struct Pieces {
+struct SnapshotSender {
     header: pb::ResponseHeader,
     /// Bytes that are still to come.
-    left: u64,
-    pieces: BoxStream<'static, Bytes>,
+    remaining_bytes: u64,
+    chunks: BoxStream<'static, Bytes>,
     store: Store,
     shutdown: Shutdown,
-    _turn: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Pieces {
+impl SnapshotSender {
     /// The next answer. The end comes without an error only after the last byte: whoever saves a
     /// snapshot takes a quiet end for a whole one.
     async fn next(&mut self) -> Result<Option<pb::SnapshotResponse>, Status> {
-        let piece = tokio::select! {
+        let chunk = tokio::select! {
             biased;
             () = self.shutdown.requested() => return Err(errors::stopped()),
-            piece = self.pieces.next() => piece,
+            chunk = self.chunks.next() => chunk,
         };
         // What comes from a damaged state must not become anybody's backup.
         corruption::check(&self.store)?;
-        let blob = match piece {
+        let blob = match chunk {
             Some(blob) => blob,
-            None if self.left == 0 => return Ok(None),
+            None if self.remaining_bytes == 0 => return Ok(None),
             None => {
-                let stall = SNAPSHOT_STALL.as_secs();
+                let stall = SNAPSHOT_IDLE_TIMEOUT.as_secs();
                 return Err(Status::aborted(format!(
                     "skein: nothing of the snapshot was taken for {stall} s; save it anew"
                 )));
             }
         };
-        self.left = self.left.saturating_sub(blob.len() as u64);
+        self.remaining_bytes = self.remaining_bytes.saturating_sub(blob.len() as u64);
         Ok(Some(pb::SnapshotResponse {
             header: Some(self.header),
-            remaining_bytes: self.left,
+            remaining_bytes: self.remaining_bytes,
             blob,
             version: API_VERSION.to_owned(),
         }))
@@ -166,15 +166,16 @@ impl Maintenance for MaintenanceService {
         let (image, status) = (self.store.image(), self.store.status());
         let bytes = i64::try_from(image.resident_bytes()).unwrap_or(i64::MAX);
         let in_use = i64::try_from(image.live_bytes()).unwrap_or(i64::MAX);
-        let mut faults: Vec<String> = status.fatal.iter().cloned().collect();
+        let mut problems: Vec<String> = status.fatal.iter().cloned().collect();
         let leader = status.leader.as_ref().filter(|_| has_leader(&status));
         if leader.is_none() {
-            faults.push(errors::no_leader().message().to_owned());
+            problems.push(errors::no_leader().message().to_owned());
         }
-        faults.extend(corruption::fault(&self.store).map(|fault| format!("skein: {fault}")));
-        let quota = self.writes.quota();
+        problems
+            .extend(corruption::state_error(&self.store).map(|error| format!("skein: {error}")));
+        let quota = self.writer.quota();
         // As etcd writes its alarms here.
-        faults.extend(self.alarms().iter().map(|alarm| {
+        problems.extend(self.alarms().iter().map(|alarm| {
             let kind = alarm.alarm().as_str_name();
             format!("memberID:{} alarm:{kind} ", alarm.member_id)
         }));
@@ -186,7 +187,7 @@ impl Maintenance for MaintenanceService {
             raft_index: status.committed,
             raft_term: status.term,
             raft_applied_index: status.applied,
-            errors: faults,
+            errors: problems,
             db_size_in_use: in_use,
             is_learner: status.role == Role::Learner,
             storage_version: API_VERSION.to_owned(),
@@ -202,20 +203,20 @@ impl Maintenance for MaintenanceService {
         request: Request<pb::AlarmRequest>,
     ) -> Result<Response<pb::AlarmResponse>, Status> {
         let caller = caller_of(&request);
-        let patience = Patience::of(request.metadata(), &self.limits);
+        let leader_deadline = LeaderDeadline::of(request.metadata(), &self.limits);
         let request = request.into_inner();
         // To look is for every user.
         if request.action() != AlarmAction::Get && self.store.image().auth().is_enabled() {
-            self.access.check_root(&caller, patience).await?;
+            self.authorizer.check_root(&caller, leader_deadline).await?;
         }
-        let asked = |alarm: &pb::AlarmMember| {
+        let matches_request = |alarm: &pb::AlarmMember| {
             [AlarmType::None, alarm.alarm()].contains(&request.alarm())
                 && [0, alarm.member_id].contains(&request.member_id)
         };
         let alarms = match request.action() {
-            AlarmAction::Get => self.alarms().into_iter().filter(asked).collect(),
+            AlarmAction::Get => self.alarms().into_iter().filter(matches_request).collect(),
             AlarmAction::Activate | AlarmAction::Deactivate => {
-                Vec::from_iter(self.change_alarm(request, &caller, patience).await?)
+                Vec::from_iter(self.change_alarm(request, &caller, leader_deadline).await?)
             }
         };
         let header = Some(self.headers.at(self.store.image().revision()));
@@ -248,9 +249,9 @@ impl Maintenance for MaintenanceService {
         let image = self.store.image();
         let revision = match request.into_inner().revision {
             0 => image.revision(),
-            asked if asked > image.revision() => return Err(errors::future_revision()),
-            asked if asked < image.compact_revision() => return Err(errors::compacted()),
-            asked => asked,
+            requested if requested > image.revision() => return Err(errors::future_revision()),
+            requested if requested < image.compact_revision() => return Err(errors::compacted()),
+            requested => requested,
         };
         Ok(Response::new(pb::HashKvResponse {
             header: Some(self.headers.at(image.revision())),
@@ -264,29 +265,29 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let turn = self.snapshots.clone().try_acquire_owned();
-        let turn = turn.map_err(|_| errors::too_many_requests())?;
+        let permit = self.snapshot_permits.clone().try_acquire_owned();
+        let permit = permit.map_err(|_| errors::too_many_requests())?;
         let archive = self.store.archive().await;
         // It may be newer than what the guard judged by, and holds the users and the key of all tokens.
         let image = self.store.image();
-        let may = image.auth().check_root(&caller_of(&request));
-        may.map_err(auth_error)?;
-        let answers = Pieces {
+        let authorized = image.auth().check_root(&caller_of(&request));
+        authorized.map_err(auth_error)?;
+        let sender = SnapshotSender {
             header: self.headers.at(archive.revision()),
-            left: archive.bytes(),
-            pieces: archive.pieces(SNAPSHOT_STALL),
+            remaining_bytes: archive.bytes(),
+            chunks: archive.chunks(SNAPSHOT_IDLE_TIMEOUT),
             store: self.store.clone(),
             shutdown: self.shutdown.clone(),
-            _turn: turn,
+            _permit: permit,
         };
-        let answers = stream::unfold(Some(answers), async |answers| {
-            let mut answers = answers?;
-            match answers.next().await.transpose()? {
-                Ok(answer) => Some((Ok(answer), Some(answers))),
+        let responses = stream::unfold(Some(sender), async |responses| {
+            let mut sender = responses?;
+            match sender.next().await.transpose()? {
+                Ok(response) => Some((Ok(response), Some(sender))),
                 Err(status) => Some((Err(status), None)),
             }
         });
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn move_leader(
@@ -299,7 +300,7 @@ impl Maintenance for MaintenanceService {
             .await
             .map_err(|error| match error {
                 MembershipError::NotLeader { .. } => errors::not_leader(),
-                MembershipError::Refused(_) | MembershipError::AlreadyFormed(_) => {
+                MembershipError::Rejected(_) | MembershipError::AlreadyFormed(_) => {
                     errors::bad_leader_transferee()
                 }
                 MembershipError::TimedOut(_) => errors::timeout(),
@@ -313,13 +314,15 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::DowngradeRequest>,
     ) -> Result<Response<pb::DowngradeResponse>, Status> {
-        let patience = Patience::of(request.metadata(), &self.limits);
+        let leader_deadline = LeaderDeadline::of(request.metadata(), &self.limits);
         let caller = caller_of(&request);
-        let image = self.reads.linearizable(patience).await?;
+        let image = self.reader.linearizable(leader_deadline).await?;
         let planned = downgrade::plan(image.meta(), request.get_ref())?;
         lockout::check_downgrade(image.auth(), request.get_ref())?;
         if let Some(command) = planned {
-            self.writes.submit(&caller, command, patience).await?;
+            self.writer
+                .submit(&caller, command, leader_deadline)
+                .await?;
         }
         let header = Some(self.headers.at(image.revision()));
         let version = image.cluster_version().to_string();

@@ -12,35 +12,35 @@ use bytes::Bytes;
 use store_api::etcdserverpb as pb;
 use store_mvcc::{
     Caller, Command, Compare, CompareResult, CompareTarget, DeleteOp, GrantOp, Image, KeyRange, Op,
-    PutOp, Row, TxnOp,
+    PutOp, SharedKeyValue, TxnOp,
 };
 use tonic::{Request, Status};
 
 use crate::limits::Limits;
-use crate::read::Reads;
-use crate::request::deadline::Patience;
-use crate::request::header::Headers;
-use crate::request::response::{Answer, auth_error, misfit};
-use crate::watch::{Wants, WatchHub};
-use crate::write::Writes;
+use crate::read::Reader;
+use crate::request::deadline::LeaderDeadline;
+use crate::request::header::HeaderBuilder;
+use crate::request::response::{CommandResponse, auth_error, unexpected_response};
+use crate::watch::{WatchFilter, WatchHub};
+use crate::write::Writer;
 
 /// The time to live, in seconds, of the lease of a caller who named none; as in etcd.
-const OWN_LEASE_TTL: i64 = 60;
+const IMPLICIT_LEASE_TTL: i64 = 60;
 
 /// The lines of this mesh. A clone is another handle.
 #[derive(Clone)]
-pub(crate) struct Turns {
-    pub(crate) writes: Writes,
-    pub(crate) reads: Reads,
+pub(crate) struct WaitQueues {
+    pub(crate) writer: Writer,
+    pub(crate) reader: Reader,
     pub(crate) hub: Arc<WatchHub>,
-    pub(crate) headers: Headers,
+    pub(crate) headers: HeaderBuilder,
     pub(crate) limits: Limits,
-    pub(crate) calls: Calls,
+    pub(crate) waiters: LocalWaiters,
 }
 
 /// What a caller asks for.
 #[derive(Debug, Clone)]
-pub(crate) struct Asked {
+pub(crate) struct WaitRequest {
     /// Of the line.
     pub(crate) name: Bytes,
     /// What the place hangs on; 0: one that is made for it.
@@ -51,256 +51,283 @@ pub(crate) struct Asked {
 
 /// A place in a line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct QueueEntry {
     pub(crate) key: Bytes,
     /// The revision that created the key: who comes first has the least.
     pub(crate) created: i64,
     /// The revision by which this call wrote the key. Greater than `created` if the place was there before.
-    taken: i64,
+    written: i64,
     pub(crate) lease: i64,
 }
 
 /// The calls of this node that wait at each place, by its key.
 #[derive(Clone, Default)]
-pub(crate) struct Calls(Arc<Mutex<HashMap<Bytes, Waiting>>>);
+pub(crate) struct LocalWaiters(Arc<Mutex<HashMap<Bytes, Waiters>>>);
 
-struct Waiting {
+struct Waiters {
     calls: usize,
     /// One of them had the turn.
-    had_turn: bool,
+    acquired: bool,
     /// As the last of them took it.
-    place: Place,
+    entry: QueueEntry,
 }
 
-impl Calls {
-    fn enter(&self, place: &Place) {
-        let mut places = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let waiting = places.entry(place.key.clone()).or_insert(Waiting {
+impl LocalWaiters {
+    fn enter(&self, entry: &QueueEntry) {
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let waiters = entries.entry(entry.key.clone()).or_insert(Waiters {
             calls: 0,
-            had_turn: false,
-            place: place.clone(),
+            acquired: false,
+            entry: entry.clone(),
         });
-        waiting.calls += 1;
-        if waiting.place.taken < place.taken {
-            waiting.place = place.clone();
+        waiters.calls += 1;
+        if waiters.entry.written < entry.written {
+            waiters.entry = entry.clone();
         }
     }
 
     /// The place, if nobody is left who waits there, and nobody had the turn.
-    fn leave(&self, key: &Bytes, had_turn: bool) -> Option<Place> {
-        let mut places = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Entry::Occupied(mut waiting) = places.entry(key.clone()) else {
+    fn leave(&self, key: &Bytes, acquired: bool) -> Option<QueueEntry> {
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Entry::Occupied(mut waiters) = entries.entry(key.clone()) else {
             return None;
         };
-        let left = waiting.get_mut();
+        let left = waiters.get_mut();
         left.calls -= 1;
-        left.had_turn |= had_turn;
+        left.acquired |= acquired;
         if left.calls > 0 {
             return None;
         }
-        let left = waiting.remove();
-        (!left.had_turn).then_some(left.place)
+        let left = waiters.remove();
+        (!left.acquired).then_some(left.entry)
     }
 }
 
 /// A call that waits at a place. The last one gives it up if it stops to wait for the turn.
-struct Held {
-    turns: Turns,
+struct WaitGuard {
+    queues: WaitQueues,
     caller: Caller,
-    line: KeyRange,
-    place: Place,
-    had_turn: bool,
+    queue: KeyRange,
+    entry: QueueEntry,
+    acquired: bool,
 }
 
-impl Drop for Held {
+impl Drop for WaitGuard {
     fn drop(&mut self) {
-        if let Some(place) = self.turns.calls.leave(&self.place.key, self.had_turn) {
-            let (turns, caller) = (self.turns.clone(), self.caller.clone());
-            let line = self.line.clone();
+        if let Some(entry) = self.queues.waiters.leave(&self.entry.key, self.acquired) {
+            let (queues, caller) = (self.queues.clone(), self.caller.clone());
+            let queue = self.queue.clone();
             // Should it fail, the end of the lease frees the place.
-            tokio::spawn(async move { turns.give_up(&caller, &line, &place).await });
+            tokio::spawn(async move { queues.abandon(&caller, &queue, &entry).await });
         }
     }
 }
 
 /// All keys of the line `name`.
-pub(crate) fn line(name: &Bytes) -> KeyRange {
+pub(crate) fn queue_range(name: &Bytes) -> KeyRange {
     KeyRange::prefix([&name[..], b"/"].concat())
 }
 
 /// The row whose key was created first: its owner has the turn.
-pub(crate) fn first<'a>(image: &'a Image, line: &KeyRange) -> Option<&'a Row> {
-    image.live(line).min_by_key(|row| row.create_revision)
+pub(crate) fn holder<'a>(image: &'a Image, queue: &KeyRange) -> Option<&'a SharedKeyValue> {
+    image.live(queue).min_by_key(|kv| kv.create_revision)
 }
 
 /// Whom a place is next behind, if it has not the turn.
-fn before<'a>(image: &'a Image, line: &KeyRange, place: &Place) -> Option<&'a Row> {
-    let earlier = image.live(line);
-    let earlier = earlier.filter(|row| row.create_revision < place.created);
-    earlier.max_by_key(|row| row.create_revision)
+fn predecessor_of<'a>(
+    image: &'a Image,
+    queue: &KeyRange,
+    entry: &QueueEntry,
+) -> Option<&'a SharedKeyValue> {
+    let earlier = image.live(queue);
+    let earlier = earlier.filter(|kv| kv.create_revision < entry.created);
+    earlier.max_by_key(|kv| kv.create_revision)
 }
 
-impl Turns {
-    pub(crate) fn patience<T>(&self, request: &Request<T>) -> Patience {
-        Patience::of(request.metadata(), &self.limits)
+impl WaitQueues {
+    pub(crate) fn leader_deadline<T>(&self, request: &Request<T>) -> LeaderDeadline {
+        LeaderDeadline::of(request.metadata(), &self.limits)
     }
 
     /// Waits in line until it is the caller's turn; tells its place and the header of the answer.
-    pub(crate) async fn take_turn(
+    pub(crate) async fn acquire(
         &self,
         caller: &Caller,
-        asked: Asked,
-        patience: Patience,
-    ) -> Result<(Place, pb::ResponseHeader), Status> {
+        request: WaitRequest,
+        leader_deadline: LeaderDeadline,
+    ) -> Result<(QueueEntry, pb::ResponseHeader), Status> {
         // To wait for others is to know of them.
-        let line = line(&asked.name);
-        self.check_read(caller, &line, patience).await?;
-        let lease = match asked.lease {
-            0 => self.own_lease(caller, patience).await?,
+        let queue = queue_range(&request.name);
+        self.check_read(caller, &queue, leader_deadline).await?;
+        let lease = match request.lease {
+            0 => self.implicit_lease(caller, leader_deadline).await?,
             lease => lease,
         };
-        let asked = Asked { lease, ..asked };
-        let mut held = self.hold(caller.clone(), asked, patience).await?;
-        let place = held.place.clone();
+        let request = WaitRequest { lease, ..request };
+        let mut guard = self
+            .enqueue_guarded(caller.clone(), request, leader_deadline)
+            .await?;
+        let entry = guard.entry.clone();
         // From here on this node's images have the place.
-        self.reads.linearizable(patience).await?;
+        self.reader.linearizable(leader_deadline).await?;
         loop {
             let image = self.hub.image();
-            let Some(predecessor) = before(&image, &line, &place) else {
+            let Some(predecessor) = predecessor_of(&image, &queue, &entry) else {
                 break;
             };
-            let wants = deletes(KeyRange::key(predecessor.key.clone()));
-            self.hub.wait_after(&wants, image.revision()).await?;
+            let filter = deletes(KeyRange::key(predecessor.key.clone()));
+            self.hub.wait_after(&filter, image.revision()).await?;
         }
         // The lease may have ended meanwhile, and the place with it.
-        let image = self.reads.linearizable(Patience::own(&self.limits)).await?;
-        held.had_turn = true;
-        let holds = |row: &Row| row.create_revision == place.created;
-        if !image.get(&place.key).is_some_and(holds) {
+        let image = self
+            .reader
+            .linearizable(LeaderDeadline::internal(&self.limits))
+            .await?;
+        guard.acquired = true;
+        let holds = |kv: &SharedKeyValue| kv.create_revision == entry.created;
+        if !image.get(&entry.key).is_some_and(holds) {
             return Err(Status::unknown("mutex: session is expired"));
         }
-        Ok((place, self.headers.at(image.revision())))
+        Ok((entry, self.headers.at(image.revision())))
     }
 
     /// Deletes the key of a place, if it was created by `created`, when that is given.
-    pub(crate) async fn leave(
+    pub(crate) async fn release(
         &self,
         caller: &Caller,
         key: &Bytes,
         created: Option<i64>,
     ) -> Result<(bool, pb::ResponseHeader), Status> {
         let delete = Op::Delete(DeleteOp::new(KeyRange::key(key.clone())));
-        let patience = Patience::own(&self.limits);
-        self.change(caller, key, created, delete, patience).await
+        let leader_deadline = LeaderDeadline::internal(&self.limits);
+        self.apply_if_created(caller, key, created, delete, leader_deadline)
+            .await
     }
 
     /// Does `op` if `key` was created by `created`, when that is given; tells whether it was.
-    pub(crate) async fn change(
+    pub(crate) async fn apply_if_created(
         &self,
         caller: &Caller,
         key: &Bytes,
         created: Option<i64>,
         op: Op,
-        patience: Patience,
+        leader_deadline: LeaderDeadline,
     ) -> Result<(bool, pb::ResponseHeader), Status> {
         let compares = created.map(|revision| is_created(key, revision));
         let compares = compares.into_iter().collect();
-        self.change_if(caller, compares, op, patience).await
+        self.apply_if(caller, compares, op, leader_deadline).await
     }
 
     /// Deletes a place that nobody waits at any more. One that was taken again since then, through another node, is
     /// left to the call that did. One that was there before may have the turn, by a call that ended well: it stays
     /// unless somebody is before it.
-    async fn give_up(&self, caller: &Caller, line: &KeyRange, place: &Place) -> Result<(), Status> {
+    async fn abandon(
+        &self,
+        caller: &Caller,
+        queue: &KeyRange,
+        entry: &QueueEntry,
+    ) -> Result<(), Status> {
         loop {
-            let patience = Patience::own(&self.limits);
+            let leader_deadline = LeaderDeadline::internal(&self.limits);
             let mut compares = vec![Compare {
-                target: CompareTarget::Mod(place.taken),
-                ..is_created(&place.key, place.created)
+                target: CompareTarget::Mod(entry.written),
+                ..is_created(&entry.key, entry.created)
             }];
-            let was_there = place.taken > place.created;
-            if was_there {
-                let image = self.reads.linearizable(patience).await?;
-                let stands = |row: &Row| row.mod_revision == place.taken;
-                let before = before(&image, line, place);
-                let Some(before) = before.filter(|_| image.get(&place.key).is_some_and(stands))
+            let existed = entry.written > entry.created;
+            if existed {
+                let image = self.reader.linearizable(leader_deadline).await?;
+                let is_unchanged = |kv: &SharedKeyValue| kv.mod_revision == entry.written;
+                let predecessor = predecessor_of(&image, queue, entry);
+                let Some(predecessor) =
+                    predecessor.filter(|_| image.get(&entry.key).is_some_and(is_unchanged))
                 else {
                     return Ok(());
                 };
-                compares.push(is_created(&before.key, before.create_revision));
+                compares.push(is_created(&predecessor.key, predecessor.create_revision));
             }
-            let delete = Op::Delete(DeleteOp::new(KeyRange::key(place.key.clone())));
-            let (is_gone, _) = self.change_if(caller, compares, delete, patience).await?;
+            let delete = Op::Delete(DeleteOp::new(KeyRange::key(entry.key.clone())));
+            let (is_deleted, _) = self
+                .apply_if(caller, compares, delete, leader_deadline)
+                .await?;
             // Else the one before it left just now, and another one may be there.
-            if is_gone || !was_there {
+            if is_deleted || !existed {
                 return Ok(());
             }
         }
     }
 
-    async fn change_if(
+    async fn apply_if(
         &self,
         caller: &Caller,
         compares: Vec<Compare>,
         op: Op,
-        patience: Patience,
+        leader_deadline: LeaderDeadline,
     ) -> Result<(bool, pb::ResponseHeader), Status> {
         let txn = TxnOp {
             compares,
             success: vec![op],
             failure: Vec::new(),
         };
-        let written = self
-            .writes
-            .submit(caller, Command::Txn(txn), patience)
+        let outcome = self
+            .writer
+            .submit(caller, Command::Txn(txn), leader_deadline)
             .await?;
-        let Answer::Txn(answer) = written.answer else {
-            return Err(misfit());
+        let CommandResponse::Txn(response) = outcome.response else {
+            return Err(unexpected_response());
         };
-        Ok((answer.succeeded, self.headers.at(written.revision)))
+        Ok((response.succeeded, self.headers.at(outcome.revision)))
     }
 
     /// Whether the caller may see who is in a line.
     pub(crate) async fn check_read(
         &self,
         caller: &Caller,
-        line: &KeyRange,
-        patience: Patience,
+        queue: &KeyRange,
+        leader_deadline: LeaderDeadline,
     ) -> Result<(), Status> {
-        let image = self.reads.linearizable(patience).await?;
-        image.auth().check_read(caller, line).map_err(auth_error)
+        let image = self.reader.linearizable(leader_deadline).await?;
+        image.auth().check_read(caller, queue).map_err(auth_error)
     }
 
-    async fn own_lease(&self, caller: &Caller, patience: Patience) -> Result<i64, Status> {
+    async fn implicit_lease(
+        &self,
+        caller: &Caller,
+        leader_deadline: LeaderDeadline,
+    ) -> Result<i64, Status> {
         let grant = GrantOp {
-            ttl: OWN_LEASE_TTL,
+            ttl: IMPLICIT_LEASE_TTL,
             ..GrantOp::default()
         };
         match self
-            .writes
-            .submit(caller, Command::Grant(grant), patience)
+            .writer
+            .submit(caller, Command::Grant(grant), leader_deadline)
             .await?
-            .answer
+            .response
         {
-            Answer::Grant(granted) => Ok(granted.id),
-            _ => Err(misfit()),
+            CommandResponse::Grant(granted) => Ok(granted.id),
+            _ => Err(unexpected_response()),
         }
     }
 
     /// Gets a place that is given up unless its owner waits for the turn. The caller may go away
     /// while the place is on its way, so a task of its own sees to that it comes into hands that
     /// give it up.
-    async fn hold(&self, caller: Caller, asked: Asked, patience: Patience) -> Result<Held, Status> {
-        let (turns, line) = (self.clone(), line(&asked.name));
+    async fn enqueue_guarded(
+        &self,
+        caller: Caller,
+        request: WaitRequest,
+        leader_deadline: LeaderDeadline,
+    ) -> Result<WaitGuard, Status> {
+        let (queues, queue) = (self.clone(), queue_range(&request.name));
         let joining = tokio::spawn(async move {
-            let place = turns.join(&caller, asked, patience).await?;
-            turns.calls.enter(&place);
-            Ok(Held {
-                turns,
+            let entry = queues.enqueue(&caller, request, leader_deadline).await?;
+            queues.waiters.enter(&entry);
+            Ok(WaitGuard {
+                queues,
                 caller,
-                line,
-                place,
-                had_turn: false,
+                queue,
+                entry,
+                acquired: false,
             })
         });
         let joined = joining.await;
@@ -308,14 +335,14 @@ impl Turns {
     }
 
     /// Gets a place: a new one at the end, or the one that the lease has already.
-    async fn join(
+    async fn enqueue(
         &self,
         caller: &Caller,
-        asked: Asked,
-        patience: Patience,
-    ) -> Result<Place, Status> {
+        request: WaitRequest,
+        leader_deadline: LeaderDeadline,
+    ) -> Result<QueueEntry, Status> {
         use pb::response_op::Response as Part;
-        let Asked { name, lease, value } = asked;
+        let WaitRequest { name, lease, value } = request;
         let key = Bytes::from([&name[..], b"/", format!("{lease:x}").as_bytes()].concat());
         let put = PutOp {
             lease,
@@ -332,28 +359,28 @@ impl Turns {
             success: vec![Op::Put(put)],
             failure: vec![Op::Put(again)],
         };
-        let written = self
-            .writes
-            .submit(caller, Command::Txn(txn), patience)
+        let outcome = self
+            .writer
+            .submit(caller, Command::Txn(txn), leader_deadline)
             .await?;
-        let (taken, Answer::Txn(answer)) = (written.revision, written.answer) else {
-            return Err(misfit());
+        let (written, CommandResponse::Txn(response)) = (outcome.revision, outcome.response) else {
+            return Err(unexpected_response());
         };
-        let part = answer.responses.into_iter().next();
+        let part = response.responses.into_iter().next();
         let Some(Part::ResponsePut(put)) = part.and_then(|part| part.response) else {
-            return Err(misfit());
+            return Err(unexpected_response());
         };
-        Ok(Place {
+        Ok(QueueEntry {
             key,
-            created: put.prev_kv.map_or(taken, |row| row.create_revision),
-            taken,
+            created: put.prev_kv.map_or(written, |kv| kv.create_revision),
+            written,
             lease,
         })
     }
 }
 
-fn deletes(range: KeyRange) -> Wants {
-    Wants {
+fn deletes(range: KeyRange) -> WatchFilter {
+    WatchFilter {
         range,
         puts: false,
         deletes: true,

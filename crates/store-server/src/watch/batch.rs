@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use prost::encoding::{encode_key, encode_varint, encoded_len_varint, key_len};
 use prost::{Message, encoding::WireType};
 use store_api::mvccpb::{Event, event::EventType};
-use store_mvcc::{ChangedRow, KeyRange};
+use store_mvcc::{KeyEvent, KeyRange};
 
 /// The number of `WatchResponse.events`.
 const EVENTS_FIELD: u32 = 11;
@@ -19,7 +19,7 @@ pub(crate) const BATCH_BYTES: usize = 1 << 20;
 
 /// What a watcher wants to see. Watchers with equal wants share encoded batches.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Wants {
+pub(crate) struct WatchFilter {
     pub(crate) range: KeyRange,
     pub(crate) puts: bool,
     pub(crate) deletes: bool,
@@ -27,14 +27,14 @@ pub(crate) struct Wants {
     pub(crate) prev_kv: bool,
 }
 
-impl Wants {
-    pub(crate) fn matches(&self, changed: &ChangedRow) -> bool {
-        let kind = if changed.row.is_tombstone() {
+impl WatchFilter {
+    pub(crate) fn matches(&self, changed: &KeyEvent) -> bool {
+        let kind = if changed.kv.is_tombstone() {
             self.deletes
         } else {
             self.puts
         };
-        kind && self.range.contains(&changed.row.key)
+        kind && self.range.contains(&changed.kv.key)
     }
 }
 
@@ -100,39 +100,39 @@ impl Batch {
 
 /// The bytes of events that were handed out and that somebody still has. A clone counts the same.
 #[derive(Debug, Clone, Default)]
-pub(super) struct HandedOut(Arc<AtomicUsize>);
+pub(super) struct BufferedBytes(Arc<AtomicUsize>);
 
-impl HandedOut {
+impl BufferedBytes {
     pub(super) fn bytes(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }
 
     /// The same batch, whose events count until the last who has some of them lets go.
     pub(super) fn count(&self, mut batch: Batch) -> Batch {
-        let place = self.hold(batch.events.len());
-        batch.events = Bytes::from_owner(Counted(batch.events, place));
+        let guard = self.hold(batch.events.len());
+        batch.events = Bytes::from_owner(Counted(batch.events, guard));
         batch
     }
 
     /// Counts so many bytes until what is returned is dropped.
-    pub(super) fn hold(&self, bytes: usize) -> Place {
+    pub(super) fn hold(&self, bytes: usize) -> BufferedGuard {
         self.0.fetch_add(bytes, Ordering::Relaxed);
-        Place(self.clone(), bytes)
+        BufferedGuard(self.clone(), bytes)
     }
 }
 
-pub(super) struct Place(HandedOut, usize);
+pub(super) struct BufferedGuard(BufferedBytes, usize);
 
-impl Drop for Place {
+impl Drop for BufferedGuard {
     fn drop(&mut self) {
-        let Self(HandedOut(all), bytes) = self;
+        let Self(BufferedBytes(all), bytes) = self;
         all.fetch_sub(*bytes, Ordering::Relaxed);
     }
 }
 
 struct Counted(
     Bytes,
-    #[expect(dead_code, reason = "it counts until it is dropped")] Place,
+    #[expect(dead_code, reason = "it counts until it is dropped")] BufferedGuard,
 );
 
 impl AsRef<[u8]> for Counted {
@@ -170,9 +170,9 @@ impl Encoder {
     }
 
     /// Adds an event of `revision`, the newest so far.
-    pub(crate) fn add(&mut self, wants: &Wants, revision: i64, changed: &ChangedRow) {
+    pub(crate) fn add(&mut self, filter: &WatchFilter, revision: i64, changed: &KeyEvent) {
         self.newest = revision;
-        let event = event(wants, changed);
+        let event = event(filter, changed);
         let length = event.encoded_len();
         let prefix = key_len(EVENTS_FIELD) + encoded_len_varint(length as u64);
         self.buffer.reserve(prefix + length);
@@ -200,16 +200,16 @@ impl Encoder {
 }
 
 /// An event as etcd gives it: a delete carries the key and its revision only.
-fn event(wants: &Wants, changed: &ChangedRow) -> Event {
-    let kind = if changed.row.is_tombstone() {
+fn event(filter: &WatchFilter, changed: &KeyEvent) -> Event {
+    let kind = if changed.kv.is_tombstone() {
         EventType::Delete
     } else {
         EventType::Put
     };
-    let prev = changed.prev.as_ref().filter(|_| wants.prev_kv);
+    let prev = changed.prev.as_ref().filter(|_| filter.prev_kv);
     Event {
         r#type: kind.into(),
-        kv: Some(store_raft::convert::row_to_pb(&changed.row)),
-        prev_kv: prev.map(|row| store_raft::convert::row_to_pb(row)),
+        kv: Some(store_raft::convert::kv_to_pb(&changed.kv)),
+        prev_kv: prev.map(|kv| store_raft::convert::kv_to_pb(kv)),
     }
 }

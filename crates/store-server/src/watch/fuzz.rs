@@ -34,20 +34,20 @@ pub(crate) fn requests(bytes: &[u8]) {
         WatchResponse::decode(batch.events().clone()).expect("it was written so")
     });
     let sent = sent.events.into_iter().map(|event| {
-        let row = event.kv.expect("each has its key");
-        (row.mod_revision, row.key, event.prev_kv.is_some())
+        let kv = event.kv.expect("each has its key");
+        (kv.mod_revision, kv.key, event.prev_kv.is_some())
     });
     let changes = IMAGE.changes_since(from);
-    let rows = changes
+    let kvs = changes
         .expect("they were read")
-        .flat_map(|change| change.rows.iter());
+        .flat_map(|change| change.events.iter());
     let wanted =
-        rows.filter(|changed| wants(&request, &changed.row.key, changed.row.is_tombstone()));
+        kvs.filter(|changed| is_wanted(&request, &changed.kv.key, changed.kv.is_tombstone()));
     let wanted = wanted.map(|changed| {
-        let row = &changed.row;
+        let kv = &changed.kv;
         (
-            row.mod_revision,
-            row.key.clone(),
+            kv.mod_revision,
+            kv.key.clone(),
             request.prev_kv && changed.prev.is_some(),
         )
     });
@@ -55,7 +55,7 @@ pub(crate) fn requests(bytes: &[u8]) {
 }
 
 /// etcd's words for a range, taken literally.
-fn wants(request: &WatchCreateRequest, key: &[u8], is_delete: bool) -> bool {
+fn is_wanted(request: &WatchCreateRequest, key: &[u8], is_delete: bool) -> bool {
     let first: &[u8] = if request.key.is_empty() {
         b"\0"
     } else {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use lifecycle::{Shutdown, aside};
+use lifecycle::{Shutdown, block_in_place};
 use store_mvcc::Image;
 use store_raft::{RaftStatus, Role, Uncompacted};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
@@ -16,17 +16,17 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::request::require_leader;
 
-use super::batch::Wants;
+use super::batch::WatchFilter;
 use super::mailbox::Serial;
 use super::pacing::{Dispatched, Pacing};
-use super::registry::{Member, Registry};
+use super::registry::{Registry, Subscriber};
 
 /// Events that take more copying than this are encoded while Raft's tasks run on another thread.
 const INLINE_BYTES_MAX: usize = 4 << 20;
 
 /// So many watchers read a huge revision at a time. Each takes a thread, of which there are only so many, and holds
 /// all that it encodes; others wait for their turn.
-const ASIDE_MAX: usize = 4;
+const OFFLOADED_READS_MAX: usize = 4;
 
 /// The meeting point of the store's changes and all watchers of this node.
 #[derive(Debug)]
@@ -36,31 +36,31 @@ pub struct WatchHub {
     /// Nobody who waits for it blocks a thread: a huge revision is handed out for long.
     registry: tokio::sync::Mutex<Registry>,
     /// Watchers that may still be registered. Whoever has the registry next lets go of them.
-    gone: Mutex<Vec<(Wants, Serial)>>,
+    departed: Mutex<Vec<(WatchFilter, Serial)>>,
     /// The turns of those who read a huge revision.
-    aside: Semaphore,
+    offload_permits: Semaphore,
     /// Every event up to this revision is in the mailboxes of those who are registered.
     published: watch::Sender<i64>,
     /// How many watchers there ever were.
     serials: AtomicU64,
     /// Every watcher holds a clone.
-    living: Arc<()>,
+    live_watchers: Arc<()>,
     status: watch::Receiver<RaftStatus>,
     shutdown: Shutdown,
     /// Whether nothing is handed out any more.
     ended: watch::Sender<bool>,
     /// Counts how often all had to begin anew.
-    eras: watch::Sender<u64>,
+    epochs: watch::Sender<u64>,
     /// Whether there has been no leader for too long.
     leaderless: watch::Sender<bool>,
     /// Moves with users, roles and whether they count.
-    rights: watch::Sender<AuthMark>,
+    auth_versions: watch::Sender<AuthVersion>,
 }
 
 /// While it is the same, everybody has the same rights.
-pub(crate) type AuthMark = (bool, u64);
+pub(crate) type AuthVersion = (bool, u64);
 
-fn mark(image: &Image) -> AuthMark {
+fn auth_version_of(image: &Image) -> AuthVersion {
     (image.auth().is_enabled(), image.auth().revision())
 }
 
@@ -76,34 +76,34 @@ impl WatchHub {
         shutdown: Shutdown,
     ) -> Arc<Self> {
         let published = watch::Sender::new(images.borrow().revision());
-        let rights = watch::Sender::new(mark(&images.borrow()));
+        let auth_versions = watch::Sender::new(auth_version_of(&images.borrow()));
         let serials = AtomicU64::new(0);
         Arc::new(Self {
             images,
             uncompacted,
             registry: tokio::sync::Mutex::default(),
-            gone: Mutex::default(),
-            aside: Semaphore::new(ASIDE_MAX),
+            departed: Mutex::default(),
+            offload_permits: Semaphore::new(OFFLOADED_READS_MAX),
             published,
             serials,
-            living: Arc::default(),
+            live_watchers: Arc::default(),
             status,
             shutdown,
             ended: watch::Sender::new(false),
-            eras: watch::Sender::new(0),
+            epochs: watch::Sender::new(0),
             leaderless: watch::Sender::new(false),
-            rights,
+            auth_versions,
         })
     }
 
     /// Hands out changes until the store or this node stops, and then has all streams end: their
     /// clients find what is to come at other nodes. Run it as a task of its own.
     /// Streams that asked for a leader end once there has been none for `leader_wait`.
-    pub async fn follow(self: Arc<Self>, leader_wait: Duration) {
+    pub async fn run(self: Arc<Self>, leader_wait: Duration) {
         let _end = EndStreams(&self.ended);
         tokio::select! {
             () = self.follow_images() => {}
-            () = require_leader::follow(
+            () = require_leader::monitor(
                 self.status.clone(),
                 leader_wait,
                 &self.leaderless,
@@ -115,53 +115,53 @@ impl WatchHub {
         let mut images = self.images.clone();
         let mut status = self.status.clone();
         let mut shutdown = self.shutdown.clone();
-        let mut eras = self.eras();
+        let mut epochs = self.epochs();
         let mut pacing = Pacing::default();
         loop {
             // Before the image: one of the era before is not taken for one of this.
-            let era = *eras.borrow_and_update();
+            let epoch = *epochs.borrow_and_update();
             let image = images.borrow_and_update().clone();
             for before in self.uncompacted.take(image.revision()) {
-                self.dispatch(&before, era).await;
+                self.dispatch(&before, epoch).await;
                 // Perhaps nobody else holds what its compaction removed.
-                aside(|| drop(before));
+                block_in_place(|| drop(before));
             }
-            let began = Instant::now();
+            let started = Instant::now();
             let revisions = image.revision() - *self.published.borrow();
             let dispatched = Dispatched {
                 revisions,
-                woken_streams: self.dispatch(&image, era).await,
+                woken_streams: self.dispatch(&image, epoch).await,
             };
-            self.tell_rights(mark(&image));
+            self.publish_auth_version(auth_version_of(&image));
             if let Some(pause) = pacing.pause_after(dispatched) {
-                sleep_until(began + pause).await;
+                sleep_until(started + pause).await;
             }
             tokio::select! {
                 changed = images.changed() => if changed.is_err() { return },
                 // What was not handed out for it may be of the new one.
-                _ = eras.changed() => {}
+                _ = epochs.changed() => {}
                 _ = status.wait_for(|status| status.role == Role::Stopped) => return,
                 () = shutdown.requested() => return,
             }
         }
     }
 
-    fn tell_rights(&self, mark: AuthMark) {
-        self.rights.send_if_modified(|told| {
-            let news = *told != mark;
-            *told = mark;
-            news
+    fn publish_auth_version(&self, version: AuthVersion) {
+        self.auth_versions.send_if_modified(|current| {
+            let changed = *current != version;
+            *current = version;
+            changed
         });
     }
 
     /// Tells when rights may have changed.
-    pub(crate) fn rights(&self) -> watch::Receiver<AuthMark> {
-        self.rights.subscribe()
+    pub(crate) fn auth_versions(&self) -> watch::Receiver<AuthVersion> {
+        self.auth_versions.subscribe()
     }
 
     /// The mark of the newest image.
-    pub(crate) fn auth_mark(&self) -> AuthMark {
-        mark(&self.images.borrow())
+    pub(crate) fn auth_version(&self) -> AuthVersion {
+        auth_version_of(&self.images.borrow())
     }
 
     /// The newest image.
@@ -180,28 +180,28 @@ impl WatchHub {
     }
 
     /// Moves when the streams of before have to end, though others may begin.
-    pub(crate) fn eras(&self) -> watch::Receiver<u64> {
-        self.eras.subscribe()
+    pub(crate) fn epochs(&self) -> watch::Receiver<u64> {
+        self.epochs.subscribe()
     }
 
     /// Has all streams end, and hands out what comes after the newest image to those that begin from
     /// now on: the images do not go on from those of before.
-    pub(crate) async fn begin_anew(&self) {
+    pub(crate) async fn reset(&self) {
         let mut registry = self.registry().await;
         *registry = Registry::default();
         drop(self.uncompacted.take(i64::MAX));
         self.published.send_replace(self.images.borrow().revision());
-        self.eras.send_modify(|era| *era += 1);
+        self.epochs.send_modify(|epoch| *epoch += 1);
     }
 
     /// How many watchers there are, whether they are registered or still catch up.
     pub(crate) fn open_watchers(&self) -> usize {
-        Arc::strong_count(&self.living) - 1
+        Arc::strong_count(&self.live_watchers) - 1
     }
 
     /// What a watcher holds while it is one.
-    pub(crate) fn place(&self) -> Arc<()> {
-        Arc::clone(&self.living)
+    pub(crate) fn count_watcher(&self) -> Arc<()> {
+        Arc::clone(&self.live_watchers)
     }
 
     /// Turns true when streams that want a leader have to end.
@@ -215,51 +215,51 @@ impl WatchHub {
     }
 
     /// To be held while a huge revision is read.
-    pub(crate) async fn turn_aside(&self) -> SemaphorePermit<'_> {
-        let turn = self.aside.acquire().await;
-        turn.expect("it is never closed")
+    pub(crate) async fn offload_permit(&self) -> SemaphorePermit<'_> {
+        let permit = self.offload_permits.acquire().await;
+        permit.expect("it is never closed")
     }
 
     /// Registers a watcher that has seen everything before `member.next`; from then on it finds
     /// every later event in its mailbox.
-    pub(crate) async fn join(
+    pub(crate) async fn register(
         &self,
-        wants: &Wants,
+        filter: &WatchFilter,
         serial: Serial,
-        member: Member,
+        member: Subscriber,
     ) -> Result<(), Behind> {
         let mut registry = self.registry().await;
         // Under the lock, so that no dispatch comes between this question and the registration.
         if member.next <= *self.published.borrow() {
             return Err(Behind);
         }
-        registry.join(wants, serial, member);
+        registry.register(filter, serial, member);
         Ok(())
     }
 
     /// Lets go of a watcher, if it is registered. Never waits.
-    pub(crate) fn leave(&self, wants: &Wants, serial: Serial) {
-        self.gone().push((wants.clone(), serial));
+    pub(crate) fn unregister(&self, filter: &WatchFilter, serial: Serial) {
+        self.departed().push((filter.clone(), serial));
         if let Ok(mut registry) = self.registry.try_lock() {
-            self.forget_gone(&mut registry);
+            self.remove_departed(&mut registry);
         }
     }
 
     /// Hands out everything after the published revision, up to the image's; nothing if another era began since
     /// `era`, for the image may be of a state that is no more. Returns how many streams that woke.
-    async fn dispatch(&self, image: &Image, era: u64) -> usize {
+    async fn dispatch(&self, image: &Image, epoch: u64) -> usize {
         let mut registry = self.registry().await;
-        if *self.eras.borrow() != era {
+        if *self.epochs.borrow() != epoch {
             return 0;
         }
-        if image.is_long_since(*self.published.borrow() + 1) {
-            aside(|| self.hand_out(&mut registry, image))
+        if image.is_expensive_since(*self.published.borrow() + 1) {
+            block_in_place(|| self.deliver(&mut registry, image))
         } else {
-            self.hand_out(&mut registry, image)
+            self.deliver(&mut registry, image)
         }
     }
 
-    fn hand_out(&self, registry: &mut Registry, image: &Image) -> usize {
+    fn deliver(&self, registry: &mut Registry, image: &Image) -> usize {
         let first = *self.published.borrow() + 1;
         let last = image.revision();
         if last < first {
@@ -269,14 +269,14 @@ impl WatchHub {
             Ok(changes) => {
                 let (mut touched, mut bytes) = (HashSet::new(), 0);
                 for change in changes {
-                    for changed in &change.rows {
+                    for changed in &change.events {
                         bytes += registry.collect(change.revision, changed, &mut touched);
                     }
                 }
                 // One value is a long job if many watchers each need their own copy.
                 match bytes > INLINE_BYTES_MAX {
-                    true => aside(|| registry.hand_out(first, last, &touched)),
-                    false => registry.hand_out(first, last, &touched),
+                    true => block_in_place(|| registry.deliver(first, last, &touched)),
+                    false => registry.deliver(first, last, &touched),
                 }
             }
             // The history between is gone: whoever watches finds that out by itself.
@@ -298,19 +298,19 @@ impl WatchHub {
 
     async fn registry(&self) -> tokio::sync::MutexGuard<'_, Registry> {
         let mut registry = self.registry.lock().await;
-        self.forget_gone(&mut registry);
+        self.remove_departed(&mut registry);
         registry
     }
 
-    fn forget_gone(&self, registry: &mut Registry) {
-        let gone = std::mem::take(&mut *self.gone());
-        for (wants, serial) in gone {
-            registry.leave(&wants, serial);
+    fn remove_departed(&self, registry: &mut Registry) {
+        let departed = std::mem::take(&mut *self.departed());
+        for (filter, serial) in departed {
+            registry.unregister(&filter, serial);
         }
     }
 
-    fn gone(&self) -> MutexGuard<'_, Vec<(Wants, Serial)>> {
-        self.gone.lock().unwrap_or_else(PoisonError::into_inner)
+    fn departed(&self) -> MutexGuard<'_, Vec<(WatchFilter, Serial)>> {
+        self.departed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -329,23 +329,23 @@ mod tests {
     use store_mvcc::KeyRange;
 
     use super::*;
-    use crate::fixture::{hub, images, others_run};
+    use crate::fixture::{hub, images, other_task_polls};
 
     #[test]
     fn others_go_on_beside_a_huge_revision() {
-        let others_run_beside = |puts| {
+        let polls_during = |puts| {
             let (hub, mut images) = (hub(Image::default()), images(puts));
-            others_run(move || {
+            other_task_polls(move || {
                 let image = images.next().expect("they do not end");
                 hub.dispatch(&image, 0).now_or_never().expect("nobody else");
             })
         };
-        assert!(others_run_beside(3_000) > 0);
-        assert_eq!(others_run_beside(30), 0);
+        assert!(polls_during(3_000) > 0);
+        assert_eq!(polls_during(30), 0);
     }
 
-    fn everything() -> Wants {
-        Wants {
+    fn everything() -> WatchFilter {
+        WatchFilter {
             range: KeyRange::all(),
             puts: true,
             deletes: true,
@@ -356,31 +356,32 @@ mod tests {
     #[tokio::test]
     async fn who_comes_while_changes_are_handed_out_finds_them_in_history() {
         let hub = hub(Image::default());
-        let (wants, next) = (everything(), hub.image().revision() + 1);
+        let (filter, next) = (everything(), hub.image().revision() + 1);
         let mailbox = Arc::default();
-        let mut handing_out = hub.registry().await;
-        let mut joining = std::pin::pin!(hub.join(&wants, Serial(1), Member { mailbox, next }));
+        let mut delivering = hub.registry().await;
+        let mut joining =
+            std::pin::pin!(hub.register(&filter, Serial(1), Subscriber { mailbox, next }));
         assert_eq!(joining.as_mut().now_or_never(), None);
-        hub.hand_out(&mut handing_out, &images(1).next().unwrap());
-        drop(handing_out);
+        hub.deliver(&mut delivering, &images(1).next().unwrap());
+        drop(delivering);
         assert_eq!(joining.await, Err(Behind));
     }
 
     #[tokio::test]
     async fn who_comes_or_goes_while_changes_are_handed_out_blocks_no_thread() {
         let hub = hub(Image::default());
-        let wants = everything();
+        let filter = everything();
         let join = |serial| {
             let (mailbox, next) = (Arc::default(), 2);
-            hub.join(&wants, Serial(serial), Member { mailbox, next })
+            hub.register(&filter, Serial(serial), Subscriber { mailbox, next })
         };
         join(1).await.unwrap();
-        let handing_out = hub.registry().await;
+        let delivering = hub.registry().await;
         let mut joining = std::pin::pin!(join(2));
         assert_eq!(joining.as_mut().now_or_never(), None);
-        hub.leave(&wants, Serial(1));
-        assert_eq!(handing_out.size().0, 1);
-        drop(handing_out);
+        hub.unregister(&filter, Serial(1));
+        assert_eq!(delivering.size().0, 1);
+        drop(delivering);
         assert_eq!(joining.await, Ok(()));
         assert_eq!(hub.size().0, 1);
     }
@@ -389,12 +390,12 @@ mod tests {
     async fn an_image_of_before_all_began_anew_is_not_handed_out() {
         let hub = hub(Image::default());
         let newest = || *hub.published().borrow();
-        let (sound, damaged) = (newest(), images(1).nth(5).unwrap());
-        let era = *hub.eras().borrow();
-        hub.begin_anew().await;
-        hub.dispatch(&damaged, era).await;
-        assert_eq!(newest(), sound);
-        hub.dispatch(&damaged, era + 1).await;
-        assert_eq!(newest(), damaged.revision());
+        let (healthy, corrupt) = (newest(), images(1).nth(5).unwrap());
+        let epoch = *hub.epochs().borrow();
+        hub.reset().await;
+        hub.dispatch(&corrupt, epoch).await;
+        assert_eq!(newest(), healthy);
+        hub.dispatch(&corrupt, epoch + 1).await;
+        assert_eq!(newest(), corrupt.revision());
     }
 }

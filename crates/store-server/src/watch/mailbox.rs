@@ -35,7 +35,7 @@ pub(crate) enum Posted {
     /// It is in the box, which was empty: the stream has to run for it.
     First,
     /// It is in the box, behind other mail.
-    Kept,
+    Queued,
     /// There was no room: the watcher must be let go of.
     Behind,
 }
@@ -68,7 +68,7 @@ impl Mailbox {
             contents.mail.push_back(Mail::Events(serial, batch.clone()));
             match contents.mail.len() {
                 1 => Posted::First,
-                _ => Posted::Kept,
+                _ => Posted::Queued,
             }
         } else {
             contents.mail.push_back(Mail::Behind(serial, batch.first));

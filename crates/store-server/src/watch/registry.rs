@@ -9,27 +9,27 @@ use std::collections::{BTreeMap, HashMap, HashSet, btree_map};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use store_mvcc::{ChangedRow, KeyRange, RangeEnd};
+use store_mvcc::{KeyEvent, KeyRange, RangeEnd};
 
-use super::batch::{Encoder, HandedOut, Wants};
+use super::batch::{BufferedBytes, Encoder, WatchFilter};
 use super::mailbox::{Mailbox, Posted, Serial};
 
 /// Events that wait for all streams together, in bytes; each has its own bound (`mailbox`). Past this, watchers find
 /// in history what happens, when their clients read on.
-const HANDED_OUT_BYTES_MAX: usize = 256 << 20;
+const BUFFERED_BYTES_MAX: usize = 256 << 20;
 
 /// All watchers that are registered.
 #[derive(Debug, Default)]
 pub(super) struct Registry {
-    groups: HashMap<Spot, HashMap<Wants, Group>>,
+    groups: HashMap<IndexKey, HashMap<WatchFilter, Group>>,
     /// How many prefixes of each length are watched.
     lengths: BTreeMap<usize, usize>,
-    handed_out: HandedOut,
+    buffered: BufferedBytes,
 }
 
 /// Where watchers are looked up.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) enum Spot {
+pub(super) enum IndexKey {
     Key(Bytes),
     /// All keys that begin so, or some of them.
     Prefix(Bytes),
@@ -38,20 +38,20 @@ pub(super) enum Spot {
 /// Watchers who want the same.
 #[derive(Debug, Default)]
 struct Group {
-    members: HashMap<Serial, Member>,
+    subscribers: HashMap<Serial, Subscriber>,
     /// Changes of the dispatch under way, with their revisions.
-    matched: Vec<(i64, ChangedRow)>,
+    matched: Vec<(i64, KeyEvent)>,
 }
 
 /// One watcher, as the hub sees it.
 #[derive(Debug, Clone)]
-pub(crate) struct Member {
+pub(crate) struct Subscriber {
     pub(crate) mailbox: Arc<Mailbox>,
     /// The first revision it has not seen.
     pub(crate) next: i64,
 }
 
-impl Spot {
+impl IndexKey {
     fn of(range: &KeyRange) -> Self {
         let start = range.start();
         match range.end() {
@@ -61,7 +61,7 @@ impl Spot {
             // All keys between two begin with what these have in common.
             RangeEnd::Before(end) => {
                 let pairs = start.iter().zip(end);
-                let common = pairs.take_while(|(one, other)| one == other).count();
+                let common = pairs.take_while(|(left, right)| left == right).count();
                 Self::Prefix(start.slice(..common))
             }
         }
@@ -69,33 +69,38 @@ impl Spot {
 }
 
 impl Registry {
-    pub(super) fn join(&mut self, wants: &Wants, serial: Serial, member: Member) {
-        let groups = match self.groups.entry(Spot::of(&wants.range)) {
+    pub(super) fn register(
+        &mut self,
+        filter: &WatchFilter,
+        serial: Serial,
+        subscriber: Subscriber,
+    ) {
+        let groups = match self.groups.entry(IndexKey::of(&filter.range)) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
-                if let Spot::Prefix(prefix) = new.key() {
+                if let IndexKey::Prefix(prefix) = new.key() {
                     *self.lengths.entry(prefix.len()).or_default() += 1;
                 }
                 new.insert(HashMap::new())
             }
         };
-        let group = groups.entry(wants.clone()).or_default();
-        group.members.insert(serial, member);
+        let group = groups.entry(filter.clone()).or_default();
+        group.subscribers.insert(serial, subscriber);
     }
 
     /// Lets go of a watcher, if it is registered.
-    pub(super) fn leave(&mut self, wants: &Wants, serial: Serial) {
-        let spot = Spot::of(&wants.range);
-        let Some(groups) = self.groups.get_mut(&spot) else {
+    pub(super) fn unregister(&mut self, filter: &WatchFilter, serial: Serial) {
+        let index_key = IndexKey::of(&filter.range);
+        let Some(groups) = self.groups.get_mut(&index_key) else {
             return;
         };
-        let Some(group) = groups.get_mut(wants) else {
+        let Some(group) = groups.get_mut(filter) else {
             return;
         };
-        group.members.remove(&serial);
-        if group.members.is_empty() {
-            groups.remove(wants);
-            self.forget_empty(&spot);
+        group.subscribers.remove(&serial);
+        if group.subscribers.is_empty() {
+            groups.remove(filter);
+            self.remove_if_empty(&index_key);
         }
     }
 
@@ -104,38 +109,38 @@ impl Registry {
     pub(super) fn collect(
         &mut self,
         revision: i64,
-        changed: &ChangedRow,
-        touched: &mut HashSet<Spot>,
+        changed: &KeyEvent,
+        touched: &mut HashSet<IndexKey>,
     ) -> usize {
         let prev_bytes = changed.prev.as_ref().map_or(0, |prev| prev.value.len());
         let mut bytes = 0;
-        for spot in spots(&self.lengths, &changed.row.key) {
-            let groups = self.groups.get_mut(&spot).into_iter().flatten();
-            let wanted = groups.filter(|(wants, _)| wants.matches(changed));
+        for index_key in index_keys(&self.lengths, &changed.kv.key) {
+            let groups = self.groups.get_mut(&index_key).into_iter().flatten();
+            let wanted = groups.filter(|(filter, _)| filter.matches(changed));
             let mut is_wanted = false;
-            for (wants, group) in wanted {
-                bytes += changed.row.value.len() + if wants.prev_kv { prev_bytes } else { 0 };
+            for (filter, group) in wanted {
+                bytes += changed.kv.value.len() + if filter.prev_kv { prev_bytes } else { 0 };
                 group.matched.push((revision, changed.clone()));
                 is_wanted = true;
             }
             if is_wanted {
-                touched.insert(spot);
+                touched.insert(index_key);
             }
         }
         bytes
     }
 
     /// Posts what was collected of these revisions. Returns how many streams that woke.
-    pub(super) fn hand_out(&mut self, first: i64, last: i64, touched: &HashSet<Spot>) -> usize {
+    pub(super) fn deliver(&mut self, first: i64, last: i64, touched: &HashSet<IndexKey>) -> usize {
         let mut woken = 0;
-        for spot in touched {
-            if let Some(groups) = self.groups.get_mut(spot) {
-                groups.retain(|wants, group| {
-                    woken += group.hand_out(wants, first, last, &self.handed_out);
-                    !group.members.is_empty()
+        for index_key in touched {
+            if let Some(groups) = self.groups.get_mut(index_key) {
+                groups.retain(|filter, group| {
+                    woken += group.deliver(filter, first, last, &self.buffered);
+                    !group.subscribers.is_empty()
                 });
             }
-            self.forget_empty(spot);
+            self.remove_if_empty(index_key);
         }
         woken
     }
@@ -144,21 +149,23 @@ impl Registry {
     pub(super) fn send_all_behind(&mut self, first: i64) {
         self.lengths.clear();
         let groups = std::mem::take(&mut self.groups).into_values().flatten();
-        for (serial, member) in groups.flat_map(|(_, group)| group.members) {
-            member.mailbox.post_behind(serial, member.next.max(first));
+        for (serial, subscriber) in groups.flat_map(|(_, group)| group.subscribers) {
+            subscriber
+                .mailbox
+                .post_behind(serial, subscriber.next.max(first));
         }
     }
 
     /// Drops the spot if nobody is left there.
-    fn forget_empty(&mut self, spot: &Spot) {
-        let Entry::Occupied(groups) = self.groups.entry(spot.clone()) else {
+    fn remove_if_empty(&mut self, index_key: &IndexKey) {
+        let Entry::Occupied(groups) = self.groups.entry(index_key.clone()) else {
             return;
         };
         if !groups.get().is_empty() {
             return;
         }
         groups.remove();
-        if let Spot::Prefix(prefix) = spot
+        if let IndexKey::Prefix(prefix) = index_key
             && let btree_map::Entry::Occupied(mut count) = self.lengths.entry(prefix.len())
         {
             *count.get_mut() -= 1;
@@ -172,22 +179,28 @@ impl Registry {
     #[cfg(test)]
     pub(super) fn size(&self) -> (usize, usize) {
         let groups = self.groups.values().flatten();
-        let watchers = groups.map(|(_, group)| group.members.len()).sum();
+        let watchers = groups.map(|(_, group)| group.subscribers.len()).sum();
         (watchers, self.groups.len() + self.lengths.len())
     }
 }
 
 /// Where those are who may want a key: at most one place for each length of prefixes.
-fn spots(lengths: &BTreeMap<usize, usize>, key: &Bytes) -> impl Iterator<Item = Spot> {
+fn index_keys(lengths: &BTreeMap<usize, usize>, key: &Bytes) -> impl Iterator<Item = IndexKey> {
     let lengths = lengths.range(..=key.len());
-    let prefixes = lengths.map(|(&length, _)| Spot::Prefix(key.slice(..length)));
-    prefixes.chain([Spot::Key(key.clone())])
+    let prefixes = lengths.map(|(&length, _)| IndexKey::Prefix(key.slice(..length)));
+    prefixes.chain([IndexKey::Key(key.clone())])
 }
 
 impl Group {
     /// Encodes what was collected, once, and posts it to every member. Returns how many streams
     /// that woke.
-    fn hand_out(&mut self, wants: &Wants, first: i64, last: i64, handed_out: &HandedOut) -> usize {
+    fn deliver(
+        &mut self,
+        filter: &WatchFilter,
+        first: i64,
+        last: i64,
+        buffered: &BufferedBytes,
+    ) -> usize {
         if self.matched.is_empty() {
             return 0;
         }
@@ -196,33 +209,34 @@ impl Group {
         // With its room: after one huge revision that is a lot, for each group.
         for (revision, changed) in std::mem::take(&mut self.matched) {
             batches.extend(encoder.close_full(revision));
-            encoder.add(wants, revision, &changed);
+            encoder.add(filter, revision, &changed);
         }
         batches.extend(encoder.close(last));
         let mut woken = 0;
         for batch in batches {
-            let waiting = handed_out.bytes();
-            let is_full = waiting >= HANDED_OUT_BYTES_MAX;
-            let is_far_too_much = waiting >= 2 * HANDED_OUT_BYTES_MAX;
-            let batch = Arc::new(handed_out.count(batch));
-            self.members.retain(|serial, member| {
-                if member.next > batch.last {
+            let buffered_bytes = buffered.bytes();
+            let is_full = buffered_bytes >= BUFFERED_BYTES_MAX;
+            let is_over_hard_limit = buffered_bytes >= 2 * BUFFERED_BYTES_MAX;
+            let batch = Arc::new(buffered.count(batch));
+            self.subscribers.retain(|serial, subscriber| {
+                if subscriber.next > batch.last {
                     // It has seen this, or waits for a revision to come.
                     return true;
                 }
                 // Streams that keep up get it all the same: from history they would have a copy each.
-                let is_in_way = is_far_too_much || (is_full && !member.mailbox.is_empty());
-                if is_in_way {
-                    let next = member.next.max(batch.first);
-                    member.mailbox.post_behind(*serial, next);
+                let must_catch_up =
+                    is_over_hard_limit || (is_full && !subscriber.mailbox.is_empty());
+                if must_catch_up {
+                    let next = subscriber.next.max(batch.first);
+                    subscriber.mailbox.post_behind(*serial, next);
                     return false;
                 }
-                let posted = if member.next <= batch.first {
-                    member.mailbox.post(*serial, &batch)
-                } else if let Some(rest) = batch.since(member.next) {
-                    member.mailbox.post(*serial, &Arc::new(rest))
+                let posted = if subscriber.next <= batch.first {
+                    subscriber.mailbox.post(*serial, &batch)
+                } else if let Some(rest) = batch.since(subscriber.next) {
+                    subscriber.mailbox.post(*serial, &Arc::new(rest))
                 } else {
-                    Posted::Kept
+                    Posted::Queued
                 };
                 woken += usize::from(posted == Posted::First);
                 posted != Posted::Behind
@@ -255,27 +269,27 @@ mod tests {
     }
 
     /// A registry with one watcher of everything, and a change that it wants.
-    fn one_watcher() -> (Registry, Arc<Mailbox>, HashSet<Spot>) {
+    fn one_watcher() -> (Registry, Arc<Mailbox>, HashSet<IndexKey>) {
         let mut registry = Registry::default();
-        let wants = Wants {
+        let filter = WatchFilter {
             range: KeyRange::all(),
             puts: true,
             deletes: true,
             prev_kv: false,
         };
         let mailbox = Arc::<Mailbox>::default();
-        let member = Member {
+        let subscriber = Subscriber {
             mailbox: mailbox.clone(),
             next: 2,
         };
-        registry.join(&wants, Serial(1), member);
-        let row = KeyValue {
+        registry.register(&filter, Serial(1), subscriber);
+        let kv = KeyValue {
             key: "a".into(),
             version: 1,
             ..KeyValue::default()
         };
-        let (row, prev) = (Arc::new(row), None);
-        let changed = ChangedRow { row, prev };
+        let (kv, prev) = (Arc::new(kv), None);
+        let changed = KeyEvent { kv, prev };
         let mut touched = HashSet::new();
         for _ in 0..100 {
             registry.collect(2, &changed, &mut touched);
@@ -287,12 +301,12 @@ mod tests {
     #[test]
     fn what_was_handed_out_takes_up_no_room() {
         let (mut registry, mailbox, touched) = one_watcher();
-        registry.hand_out(2, 2, &touched);
+        registry.deliver(2, 2, &touched);
         let mut groups = registry.groups.values().flat_map(HashMap::values);
-        assert!(groups.all(|group| group.members.len() == 1 && group.matched.capacity() == 0));
-        assert!(registry.handed_out.bytes() > 0);
+        assert!(groups.all(|group| group.subscribers.len() == 1 && group.matched.capacity() == 0));
+        assert!(registry.buffered.bytes() > 0);
         assert!(matches!(mailbox.take(), Some(Mail::Events(..))));
-        assert_eq!(registry.handed_out.bytes(), 0);
+        assert_eq!(registry.buffered.bytes(), 0);
     }
 
     #[test]
@@ -300,11 +314,11 @@ mod tests {
         // Those that keep up only when it is far too much.
         for (keeps_up, times, gets_it) in [(true, 1, true), (false, 1, false), (true, 2, false)] {
             let (mut registry, mailbox, touched) = one_watcher();
-            let _held = registry.handed_out.hold(times * HANDED_OUT_BYTES_MAX);
+            let _held = registry.buffered.hold(times * BUFFERED_BYTES_MAX);
             if !keeps_up {
                 mailbox.post_behind(Serial(7), 1);
             }
-            registry.hand_out(2, 2, &touched);
+            registry.deliver(2, 2, &touched);
             let mail = std::iter::from_fn(|| mailbox.take()).last();
             match mail {
                 Some(Mail::Events(Serial(1), _)) if gets_it => {}
@@ -326,20 +340,20 @@ mod tests {
         });
         let lengths = BTreeMap::from([(0, 1), (1, 1), (2, 1), (3, 1)]);
         for range in prefixes.chain(others).chain([KeyRange::all()]) {
-            let spot = Spot::of(&range);
+            let index_key = IndexKey::of(&range);
             let is_exact =
                 *range.end() == RangeEnd::Only || range == KeyRange::prefix(range.start().clone());
             for key in &keys {
-                let is_asked = spots(&lengths, key).any(|one| one == spot);
+                let is_found = index_keys(&lengths, key).any(|found| found == index_key);
                 let is_wanted = range.contains(key);
-                assert!(is_asked || !is_wanted, "{key:?} in {range:?}");
+                assert!(is_found || !is_wanted, "{key:?} in {range:?}");
                 assert!(
-                    is_wanted || !is_asked || !is_exact,
+                    is_wanted || !is_found || !is_exact,
                     "{key:?} not in {range:?}"
                 );
             }
         }
         let between = KeyRange::from_etcd("k000017".into(), "k000019".into());
-        assert_eq!(Spot::of(&between), Spot::Prefix("k00001".into()));
+        assert_eq!(IndexKey::of(&between), IndexKey::Prefix("k00001".into()));
     }
 }

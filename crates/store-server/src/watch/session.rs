@@ -17,14 +17,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tonic::Status;
 
-use super::Shared;
+use super::WatchContext;
 use super::batch::Batch;
-use super::deferred::Held;
+use super::deferred::DeferredRequests;
 use super::frame::Frame;
-use super::hub::AuthMark;
+use super::hub::AuthVersion;
 use super::mailbox::{Mail, Mailbox, Serial};
 use super::signals::signals;
-use super::watcher::{Delivery, Progress, Step, Watcher, watched};
+use super::watcher::{Delivery, Progress, Step, Watcher, watched_range};
 use super::woken::WhenWoken;
 use crate::request::response::auth_error;
 
@@ -36,7 +36,7 @@ const FRAGMENT_BYTES: usize = 1 << 20;
 const NO_WATCH: i64 = -1;
 
 pub(crate) struct Session {
-    shared: Arc<Shared>,
+    context: Arc<WatchContext>,
     requests: WhenWoken<Result<WatchRequest, Status>>,
     /// The client may still ask for something.
     requests_open: bool,
@@ -50,34 +50,34 @@ pub(crate) struct Session {
     ready: VecDeque<Frame>,
     next_id: i64,
     /// The client asked for progress, and is answered when this revision is published.
-    progress_asked: Option<i64>,
-    progress_clock: Option<Interval>,
+    progress_requested: Option<i64>,
+    progress_timer: Option<Interval>,
     /// The clock ticked, so some watchers may be due for a notice.
     progress_due: bool,
     published: watch::Receiver<i64>,
     signals: WhenWoken<Result<(), Status>>,
     /// Moves when what was handed out does not go on.
-    eras: watch::Receiver<u64>,
+    epochs: watch::Receiver<u64>,
     /// Who watches.
     caller: Caller,
     /// What the watchers' rights were judged by last.
-    judged: AuthMark,
+    authorized_at: AuthVersion,
     /// What this node may know too little for yet, and all that came after it.
-    held: Held,
+    deferred: DeferredRequests,
 }
 
 impl Session {
     pub(crate) fn open(
-        shared: Arc<Shared>,
+        context: Arc<WatchContext>,
         requests: BoxStream<'static, Result<WatchRequest, Status>>,
         caller: Caller,
-        wants_leader: bool,
+        requires_leader: bool,
     ) -> Self {
         Self {
             caller,
-            signals: signals(&shared.hub, wants_leader),
-            judged: shared.hub.auth_mark(),
-            held: Held::default(),
+            signals: signals(&context.hub, requires_leader),
+            authorized_at: context.hub.auth_version(),
+            deferred: DeferredRequests::default(),
             requests: WhenWoken::new(requests),
             requests_open: true,
             mailbox: Arc::default(),
@@ -86,12 +86,12 @@ impl Session {
             behind: VecDeque::new(),
             ready: VecDeque::new(),
             next_id: 0,
-            progress_asked: None,
-            progress_clock: None,
+            progress_requested: None,
+            progress_timer: None,
             progress_due: false,
-            published: shared.hub.published(),
-            eras: shared.hub.eras(),
-            shared,
+            published: context.hub.published(),
+            epochs: context.hub.epochs(),
+            context,
         }
     }
 
@@ -102,31 +102,31 @@ impl Session {
     pub(crate) async fn next_frame(&mut self) -> Result<Frame, Status> {
         loop {
             // Before anything is sent: what may be seen no more, is not.
-            self.judge();
-            if self.eras.has_changed().unwrap_or(true) {
+            self.reauthorize();
+            if self.epochs.has_changed().unwrap_or(true) {
                 return Err(errors::stopped());
             }
             if let Some(frame) = self.ready.pop_front() {
                 return Ok(frame);
             }
-            if let Some(request) = self.held.next() {
-                self.answer(request).await;
+            if let Some(request) = self.deferred.next() {
+                self.handle(request).await;
                 continue;
             }
-            if self.listens()
+            if self.accepts_requests()
                 && let Poll::Ready(request) = self.requests.try_next()
             {
-                self.take_request(request).await?;
+                self.on_request(request).await?;
                 continue;
             }
-            self.held.ask(&self.shared);
+            self.deferred.start_catch_up(&self.context);
             if let Some(mail) = self.mailbox.take() {
-                self.take_mail(mail);
+                self.on_mail(mail);
             } else if let Some(serial) = self.behind.pop_front() {
                 self.catch_up(serial).await;
                 // A long history must not keep other streams of this thread waiting.
                 tokio::task::yield_now().await;
-            } else if self.tell_progress() {
+            } else if self.queue_progress() {
                 // There is something to send now.
             } else {
                 self.wait().await?;
@@ -135,14 +135,14 @@ impl Session {
     }
 
     /// Whether requests are taken now.
-    fn listens(&self) -> bool {
-        self.requests_open && self.held.has_room()
+    fn accepts_requests(&self) -> bool {
+        self.requests_open && self.deferred.has_capacity()
     }
 
     async fn wait(&mut self) -> Result<(), Status> {
-        let listens = self.listens();
-        let clock = async {
-            match &mut self.progress_clock {
+        let accepts_requests = self.accepts_requests();
+        let timer = async {
+            match &mut self.progress_timer {
                 Some(clock) => {
                     clock.tick().await;
                 }
@@ -150,12 +150,12 @@ impl Session {
             }
         };
         tokio::select! {
-            request = self.requests.next(), if listens => self.take_request(request).await?,
-            () = self.held.answered() => {}
+            request = self.requests.next(), if accepts_requests => self.on_request(request).await?,
+            () = self.deferred.caught_up() => {}
             () = self.mailbox.arrived() => {}
             Some(signal) = self.signals.next() => signal?,
-            _ = self.published.changed(), if self.progress_asked.is_some() => {}
-            () = clock => {
+            _ = self.published.changed(), if self.progress_requested.is_some() => {}
+            () = timer => {
                 self.watchers.values_mut().for_each(Watcher::tick);
                 self.progress_due = true;
             }
@@ -163,7 +163,7 @@ impl Session {
         Ok(())
     }
 
-    async fn take_request(
+    async fn on_request(
         &mut self,
         request: Option<Result<WatchRequest, Status>>,
     ) -> Result<(), Status> {
@@ -173,10 +173,10 @@ impl Session {
             return Ok(());
         };
         match request.request_union {
-            Some(request) if self.held.is_empty() && !self.needs_news(&request) => {
-                self.answer(request).await;
+            Some(request) if self.deferred.is_empty() && !self.must_defer(&request) => {
+                self.handle(request).await;
             }
-            Some(request) => self.held.push(request),
+            Some(request) => self.deferred.push(request),
             // As in etcd: not worth ending the other watchers of the stream.
             None => tracing::debug!("a watch request of an unknown kind was ignored"),
         }
@@ -185,98 +185,103 @@ impl Session {
 
     /// Whether this node may know too little for a request: a watch from now on has nothing that was acknowledged
     /// before it, and a right may have been given just now.
-    fn needs_news(&self, request: &RequestUnion) -> bool {
+    fn must_defer(&self, request: &RequestUnion) -> bool {
         match request {
-            RequestUnion::CreateRequest(create) if self.shared.reads.is_some() => {
-                create.start_revision == 0 || self.may_watch(create).is_err()
+            RequestUnion::CreateRequest(create) if self.context.reader.is_some() => {
+                create.start_revision == 0 || self.authorize(create).is_err()
             }
             _ => false,
         }
     }
 
-    async fn answer(&mut self, request: RequestUnion) {
+    async fn handle(&mut self, request: RequestUnion) {
         match request {
-            RequestUnion::CreateRequest(create) => match self.may_watch(&create) {
+            RequestUnion::CreateRequest(create) => match self.authorize(&create) {
                 Ok(()) => self.create(create).await,
-                Err(error) => self.refuse(error),
+                Err(error) => self.deny(error),
             },
             RequestUnion::CancelRequest(cancel) => self.cancel(cancel.watch_id),
             RequestUnion::ProgressRequest(_) => {
-                self.progress_asked = Some(self.shared.hub.image().revision());
+                self.progress_requested = Some(self.context.hub.image().revision());
             }
         }
     }
 
-    fn refuse(&mut self, error: AuthError) {
-        let newest = self.shared.hub.image().revision();
+    fn deny(&mut self, error: AuthError) {
+        let newest = self.context.hub.image().revision();
         let refused = WatchResponse {
-            header: Some(self.shared.headers.at(newest)),
+            header: Some(self.context.headers.at(newest)),
             created: true,
             watch_id: NO_WATCH,
             canceled: true,
-            cancel_reason: reason(error),
+            cancel_reason: cancel_reason_of(error),
             ..WatchResponse::default()
         };
         self.ready.push_back(refused.into());
     }
 
-    fn may_watch(&self, request: &WatchCreateRequest) -> Result<(), AuthError> {
-        let range = watched(request);
-        let image = self.shared.hub.image();
+    fn authorize(&self, request: &WatchCreateRequest) -> Result<(), AuthError> {
+        let range = watched_range(request);
+        let image = self.context.hub.image();
         image.auth().check_read(&self.caller, &range)
     }
 
     /// Ends the watchers whose client has lost the right to what they watch, and takes back what was
     /// about to be sent to them. To be called before each response: the image is as new as any event.
-    fn judge(&mut self) {
-        let mark = self.shared.hub.auth_mark();
-        if mark == self.judged {
+    fn reauthorize(&mut self) {
+        let version = self.context.hub.auth_version();
+        if version == self.authorized_at {
             return;
         }
-        self.judged = mark;
-        let image = self.shared.hub.image();
-        let lost: Vec<(i64, AuthError)> = self
+        self.authorized_at = version;
+        let image = self.context.hub.image();
+        let revoked: Vec<(i64, AuthError)> = self
             .watchers
             .iter()
             .filter_map(|(id, watcher)| {
-                let range = &watcher.wants.range;
-                let judged = image.auth().check_read(&self.caller, range);
-                Some((*id, judged.err()?))
+                let range = &watcher.filter.range;
+                let result = image.auth().check_read(&self.caller, range);
+                Some((*id, result.err()?))
             })
             .collect();
-        for (watch_id, error) in lost {
-            self.forget(watch_id);
+        for (watch_id, error) in revoked {
+            self.remove(watch_id);
             self.ready
                 .retain(|frame| frame.head.watch_id != watch_id || frame.events.is_empty());
             let mut canceled = self.canceled(watch_id, image.revision(), 0);
-            canceled.head.cancel_reason = reason(error);
+            canceled.head.cancel_reason = cancel_reason_of(error);
             self.ready.push_back(canceled);
         }
     }
 
     async fn create(&mut self, request: WatchCreateRequest) {
-        let newest = self.shared.hub.image().revision();
-        let answer = WatchResponse {
-            header: Some(self.shared.headers.at(newest)),
+        let newest = self.context.hub.image().revision();
+        let response = WatchResponse {
+            header: Some(self.context.headers.at(newest)),
             created: true,
             ..WatchResponse::default()
         };
-        let serial = self.shared.hub.next_serial();
+        let serial = self.context.hub.next_serial();
         let wanted = request.watch_id;
         // The id comes last: a watch that cannot be uses none up.
-        let place = self.shared.hub.place();
-        let created = Watcher::new(request, serial, newest, place)
+        let counted = self.context.hub.count_watcher();
+        let created = Watcher::new(request, serial, newest, counted)
             .and_then(|watcher| Ok((self.choose_id(wanted)?, watcher)));
         match created {
             Ok((watch_id, watcher)) => {
-                if watcher.progress != Progress::Unwanted {
-                    self.start_clock();
+                if watcher.progress != Progress::Disabled {
+                    self.start_progress_timer();
                 }
                 let is_from_now = watcher.next > newest;
                 self.ids.insert(serial, watch_id);
                 self.watchers.insert(watch_id, watcher);
-                self.ready
-                    .push_back(WatchResponse { watch_id, ..answer }.into());
+                self.ready.push_back(
+                    WatchResponse {
+                        watch_id,
+                        ..response
+                    }
+                    .into(),
+                );
                 if is_from_now {
                     // There is nothing to read, and from what its client hears now on it misses nothing.
                     self.catch_up(serial).await;
@@ -289,7 +294,7 @@ impl Session {
                     watch_id: NO_WATCH,
                     canceled: true,
                     cancel_reason,
-                    ..answer
+                    ..response
                 };
                 self.ready.push_back(refused.into());
             }
@@ -316,38 +321,38 @@ impl Session {
         Ok(self.next_id - 1)
     }
 
-    fn start_clock(&mut self) {
-        let every = self.shared.limits.watch_progress_every;
-        self.progress_clock.get_or_insert_with(|| {
-            let mut clock = interval_at(Instant::now() + every, every);
-            clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            clock
+    fn start_progress_timer(&mut self) {
+        let interval = self.context.limits.watch_progress_interval;
+        self.progress_timer.get_or_insert_with(|| {
+            let mut timer = interval_at(Instant::now() + interval, interval);
+            timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            timer
         });
     }
 
     /// Ends a watcher at its client's wish; an unknown id is no answer's worth, as in etcd.
     fn cancel(&mut self, watch_id: i64) {
-        if self.forget(watch_id) {
-            let newest = self.shared.hub.image().revision();
+        if self.remove(watch_id) {
+            let newest = self.context.hub.image().revision();
             self.ready.push_back(self.canceled(watch_id, newest, 0));
         }
     }
 
-    fn forget(&mut self, watch_id: i64) -> bool {
+    fn remove(&mut self, watch_id: i64) -> bool {
         let Some(watcher) = self.watchers.remove(&watch_id) else {
             return false;
         };
         self.ids.remove(&watcher.serial);
-        self.shared.hub.leave(&watcher.wants, watcher.serial);
-        if let Some(revision) = &mut self.progress_asked {
+        self.context.hub.unregister(&watcher.filter, watcher.serial);
+        if let Some(revision) = &mut self.progress_requested {
             // The progress response may have been waiting for this watcher's start.
-            *revision = self.shared.hub.image().revision().min(*revision);
+            *revision = self.context.hub.image().revision().min(*revision);
         }
         true
     }
 
     fn canceled(&self, watch_id: i64, revision: i64, compact_revision: i64) -> Frame {
-        let header = Some(self.shared.headers.at(revision));
+        let header = Some(self.context.headers.at(revision));
         WatchResponse {
             header,
             watch_id,
@@ -358,7 +363,7 @@ impl Session {
         .into()
     }
 
-    fn take_mail(&mut self, mail: Mail) {
+    fn on_mail(&mut self, mail: Mail) {
         match mail {
             Mail::Events(serial, batch) => self.send(serial, &batch),
             Mail::Behind(serial, revision) => {
@@ -372,11 +377,11 @@ impl Session {
     }
 
     async fn catch_up(&mut self, serial: Serial) {
-        let (shared, mailbox) = (self.shared.clone(), self.mailbox.clone());
+        let (context, mailbox) = (self.context.clone(), self.mailbox.clone());
         let Some(watcher) = self.watcher(serial) else {
             return;
         };
-        match watcher.catch_up(&shared.hub, &mailbox).await {
+        match watcher.catch_up(&context.hub, &mailbox).await {
             Ok(Step::More(batch)) => {
                 self.behind.push_back(serial);
                 batch.iter().for_each(|batch| self.send(serial, batch));
@@ -386,8 +391,8 @@ impl Session {
                 let Some(&watch_id) = self.ids.get(&serial) else {
                     return;
                 };
-                self.forget(watch_id);
-                let newest = shared.hub.image().revision();
+                self.remove(watch_id);
+                let newest = context.hub.image().revision();
                 self.ready
                     .push_back(self.canceled(watch_id, newest, compacted.compact_revision));
             }
@@ -406,25 +411,29 @@ impl Session {
             return;
         };
         watcher.sent(batch);
-        let header = Some(self.shared.headers.at(batch.last));
+        let header = Some(self.context.headers.at(batch.last));
         let head = WatchResponse {
             header,
             watch_id,
             ..Default::default()
         };
-        let pieces = match watcher.delivery {
+        let fragments = match watcher.delivery {
             Delivery::Whole => vec![batch.events().clone()],
             Delivery::Fragments => batch.fragments(FRAGMENT_BYTES),
         };
-        let last = pieces.len() - 1;
-        self.ready
-            .extend(pieces.into_iter().enumerate().map(|(index, events)| Frame {
-                head: WatchResponse {
-                    fragment: index < last,
-                    ..head.clone()
-                },
-                events,
-            }));
+        let last = fragments.len() - 1;
+        self.ready.extend(
+            fragments
+                .into_iter()
+                .enumerate()
+                .map(|(index, events)| Frame {
+                    head: WatchResponse {
+                        fragment: index < last,
+                        ..head.clone()
+                    },
+                    events,
+                }),
+        );
     }
 
     /// Makes the progress notices that are due. To be called when nobody is behind; answers
@@ -432,8 +441,8 @@ impl Session {
     ///
     /// A client resumes right after the revision of a notice. So no watcher gets one that lies before
     /// its position: it would resume before its start revision, or receive events twice.
-    fn tell_progress(&mut self) -> bool {
-        if self.progress_asked.is_none() && !self.progress_due {
+    fn queue_progress(&mut self) -> bool {
+        if self.progress_requested.is_none() && !self.progress_due {
             return false;
         }
         let published = *self.published.borrow_and_update();
@@ -441,7 +450,7 @@ impl Session {
         if !self.mailbox.is_empty() {
             return true;
         }
-        let header = self.shared.headers.at(published);
+        let header = self.context.headers.at(published);
         let notice = |watch_id| -> Frame {
             WatchResponse {
                 header: Some(header),
@@ -450,17 +459,20 @@ impl Session {
             }
             .into()
         };
-        if self.progress_asked.is_some_and(|asked| published >= asked) {
+        if self
+            .progress_requested
+            .is_some_and(|requested| published >= requested)
+        {
             let seen = self.watchers.values().map(|watcher| watcher.next - 1);
-            self.progress_asked = seen.max().filter(|seen| *seen > published);
-            if self.progress_asked.is_none() {
+            self.progress_requested = seen.max().filter(|seen| *seen > published);
+            if self.progress_requested.is_none() {
                 self.ready.push_back(notice(NO_WATCH));
             }
         }
         if std::mem::take(&mut self.progress_due) {
             for (watch_id, watcher) in &mut self.watchers {
                 if watcher.progress == Progress::Due && watcher.next - 1 <= published {
-                    watcher.progress = Progress::Quiet;
+                    watcher.progress = Progress::Idle;
                     self.ready.push_back(notice(*watch_id));
                 }
             }
@@ -470,7 +482,7 @@ impl Session {
 }
 
 /// Why a watcher cannot be, as etcd's clients read it.
-fn reason(error: AuthError) -> String {
+fn cancel_reason_of(error: AuthError) -> String {
     let status = auth_error(error);
     let (code, text) = (status.code(), status.message());
     format!("rpc error: code = {code:?} desc = {text}")
@@ -479,7 +491,7 @@ fn reason(error: AuthError) -> String {
 impl Drop for Session {
     fn drop(&mut self) {
         for watcher in self.watchers.values() {
-            self.shared.hub.leave(&watcher.wants, watcher.serial);
+            self.context.hub.unregister(&watcher.filter, watcher.serial);
         }
     }
 }

@@ -5,16 +5,16 @@ use store_api::errors;
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::hub::{AuthMark, WatchHub};
+use super::hub::{AuthVersion, WatchHub};
 use super::woken::WhenWoken;
 
 /// Yields `Ok` when rights may have changed, and otherwise the error that ends the session.
-pub(super) fn signals(hub: &WatchHub, wants_leader: bool) -> WhenWoken<Result<(), Status>> {
+pub(super) fn signals(hub: &WatchHub, requires_leader: bool) -> WhenWoken<Result<(), Status>> {
     let signals = Signals {
-        rights: hub.rights(),
+        auth_versions: hub.auth_versions(),
         ended: hub.ended(),
-        eras: hub.eras(),
-        leaderless: wants_leader.then(|| hub.leaderless()),
+        epochs: hub.epochs(),
+        leaderless: requires_leader.then(|| hub.leaderless()),
     };
     let signals = stream::unfold(signals, async |mut signals| {
         Some((signals.next().await, signals))
@@ -23,9 +23,9 @@ pub(super) fn signals(hub: &WatchHub, wants_leader: bool) -> WhenWoken<Result<()
 }
 
 struct Signals {
-    rights: watch::Receiver<AuthMark>,
+    auth_versions: watch::Receiver<AuthVersion>,
     ended: watch::Receiver<bool>,
-    eras: watch::Receiver<u64>,
+    epochs: watch::Receiver<u64>,
     /// Only for a client that asked for a leader.
     leaderless: Option<watch::Receiver<bool>>,
 }
@@ -40,9 +40,9 @@ impl Signals {
             }
         };
         tokio::select! {
-            Ok(()) = self.rights.changed() => Ok(()),
+            Ok(()) = self.auth_versions.changed() => Ok(()),
             () = ended => Err(errors::stopped()),
-            _ = self.eras.changed() => Err(errors::stopped()),
+            _ = self.epochs.changed() => Err(errors::stopped()),
             () = leaderless => Err(errors::no_leader()),
         }
     }

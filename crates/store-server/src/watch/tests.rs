@@ -26,12 +26,12 @@ use super::*;
 use crate::fixture::leading_status;
 
 /// A store without consensus.
-struct Bench {
+struct Fixture {
     machine: Machine,
     images: watch::Sender<Image>,
     uncompacted: Uncompacted,
     status: watch::Sender<RaftStatus>,
-    shared: Arc<Shared>,
+    context: Arc<WatchContext>,
     trigger: ShutdownTrigger,
 }
 
@@ -41,7 +41,7 @@ struct Client {
     session: Session,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         Self::with_limits(Limits::default())
     }
@@ -54,11 +54,11 @@ impl Bench {
         let uncompacted = Uncompacted::default();
         let seen = (images.subscribe(), uncompacted.clone());
         let hub = WatchHub::new(seen, status.subscribe(), shutdown);
-        tokio::spawn(hub.clone().follow(Duration::from_millis(100)));
-        let headers = Headers::new(status.subscribe());
-        let shared = Arc::new(Shared {
+        tokio::spawn(hub.clone().run(Duration::from_millis(100)));
+        let headers = HeaderBuilder::new(status.subscribe());
+        let context = Arc::new(WatchContext {
             hub,
-            reads: None,
+            reader: None,
             headers,
             limits,
         });
@@ -67,13 +67,13 @@ impl Bench {
             images,
             uncompacted,
             status,
-            shared,
+            context,
             trigger,
         }
     }
 
     fn apply(&mut self, command: Command) -> i64 {
-        let outcome = self.machine.apply(&Proposal::own(command));
+        let outcome = self.machine.apply(&Proposal::internal(command));
         outcome.result.expect("applies");
         self.images.send_replace(self.machine.image());
         outcome.revision
@@ -92,39 +92,39 @@ impl Bench {
     /// Waits until the hub has handed out everything.
     async fn published(&self) {
         let revision = self.machine.image().revision();
-        let mut published = self.shared.hub.published();
+        let mut published = self.context.hub.published();
         let reached = published.wait_for(|published| *published >= revision);
-        let _ = in_time(reached).await.expect("the hub lives");
+        let _ = with_timeout(reached).await.expect("the hub lives");
     }
 
     fn client(&self) -> Client {
-        self.client_of(false)
+        self.client_requiring_leader(false)
     }
 
-    fn client_of(&self, wants_leader: bool) -> Client {
+    fn client_requiring_leader(&self, requires_leader: bool) -> Client {
         let (requests, inbound) = mpsc::channel(64);
         let requested = ReceiverStream::new(inbound).boxed();
-        let caller = Caller::Nobody;
-        let session = Session::open(self.shared.clone(), requested, caller, wants_leader);
+        let caller = Caller::Anonymous;
+        let session = Session::open(self.context.clone(), requested, caller, requires_leader);
         Client { requests, session }
     }
 
-    fn client_by(&self, caller: Caller) -> Client {
+    fn client_as(&self, caller: Caller) -> Client {
         let (requests, inbound) = mpsc::channel(64);
         let requested = ReceiverStream::new(inbound).boxed();
-        let session = Session::open(self.shared.clone(), requested, caller, false);
+        let session = Session::open(self.context.clone(), requested, caller, false);
         Client { requests, session }
     }
 }
 
-async fn in_time<T>(future: impl Future<Output = T>) -> T {
+async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(10), future)
         .await
         .expect("within 10 s")
 }
 
 impl Client {
-    fn ask(&self, request: RequestUnion) {
+    fn send(&self, request: RequestUnion) {
         let request = WatchRequest {
             request_union: Some(request),
         };
@@ -132,7 +132,9 @@ impl Client {
     }
 
     async fn frame(&mut self) -> Frame {
-        in_time(self.session.next_frame()).await.expect("a frame")
+        with_timeout(self.session.next_frame())
+            .await
+            .expect("a frame")
     }
 
     /// The next response, as a client decodes it.
@@ -153,7 +155,7 @@ impl Client {
     }
 
     async fn create(&mut self, request: WatchCreateRequest) -> WatchResponse {
-        self.ask(RequestUnion::CreateRequest(request));
+        self.send(RequestUnion::CreateRequest(request));
         self.next().await
     }
 
@@ -194,9 +196,9 @@ fn revisions(events: &[Event]) -> Vec<i64> {
 
 #[tokio::test]
 async fn a_watch_from_now_sees_later_changes_of_its_key_only() {
-    let mut bench = Bench::new();
-    let before = bench.put("a", "0");
-    let mut client = bench.client();
+    let mut fixture = Fixture::new();
+    let before = fixture.put("a", "0");
+    let mut client = fixture.client();
     let created = client.create(key("a")).await;
     let header = created.header.expect("a header");
     assert!(created.created && !created.canceled && created.watch_id == 0);
@@ -206,63 +208,63 @@ async fn a_watch_from_now_sees_later_changes_of_its_key_only() {
     );
     assert_eq!(header.revision, before);
 
-    bench.put("b", "1");
-    let put = bench.put("a", "2");
-    let answer = client.next().await;
-    assert_eq!(revisions(&answer.events), [put]);
-    assert_eq!(answer.header.expect("a header").revision, put);
-    let row = answer.events[0].kv.clone().expect("kv");
+    fixture.put("b", "1");
+    let put = fixture.put("a", "2");
+    let response = client.next().await;
+    assert_eq!(revisions(&response.events), [put]);
+    assert_eq!(response.header.expect("a header").revision, put);
+    let kv = response.events[0].kv.clone().expect("kv");
     assert_eq!(
-        (&row.value[..], row.version, row.create_revision),
+        (&kv.value[..], kv.version, kv.create_revision),
         (&b"2"[..], 2, before)
     );
 
-    let deleted = bench.delete("a");
+    let deleted = fixture.delete("a");
     let event = client.events(1).await.remove(0);
     assert_eq!(event.r#type, 1);
-    let row = event.kv.expect("kv");
+    let kv = event.kv.expect("kv");
     assert_eq!(
-        (row.mod_revision, row.create_revision, row.version),
+        (kv.mod_revision, kv.create_revision, kv.version),
         (deleted, 0, 0)
     );
-    assert!(row.value.is_empty() && event.prev_kv.is_none());
+    assert!(kv.value.is_empty() && event.prev_kv.is_none());
     assert!(client.is_quiet().await);
 }
 
 #[tokio::test]
 async fn a_watch_from_the_past_goes_over_into_the_present() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     for value in 0..10 {
-        bench.put(&format!("k{value}"), "v");
+        fixture.put(&format!("k{value}"), "v");
     }
-    let mut client = bench.client();
+    let mut client = fixture.client();
     client.create(everything(4)).await;
     assert_eq!(
         revisions(&client.events(8).await),
         [4, 5, 6, 7, 8, 9, 10, 11]
     );
-    bench.put("k", "v");
-    bench.put("k", "v");
+    fixture.put("k", "v");
+    fixture.put("k", "v");
     assert_eq!(revisions(&client.events(2).await), [12, 13]);
 }
 
 #[tokio::test]
 async fn a_watch_that_missed_nothing_goes_on_without_reading_history() {
-    let mut bench = Bench::new();
-    let seen = bench.put("a", "1");
+    let mut fixture = Fixture::new();
+    let seen = fixture.put("a", "1");
     // More than one step of catching up reads.
     for _ in 0..5_000 {
-        bench.put("b", "2");
+        fixture.put("b", "2");
     }
-    bench.published().await;
-    let hub = &bench.shared.hub;
+    fixture.published().await;
+    let hub = &fixture.context.hub;
     let resume = async |request| {
         let request = WatchCreateRequest {
             start_revision: seen + 1,
             ..request
         };
         let newest = hub.image().revision();
-        let watcher = Watcher::new(request, hub.next_serial(), newest, hub.place());
+        let watcher = Watcher::new(request, hub.next_serial(), newest, hub.count_watcher());
         let step = watcher.unwrap().catch_up(hub, &Arc::default()).await;
         step.expect("nothing is compacted")
     };
@@ -272,18 +274,18 @@ async fn a_watch_that_missed_nothing_goes_on_without_reading_history() {
 
 #[tokio::test]
 async fn filters_and_previous_rows() {
-    let mut bench = Bench::new();
-    bench.put("a", "1");
+    let mut fixture = Fixture::new();
+    fixture.put("a", "1");
     let filtered = |filter: FilterType| WatchCreateRequest {
         filters: vec![filter.into()],
         prev_kv: true,
         ..everything(2)
     };
-    let (mut no_put, mut no_delete) = (bench.client(), bench.client());
+    let (mut no_put, mut no_delete) = (fixture.client(), fixture.client());
     no_put.create(filtered(FilterType::Noput)).await;
     no_delete.create(filtered(FilterType::Nodelete)).await;
-    bench.put("a", "2");
-    bench.delete("a");
+    fixture.put("a", "2");
+    fixture.delete("a");
 
     let deleted = no_put.events(1).await.remove(0);
     assert_eq!(&deleted.prev_kv.expect("the deleted row").value[..], b"2");
@@ -297,18 +299,18 @@ async fn filters_and_previous_rows() {
 
 #[tokio::test]
 async fn a_transaction_comes_whole_and_in_the_order_of_its_operations() {
-    let mut bench = Bench::new();
-    let mut client = bench.client();
+    let mut fixture = Fixture::new();
+    let mut client = fixture.client();
     client.create(everything(0)).await;
     let put = |key: &'static str| Op::Put(PutOp::new(key, "v"));
     let txn = TxnOp {
         success: vec![put("z"), put("a"), put("m")],
         ..TxnOp::default()
     };
-    let revision = bench.apply(Command::Txn(txn));
-    let answer = client.next().await;
-    assert_eq!(revisions(&answer.events), [revision; 3]);
-    let keys: Vec<_> = answer
+    let revision = fixture.apply(Command::Txn(txn));
+    let response = client.next().await;
+    assert_eq!(revisions(&response.events), [revision; 3]);
+    let keys: Vec<_> = response
         .events
         .iter()
         .map(|event| event.kv.clone().expect("kv").key)
@@ -318,34 +320,37 @@ async fn a_transaction_comes_whole_and_in_the_order_of_its_operations() {
 
 #[tokio::test]
 async fn what_is_compacted_before_anybody_saw_it_is_handed_out() {
-    let mut bench = Bench::new();
-    let mut client = bench.client();
+    let mut fixture = Fixture::new();
+    let mut client = fixture.client();
     assert!(client.create(everything(0)).await.created);
     // All of it is applied before an image is published.
     for key in ["a", "b"] {
         let put = Command::Put(PutOp::new(key, "v"));
-        bench.machine.apply(&Proposal::own(put));
+        fixture.machine.apply(&Proposal::internal(put));
     }
-    let revision = bench.machine.image().revision();
-    bench.uncompacted.keep(bench.machine.image(), revision);
-    bench.apply(Command::Compact { revision });
+    let revision = fixture.machine.image().revision();
+    fixture.uncompacted.keep(fixture.machine.image(), revision);
+    fixture.apply(Command::Compact { revision });
     let events = client.events(2).await;
     assert_eq!(revisions(&events), [revision - 1, revision]);
-    assert!(bench.uncompacted.take(i64::MAX).is_empty(), "it is let go");
+    assert!(
+        fixture.uncompacted.take(i64::MAX).is_empty(),
+        "it is let go"
+    );
 }
 
 #[tokio::test]
 async fn compacted_history_ends_the_watch_and_says_where_history_begins() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     for _ in 0..5 {
-        bench.put("a", "v");
+        fixture.put("a", "v");
     }
-    bench.apply(Command::Compact { revision: 5 });
-    let mut client = bench.client();
+    fixture.apply(Command::Compact { revision: 5 });
+    let mut client = fixture.client();
     assert!(client.create(everything(3)).await.created);
-    let answer = client.next().await;
-    assert!(answer.canceled && !answer.created && answer.events.is_empty());
-    assert_eq!((answer.watch_id, answer.compact_revision), (0, 5));
+    let response = client.next().await;
+    assert!(response.canceled && !response.created && response.events.is_empty());
+    assert_eq!((response.watch_id, response.compact_revision), (0, 5));
 
     assert_eq!(
         client.create(everything(5)).await.watch_id,
@@ -357,20 +362,20 @@ async fn compacted_history_ends_the_watch_and_says_where_history_begins() {
 
 #[tokio::test]
 async fn a_watch_from_the_future_waits_for_it() {
-    let mut bench = Bench::new();
-    let mut client = bench.client();
+    let mut fixture = Fixture::new();
+    let mut client = fixture.client();
     client.create(everything(5)).await;
     for _ in 2..=6 {
-        bench.put("a", "v");
-        bench.published().await;
+        fixture.put("a", "v");
+        fixture.published().await;
     }
     assert_eq!(revisions(&client.events(2).await), [5, 6]);
 }
 
 #[tokio::test]
 async fn a_watch_that_cannot_be_is_created_and_canceled_in_one_answer() {
-    let bench = Bench::new();
-    let mut client = bench.client();
+    let fixture = Fixture::new();
+    let mut client = fixture.client();
     let named = WatchCreateRequest {
         watch_id: 7,
         ..key("a")
@@ -395,37 +400,37 @@ async fn a_watch_that_cannot_be_is_created_and_canceled_in_one_answer() {
             "etcdserver: mvcc: required revision has been compacted",
         ),
     ] {
-        let answer = client.create(request).await;
-        assert!(answer.created && answer.canceled && answer.watch_id == -1);
-        assert_eq!(answer.cancel_reason, reason);
+        let response = client.create(request).await;
+        assert!(response.created && response.canceled && response.watch_id == -1);
+        assert_eq!(response.cancel_reason, reason);
     }
     assert_eq!(client.create(key("a")).await.watch_id, 0);
 }
 
 #[tokio::test]
 async fn a_cancelled_watch_is_silent_and_the_others_of_its_stream_are_not() {
-    let mut bench = Bench::new();
-    let mut client = bench.client();
+    let mut fixture = Fixture::new();
+    let mut client = fixture.client();
     client.create(key("a")).await;
     client.create(key("a")).await;
-    client.ask(RequestUnion::CancelRequest(WatchCancelRequest {
+    client.send(RequestUnion::CancelRequest(WatchCancelRequest {
         watch_id: 0,
     }));
-    client.ask(RequestUnion::CancelRequest(WatchCancelRequest {
+    client.send(RequestUnion::CancelRequest(WatchCancelRequest {
         watch_id: 99,
     }));
-    let answer = client.next().await;
-    assert!(answer.canceled && answer.watch_id == 0 && answer.compact_revision == 0);
-    bench.put("a", "v");
-    let answer = client.next().await;
-    assert_eq!((answer.watch_id, answer.events.len()), (1, 1));
+    let response = client.next().await;
+    assert!(response.canceled && response.watch_id == 0 && response.compact_revision == 0);
+    fixture.put("a", "v");
+    let response = client.next().await;
+    assert_eq!((response.watch_id, response.events.len()), (1, 1));
     assert!(client.is_quiet().await);
 }
 
 #[tokio::test]
 async fn watchers_with_equal_wants_share_the_encoded_bytes() {
-    let mut bench = Bench::new();
-    let (mut one, mut two, mut other) = (bench.client(), bench.client(), bench.client());
+    let mut fixture = Fixture::new();
+    let (mut one, mut two, mut other) = (fixture.client(), fixture.client(), fixture.client());
     one.create(everything(0)).await;
     two.create(everything(0)).await;
     other
@@ -437,7 +442,7 @@ async fn watchers_with_equal_wants_share_the_encoded_bytes() {
     for client in [&mut one, &mut two, &mut other] {
         assert!(client.is_quiet().await, "registered");
     }
-    bench.put("a", "v");
+    fixture.put("a", "v");
     let (one, two, other) = (one.frame().await, two.frame().await, other.frame().await);
     assert_eq!(one.events.as_ptr(), two.events.as_ptr());
     assert_ne!(one.events.as_ptr(), other.events.as_ptr());
@@ -445,8 +450,8 @@ async fn watchers_with_equal_wants_share_the_encoded_bytes() {
 
 #[tokio::test]
 async fn a_slow_watcher_loses_nothing_and_holds_nobody_up() {
-    let mut bench = Bench::new();
-    let (mut slow, mut quick) = (bench.client(), bench.client());
+    let mut fixture = Fixture::new();
+    let (mut slow, mut quick) = (fixture.client(), fixture.client());
     slow.create(key("a")).await;
     quick.create(key("a")).await;
     assert!(
@@ -456,61 +461,61 @@ async fn a_slow_watcher_loses_nothing_and_holds_nobody_up() {
     let count = MAILBOX_BATCHES_MAX * 3;
     let mut expected = Vec::new();
     for value in 0..count {
-        expected.push(bench.put("a", &value.to_string()));
-        bench.put("b", "noise");
-        bench.published().await;
+        expected.push(fixture.put("a", &value.to_string()));
+        fixture.put("b", "noise");
+        fixture.published().await;
         assert_eq!(revisions(&quick.next().await.events), expected[value..]);
     }
     assert_eq!(revisions(&slow.events(count).await), expected);
-    let after = bench.put("a", "after");
+    let after = fixture.put("a", "after");
     assert_eq!(revisions(&slow.events(1).await), [after]);
 }
 
 #[tokio::test]
 async fn a_slow_watcher_whose_history_is_gone_is_told_so() {
-    let mut bench = Bench::new();
-    let mut slow = bench.client();
+    let mut fixture = Fixture::new();
+    let mut slow = fixture.client();
     slow.create(key("a")).await;
     assert!(slow.is_quiet().await, "registered");
     for _ in 0..=MAILBOX_BATCHES_MAX {
-        bench.put("a", "v");
-        bench.published().await;
+        fixture.put("a", "v");
+        fixture.published().await;
     }
-    let revision = bench.put("a", "last");
-    bench.apply(Command::Compact { revision });
+    let revision = fixture.put("a", "last");
+    fixture.apply(Command::Compact { revision });
     let events = slow.events(MAILBOX_BATCHES_MAX).await;
     assert_eq!(
         revisions(&events).last(),
         Some(&(MAILBOX_BATCHES_MAX as i64 + 1))
     );
-    let answer = slow.next().await;
-    assert!(answer.canceled);
-    assert_eq!(answer.compact_revision, revision);
+    let response = slow.next().await;
+    assert!(response.canceled);
+    assert_eq!(response.compact_revision, revision);
 }
 
 #[tokio::test]
 async fn progress_is_told_after_all_events_up_to_it() {
-    let mut bench = Bench::new();
-    let mut client = bench.client();
+    let mut fixture = Fixture::new();
+    let mut client = fixture.client();
     client.create(everything(2)).await;
     let mut last = 0;
     for _ in 0..50 {
-        last = bench.put("a", "v");
+        last = fixture.put("a", "v");
     }
-    client.ask(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+    client.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
     let mut seen = 1;
     loop {
-        let answer = client.next().await;
-        let revision = answer.header.expect("a header").revision;
-        if answer.events.is_empty() {
-            assert_eq!(answer.watch_id, -1);
+        let response = client.next().await;
+        let revision = response.header.expect("a header").revision;
+        if response.events.is_empty() {
+            assert_eq!(response.watch_id, -1);
             assert!(
                 revision >= last && seen == revision,
                 "{revision} {seen} {last}"
             );
             break;
         }
-        seen = *revisions(&answer.events).last().expect("events");
+        seen = *revisions(&response.events).last().expect("events");
     }
 }
 
@@ -518,11 +523,11 @@ async fn progress_is_told_after_all_events_up_to_it() {
 async fn a_quiet_watcher_that_asked_for_it_gets_progress_notices() {
     let every = Duration::from_millis(20);
     let limits = Limits {
-        watch_progress_every: every,
+        watch_progress_interval: every,
         ..Limits::default()
     };
-    let mut bench = Bench::with_limits(limits);
-    let mut client = bench.client();
+    let mut fixture = Fixture::with_limits(limits);
+    let mut client = fixture.client();
     client.create(key("elsewhere")).await;
     client
         .create(WatchCreateRequest {
@@ -530,7 +535,7 @@ async fn a_quiet_watcher_that_asked_for_it_gets_progress_notices() {
             ..key("a")
         })
         .await;
-    let revision = bench.put("b", "v");
+    let revision = fixture.put("b", "v");
     loop {
         let notice = client.next().await;
         assert!(notice.watch_id == 1 && notice.events.is_empty() && !notice.created);
@@ -542,15 +547,15 @@ async fn a_quiet_watcher_that_asked_for_it_gets_progress_notices() {
 
 #[tokio::test]
 async fn a_large_revision_comes_in_fragments_if_they_were_asked_for() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let value = "x".repeat(400 * 1024);
     let put = |key: usize| Op::Put(PutOp::new(key.to_string(), value.clone()));
     let txn = TxnOp {
         success: (0..8).map(put).collect(),
         ..TxnOp::default()
     };
-    bench.apply(Command::Txn(txn));
-    let mut client = bench.client();
+    fixture.apply(Command::Txn(txn));
+    let mut client = fixture.client();
     client
         .create(WatchCreateRequest {
             fragment: true,
@@ -561,14 +566,14 @@ async fn a_large_revision_comes_in_fragments_if_they_were_asked_for() {
     let mut fragments = Vec::new();
     let mut whole = 0;
     while fragments.iter().sum::<usize>() + whole < 16 {
-        let answer = client.next().await;
-        if answer.watch_id == 1 {
-            assert!(!answer.fragment);
-            whole += answer.events.len();
+        let response = client.next().await;
+        if response.watch_id == 1 {
+            assert!(!response.fragment);
+            whole += response.events.len();
             continue;
         }
-        fragments.push(answer.events.len());
-        assert_eq!(answer.fragment, fragments.iter().sum::<usize>() < 8);
+        fragments.push(response.events.len());
+        assert_eq!(response.fragment, fragments.iter().sum::<usize>() < 8);
     }
     assert_eq!(whole, 8);
     assert!(fragments.len() > 2, "{fragments:?}");
@@ -576,53 +581,53 @@ async fn a_large_revision_comes_in_fragments_if_they_were_asked_for() {
 
 #[tokio::test]
 async fn a_client_that_vanishes_leaves_nothing_behind() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let below = WatchCreateRequest {
         range_end: "b".into(),
         ..key("a")
     };
     for request in [key("a"), below, everything(0)] {
-        let mut client = bench.client();
+        let mut client = fixture.client();
         client.create(request).await;
         assert!(client.is_quiet().await, "registered");
-        assert_eq!(bench.shared.hub.size().0, 1);
+        assert_eq!(fixture.context.hub.size().0, 1);
         drop(client);
-        assert_eq!(bench.shared.hub.size(), (0, 0));
+        assert_eq!(fixture.context.hub.size(), (0, 0));
     }
     // Nor does one that goes before it had its turn to register.
-    let mut client = bench.client();
+    let mut client = fixture.client();
     client.create(key("never registered")).await;
     drop(client);
-    assert_eq!(bench.shared.hub.size(), (0, 0));
-    bench.put("a", "v");
-    bench.published().await;
+    assert_eq!(fixture.context.hub.size(), (0, 0));
+    fixture.put("a", "v");
+    fixture.published().await;
 }
 
 #[tokio::test]
 async fn a_half_closed_stream_goes_on_and_a_broken_one_ends() {
-    let mut bench = Bench::new();
-    let mut client = bench.client();
+    let mut fixture = Fixture::new();
+    let mut client = fixture.client();
     client.create(key("a")).await;
     client.requests = mpsc::channel(1).0;
     assert!(client.is_quiet().await);
-    bench.put("a", "v");
+    fixture.put("a", "v");
     client.events(1).await;
 
-    let mut broken = bench.client();
+    let mut broken = fixture.client();
     broken
         .requests
         .try_send(Err(Status::internal("garbage")))
         .expect("room");
-    assert!(in_time(broken.session.next_frame()).await.is_err());
+    assert!(with_timeout(broken.session.next_frame()).await.is_err());
 }
 
 #[tokio::test]
 async fn a_node_that_stops_ends_its_streams() {
-    let bench = Bench::new();
-    let mut client = bench.client();
+    let fixture = Fixture::new();
+    let mut client = fixture.client();
     client.create(key("a")).await;
-    bench.trigger.request();
-    let status = in_time(client.session.next_frame())
+    fixture.trigger.request();
+    let status = with_timeout(client.session.next_frame())
         .await
         .expect_err("ended");
     assert_eq!(status.code(), tonic::Code::Unavailable);
@@ -630,65 +635,65 @@ async fn a_node_that_stops_ends_its_streams() {
 
 #[tokio::test]
 async fn a_store_that_stops_ends_its_streams_and_those_that_come() {
-    let bench = Bench::new();
-    let mut client = bench.client();
+    let fixture = Fixture::new();
+    let mut client = fixture.client();
     client.create(key("a")).await;
-    bench
+    fixture
         .status
         .send_modify(|status| status.role = Role::Stopped);
-    let status = in_time(client.session.next_frame()).await;
+    let status = with_timeout(client.session.next_frame()).await;
     let status = status.expect_err("a store that stopped has no more events");
     assert_eq!(status.message(), "etcdserver: server stopped");
-    let mut late = bench.client();
+    let mut late = fixture.client();
     late.create(key("a")).await;
-    assert!(in_time(late.session.next_frame()).await.is_err());
+    assert!(with_timeout(late.session.next_frame()).await.is_err());
 }
 
 #[tokio::test]
 async fn streams_end_where_the_images_do_not_go_on() {
-    let mut bench = Bench::new();
-    let mut old = bench.client();
+    let mut fixture = Fixture::new();
+    let mut old = fixture.client();
     assert!(old.create(key("a")).await.created);
-    let sound = bench.machine.image();
+    let healthy = fixture.machine.image();
     // A state that ran ahead with what never was.
-    bench.put("a", "wrong");
-    bench.put("a", "worse");
-    bench.published().await;
-    bench.machine = Machine::from_image(sound);
-    bench.images.send_replace(bench.machine.image());
-    bench.shared.hub.begin_anew().await;
-    assert!(in_time(old.session.next_frame()).await.is_err());
+    fixture.put("a", "wrong");
+    fixture.put("a", "worse");
+    fixture.published().await;
+    fixture.machine = Machine::from_image(healthy);
+    fixture.images.send_replace(fixture.machine.image());
+    fixture.context.hub.reset().await;
+    assert!(with_timeout(old.session.next_frame()).await.is_err());
 
-    let mut new = bench.client();
+    let mut new = fixture.client();
     assert!(new.create(key("a")).await.created);
-    let revision = bench.put("a", "right");
+    let revision = fixture.put("a", "right");
     let events = new.events(1).await;
     assert_eq!(revisions(&events), [revision]);
-    let row = events[0].kv.as_ref().unwrap();
-    assert_eq!(&row.value[..], b"right");
+    let kv = events[0].kv.as_ref().unwrap();
+    assert_eq!(&kv.value[..], b"right");
 }
 
 #[tokio::test]
 async fn without_a_leader_the_streams_end_that_want_one() {
-    let bench = Bench::new();
-    let (mut wants, mut patient) = (bench.client_of(true), bench.client());
-    wants.create(key("a")).await;
-    patient.create(key("a")).await;
-    bench.status.send_modify(|status| status.quorum = false);
-    let ended = in_time(wants.session.next_frame()).await;
+    let fixture = Fixture::new();
+    let (mut requiring, mut tolerant) = (fixture.client_requiring_leader(true), fixture.client());
+    requiring.create(key("a")).await;
+    tolerant.create(key("a")).await;
+    fixture.status.send_modify(|status| status.quorum = false);
+    let ended = with_timeout(requiring.session.next_frame()).await;
     let ended = ended.expect_err("it asked for a leader");
     assert_eq!(ended.message(), "etcdserver: no leader");
-    assert!(patient.is_quiet().await);
+    assert!(tolerant.is_quiet().await);
 }
 
 /// Watchers come at any time, from any revision, read at any speed; all see the same history.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whatever_the_pace_every_watcher_sees_every_revision_once_and_in_order() {
     const LAST: i64 = 3000;
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let mut readers = tokio::task::JoinSet::new();
     for reader in 0..40 {
-        let mut client = bench.client();
+        let mut client = fixture.client();
         let range = if reader % 2 == 0 {
             everything(1 + reader)
         } else {
@@ -698,7 +703,7 @@ async fn whatever_the_pace_every_watcher_sees_every_revision_once_and_in_order()
             start_revision: 2 + reader,
             ..range
         };
-        client.ask(RequestUnion::CreateRequest(request));
+        client.send(RequestUnion::CreateRequest(request));
         readers.spawn(async move {
             let mut seen = Vec::new();
             while seen.last() != Some(&LAST) {
@@ -719,12 +724,12 @@ async fn whatever_the_pace_every_watcher_sees_every_revision_once_and_in_order()
     }
     for revision in 2..=LAST {
         // Every third revision, the last included, is of k1.
-        bench.put(if revision % 3 == LAST % 3 { "k1" } else { "k2" }, "v");
+        fixture.put(if revision % 3 == LAST % 3 { "k1" } else { "k2" }, "v");
         if revision % 7 == 0 {
             tokio::task::yield_now().await;
         }
     }
-    while let Some(reader) = in_time(readers.join_next()).await {
+    while let Some(reader) = with_timeout(readers.join_next()).await {
         reader.expect("the reader is content");
     }
 }

@@ -8,21 +8,21 @@ use std::sync::Arc;
 use store_api::errors;
 use tonic::Status;
 
-use super::batch::Wants;
+use super::batch::WatchFilter;
 use super::hub::WatchHub;
 use super::mailbox::{Mailbox, Serial};
-use super::registry::Member;
+use super::registry::Subscriber;
 
 /// Takes the registration back when the waiting ends, however it does.
 struct Registered<'a> {
     hub: &'a WatchHub,
-    wants: &'a Wants,
+    filter: &'a WatchFilter,
     serial: Serial,
 }
 
 impl Drop for Registered<'_> {
     fn drop(&mut self) {
-        self.hub.leave(self.wants, self.serial);
+        self.hub.unregister(self.filter, self.serial);
     }
 }
 
@@ -31,26 +31,30 @@ impl WatchHub {
     ///
     /// # Errors
     /// This node or its store stops.
-    pub(crate) async fn wait_after(&self, wants: &Wants, revision: i64) -> Result<(), Status> {
-        let (mut ended, mut eras) = (self.ended(), self.eras());
+    pub(crate) async fn wait_after(
+        &self,
+        filter: &WatchFilter,
+        revision: i64,
+    ) -> Result<(), Status> {
+        let (mut ended, mut epochs) = (self.ended(), self.epochs());
         let (mailbox, serial) = (Arc::new(Mailbox::default()), self.next_serial());
-        let member = Member {
+        let subscriber = Subscriber {
             mailbox: mailbox.clone(),
             next: revision + 1,
         };
-        if self.join(wants, serial, member).await.is_err() {
+        if self.register(filter, serial, subscriber).await.is_err() {
             // There is something newer to look at.
             return Ok(());
         }
         let _registered = Registered {
             hub: self,
-            wants,
+            filter,
             serial,
         };
         tokio::select! {
             () = mailbox.arrived() => Ok(()),
             _ = ended.wait_for(|ended| *ended) => Err(errors::stopped()),
-            _ = eras.changed() => Err(errors::stopped()),
+            _ = epochs.changed() => Err(errors::stopped()),
         }
     }
 }

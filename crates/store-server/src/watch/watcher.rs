@@ -5,17 +5,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lifecycle::aside;
+use lifecycle::block_in_place;
 use planted::Bug;
 use store_api::errors;
 use store_api::etcdserverpb::WatchCreateRequest;
 use store_api::etcdserverpb::watch_create_request::FilterType;
 use store_mvcc::{Compacted, Image, KeyRange, RangeEnd};
 
-use super::batch::{Batch, Encoder, Wants};
+use super::batch::{Batch, Encoder, WatchFilter};
 use super::hub::WatchHub;
 use super::mailbox::{Mailbox, Serial};
-use super::registry::Member;
+use super::registry::Subscriber;
 
 /// A step of catching up looks at so many changes at most, so that other streams get their turn. A revision that has
 /// more is a step of its own.
@@ -24,12 +24,12 @@ const STEP_CHANGES: usize = 4096;
 #[derive(Debug)]
 pub(crate) struct Watcher {
     pub(crate) serial: Serial,
-    pub(crate) wants: Wants,
+    pub(crate) filter: WatchFilter,
     pub(crate) next: i64,
     pub(crate) delivery: Delivery,
     pub(crate) progress: Progress,
     /// It is counted as long as this lives.
-    _place: Arc<()>,
+    _counted: Arc<()>,
 }
 
 /// How a batch may be sent.
@@ -45,11 +45,11 @@ pub(crate) enum Delivery {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Progress {
     /// It did not ask for that.
-    Unwanted,
+    Disabled,
     /// It had events since the last tick.
-    Lively,
+    Active,
     /// It had none since the last tick.
-    Quiet,
+    Idle,
     /// It is to be told now.
     Due,
 }
@@ -63,7 +63,7 @@ pub(crate) enum Step {
 }
 
 /// The keys that a request names. As in etcd, no key at all is the least key.
-pub(crate) fn watched(request: &WatchCreateRequest) -> KeyRange {
+pub(crate) fn watched_range(request: &WatchCreateRequest) -> KeyRange {
     let key = if request.key.is_empty() {
         Bytes::from_static(b"\0")
     } else {
@@ -79,9 +79,9 @@ impl Watcher {
         request: WatchCreateRequest,
         serial: Serial,
         newest: i64,
-        place: Arc<()>,
+        counted: Arc<()>,
     ) -> Result<Self, String> {
-        let range = watched(&request);
+        let range = watched_range(&request);
         if matches!(range.end(), RangeEnd::Before(end) if end <= range.start()) {
             return Err("mvcc: watcher range is empty".to_owned());
         }
@@ -89,16 +89,16 @@ impl Watcher {
             return Err(errors::compacted().message().to_owned());
         }
         let without = |filter: FilterType| request.filters.contains(&filter.into());
-        let wants = Wants {
+        let wants = WatchFilter {
             range,
             puts: !without(FilterType::Noput),
             deletes: !without(FilterType::Nodelete),
             prev_kv: request.prev_kv,
         };
         Ok(Self {
-            _place: place,
+            _counted: counted,
             serial,
-            wants,
+            filter: wants,
             next: if request.start_revision == 0 {
                 newest + 1
             } else {
@@ -110,9 +110,9 @@ impl Watcher {
                 Delivery::Whole
             },
             progress: if request.progress_notify {
-                Progress::Quiet
+                Progress::Idle
             } else {
-                Progress::Unwanted
+                Progress::Disabled
             },
         })
     }
@@ -125,31 +125,33 @@ impl Watcher {
     ) -> Result<Step, Compacted> {
         let image = hub.image();
         let batch = if self.has_long_step(&image) {
-            let _turn = hub.turn_aside().await;
-            aside(|| self.read_history(&image))?
+            let _permit = hub.offload_permit().await;
+            block_in_place(|| self.read_history(&image))?
         } else {
             self.read_history(&image)?
         };
         if self.next <= image.revision() {
             return Ok(Step::More(batch));
         }
-        let member = Member {
+        let subscriber = Subscriber {
             mailbox: mailbox.clone(),
             next: self.next,
         };
         // The hub may have handed out a newer image meanwhile.
-        Ok(match hub.join(&self.wants, self.serial, member).await {
-            Ok(()) => Step::Live(batch),
-            Err(_behind) => Step::More(batch),
-        })
+        Ok(
+            match hub.register(&self.filter, self.serial, subscriber).await {
+                Ok(()) => Step::Live(batch),
+                Err(_behind) => Step::More(batch),
+            },
+        )
     }
 
     /// Whether the next revision is a huge one, and has to be read.
     fn has_long_step(&self, image: &Image) -> bool {
         let mut changes = image.changes_since(self.next).into_iter().flatten();
         let first = changes.next();
-        first.is_some_and(|change| change.rows.len() > STEP_CHANGES)
-            && !image.is_quiet_since(&self.wants.range, self.next)
+        first.is_some_and(|change| change.events.len() > STEP_CHANGES)
+            && !image.is_unchanged_since(&self.filter.range, self.next)
     }
 
     pub(super) fn read_history(&mut self, image: &Image) -> Result<Option<Batch>, Compacted> {
@@ -157,23 +159,23 @@ impl Watcher {
             return Ok(None);
         }
         // Thousands may resume at once, and most of them missed nothing.
-        if image.is_quiet_since(&self.wants.range, self.next) {
+        if image.is_unchanged_since(&self.filter.range, self.next) {
             self.next = image.revision() + 1;
             return Ok(None);
         }
         let mut encoder = Encoder::from(self.next);
         let from = self.next + i64::from(planted::is(Bug::LostEvent));
-        let mut looked = 0;
+        let mut scanned = 0;
         for change in image.changes_since(from)? {
             let full = encoder.close_full(change.revision);
-            let is_enough = looked > 0 && looked + change.rows.len() > STEP_CHANGES;
+            let is_enough = scanned > 0 && scanned + change.events.len() > STEP_CHANGES;
             if full.is_some() || is_enough {
                 self.next = change.revision;
                 return Ok(full.or_else(|| encoder.close(change.revision - 1)));
             }
-            looked += change.rows.len();
-            let wanted = change.rows.iter().filter(|row| self.wants.matches(row));
-            wanted.for_each(|row| encoder.add(&self.wants, change.revision, row));
+            scanned += change.events.len();
+            let wanted = change.events.iter().filter(|kv| self.filter.matches(kv));
+            wanted.for_each(|kv| encoder.add(&self.filter, change.revision, kv));
         }
         self.next = image.revision() + 1;
         Ok(encoder.close(image.revision()))
@@ -182,17 +184,17 @@ impl Watcher {
     /// Notes that a batch was sent.
     pub(crate) fn sent(&mut self, batch: &Batch) {
         self.next = self.next.max(batch.last + 1);
-        if self.progress != Progress::Unwanted {
-            self.progress = Progress::Lively;
+        if self.progress != Progress::Disabled {
+            self.progress = Progress::Active;
         }
     }
 
     /// A tick of the progress clock.
     pub(crate) fn tick(&mut self) {
         self.progress = match self.progress {
-            Progress::Unwanted => Progress::Unwanted,
-            Progress::Lively => Progress::Quiet,
-            Progress::Quiet | Progress::Due => Progress::Due,
+            Progress::Disabled => Progress::Disabled,
+            Progress::Active => Progress::Idle,
+            Progress::Idle | Progress::Due => Progress::Due,
         };
     }
 }
@@ -202,7 +204,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::fixture::{hub, images, others_run};
+    use crate::fixture::{hub, images, other_task_polls};
 
     fn from_the_first_revision() -> Watcher {
         let request = WatchCreateRequest {
@@ -229,15 +231,15 @@ mod tests {
 
     #[test]
     fn others_go_on_beside_one_who_reads_a_huge_revision() {
-        let others_run_beside = |puts| {
+        let polls_during = |puts| {
             let hub = hub(images(puts).next().unwrap());
-            others_run(move || {
+            other_task_polls(move || {
                 let (mut watcher, mailbox) = (from_the_first_revision(), Arc::default());
                 let step = watcher.catch_up(&hub, &mailbox).now_or_never();
                 assert!(matches!(step, Some(Ok(Step::Live(Some(_))))));
             })
         };
-        assert!(others_run_beside(STEP_CHANGES + 1) > 0);
-        assert_eq!(others_run_beside(30), 0);
+        assert!(polls_during(STEP_CHANGES + 1) > 0);
+        assert_eq!(polls_during(30), 0);
     }
 }

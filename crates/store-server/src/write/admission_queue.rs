@@ -14,7 +14,7 @@ use store_raft::Store;
 use tokio::sync::{Mutex, Semaphore};
 use tonic::Status;
 
-use crate::limits::{ADMISSIONS_MAX, LANE_WAITING_MAX};
+use crate::limits::{ADMISSION_ATTEMPTS_MAX, ADMISSION_QUEUE_MAX};
 use crate::write::WriteError;
 use crate::write::admission::Admission;
 use crate::write::quota::Quota;
@@ -22,27 +22,27 @@ use crate::write::quota::Quota;
 /// How long a refused change waits for a new mesh to agree on its version.
 const FIRST_VERSION_WAIT: Duration = Duration::from_secs(2);
 
-pub(crate) struct Lane {
+pub(crate) struct AdmissionQueue {
     admission: Arc<dyn Admission>,
-    places: Semaphore,
-    turn: Arc<Mutex<()>>,
+    slots: Semaphore,
+    serial: Arc<Mutex<()>>,
 }
 
-impl Lane {
+impl AdmissionQueue {
     pub(crate) fn new(admission: Arc<dyn Admission>) -> Self {
         Self {
             admission,
-            places: Semaphore::new(LANE_WAITING_MAX),
-            turn: Arc::default(),
+            slots: Semaphore::new(ADMISSION_QUEUE_MAX),
+            serial: Arc::default(),
         }
     }
 
     /// A proposal as it travels to the lane of another node.
-    pub(crate) fn conceal<'a>(&self, proposal: &'a Proposal) -> Cow<'a, Proposal> {
+    pub(crate) fn seal_for_forwarding<'a>(&self, proposal: &'a Proposal) -> Cow<'a, Proposal> {
         if !touches_config(&proposal.command) {
             return Cow::Borrowed(proposal);
         }
-        let command = self.admission.conceal(proposal.command.clone());
+        let command = self.admission.seal_for_forwarding(proposal.command.clone());
         Cow::Owned(Proposal {
             command,
             ..proposal.clone()
@@ -58,30 +58,30 @@ impl Lane {
         command: Command,
     ) -> Result<Outcome, WriteError> {
         let busy = || WriteError::Final(Proposed::No.mark(errors::too_many_requests()));
-        let _place = self.places.try_acquire().map_err(|_| busy())?;
-        let mut turn = self.turn.clone().lock_owned().await;
-        for _ in 0..ADMISSIONS_MAX {
+        let _slot = self.slots.try_acquire().map_err(|_| busy())?;
+        let mut guard = self.serial.clone().lock_owned().await;
+        for _ in 0..ADMISSION_ATTEMPTS_MAX {
             let image = store.image();
             let config_guard = touches_config(&command).then(|| image.config_revision());
             let has_version = image.meta().version.is_some();
-            let (admission, asked) = (self.admission.clone(), command.clone());
+            let (admission, candidate) = (self.admission.clone(), command.clone());
             // The checks go on when the caller is gone, and hold the lane as long.
             let verdict =
-                tokio::task::spawn_blocking(move || (admission.admit(&image, asked), turn));
-            let verdict = verdict.await.map_err(|fault| {
+                tokio::task::spawn_blocking(move || (admission.admit(&image, candidate), guard));
+            let verdict = verdict.await.map_err(|error| {
                 // A panic of the checks must not pass for an approval.
-                let text = format!("skein: the admission check failed: {fault}; see the log");
+                let text = format!("skein: the admission check failed: {error}; see the log");
                 WriteError::Final(Proposed::No.mark(Status::internal(text)))
             });
             let (verdict, held) = verdict?;
-            turn = held;
+            guard = held;
             // For its first moments a mesh counts as 0.1, and would refuse every newer field.
-            if verdict.is_err() && !has_version && agrees_on_version(store).await {
+            if verdict.is_err() && !has_version && wait_for_cluster_version(store).await {
                 continue;
             }
             let admitted = verdict.map_err(|refusal| WriteError::Final(refusal.to_status()))?;
             // As it is stored: what came from another node may be longer on its way.
-            quota.admit(&admitted).map_err(WriteError::Final)?;
+            quota.check(&admitted).map_err(WriteError::Final)?;
             let proposal = Proposal {
                 command: admitted,
                 caller: caller.clone(),
@@ -100,7 +100,7 @@ impl Lane {
     }
 }
 
-async fn agrees_on_version(store: &Store) -> bool {
+async fn wait_for_cluster_version(store: &Store) -> bool {
     let mut images = store.images();
     let agreed = images.wait_for(|image| image.meta().version.is_some());
     matches!(

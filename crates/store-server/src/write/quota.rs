@@ -39,7 +39,7 @@ impl Quota {
     ///
     /// # Errors
     /// etcd's "database space exceeded".
-    pub(crate) fn admit(&self, command: &Command) -> Result<(), Status> {
+    pub(crate) fn check(&self, command: &Command) -> Result<(), Status> {
         let full = {
             let image = self.images.borrow();
             self.is_full_with(&image).then(|| image.clone())
@@ -69,7 +69,7 @@ mod tests {
         let images = watch::Sender::new(machine.image());
         let quota = Quota::new(10_000, images.subscribe());
         let mut run = |command: &Command| {
-            quota.admit(command)?;
+            quota.check(command)?;
             let outcome = machine.apply(&Proposal::new(command.clone()));
             images.send_replace(machine.image());
             assert!(outcome.result.is_ok());

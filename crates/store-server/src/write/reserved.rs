@@ -7,7 +7,7 @@ use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, RESERVED_PREFIX};
 use store_mvcc::{Command, Compare, CompareTarget, DeleteOp, Op, PutOp, RangeEnd, TxnOp};
 
 use crate::alarms;
-use crate::write::admission::Refusal;
+use crate::write::admission::AdmissionError;
 
 /// How a command gets to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,15 +15,15 @@ pub(crate) enum Route {
     /// At once, beside others.
     Direct,
     /// Admitted, one after the other.
-    Lane,
+    Admission,
 }
 
 /// Sorts a command by the keys that it could write.
-pub(crate) fn route(command: &Command) -> Result<Route, Refusal> {
+pub(crate) fn route(command: &Command) -> Result<Route, AdmissionError> {
     check_compares(command)?;
     // A downgrade is held against the config, and no change of it may come in between.
     if matches!(command, Command::SetClusterVersion(op) if op.downgrade) {
-        return Ok(Route::Lane);
+        return Ok(Route::Admission);
     }
     if !command.writes_below(RESERVED_PREFIX.as_bytes()) || alarms::is_change(command) {
         return Ok(Route::Direct);
@@ -35,21 +35,25 @@ pub(crate) fn route(command: &Command) -> Result<Route, Refusal> {
         // These name no key.
         _ => {}
     }
-    Ok(Route::Lane)
+    Ok(Route::Admission)
 }
 
 /// Refuses to compare the value of a Secret: compares go into the log as they came, so one with a
 /// private key in PEM would be there for good, whatever else the transaction does.
-pub(crate) fn check_compares(command: &Command) -> Result<(), Refusal> {
+pub(crate) fn check_compares(command: &Command) -> Result<(), AdmissionError> {
     match command {
         Command::Txn(txn) => check_compares_of(txn),
         _ => Ok(()),
     }
 }
 
-fn check_compares_of(txn: &TxnOp) -> Result<(), Refusal> {
-    if let Some(compare) = txn.compares.iter().find(|compare| may_tell_a_key(compare)) {
-        return Err(refuse(
+fn check_compares_of(txn: &TxnOp) -> Result<(), AdmissionError> {
+    if let Some(compare) = txn
+        .compares
+        .iter()
+        .find(|compare| may_contain_private_key(compare))
+    {
+        return Err(reject(
             compare.range.start(),
             "the value of a Secret cannot be compared; compare `mod_revision`",
         ));
@@ -64,7 +68,7 @@ fn check_compares_of(txn: &TxnOp) -> Result<(), Refusal> {
 
 /// Whether a compare could hold a private key: any with a Secret's value, and any with a range of config
 /// that has one in its own.
-fn may_tell_a_key(compare: &Compare) -> bool {
+fn may_contain_private_key(compare: &Compare) -> bool {
     let CompareTarget::Value(value) = &compare.target else {
         return false;
     };
@@ -81,11 +85,11 @@ fn may_tell_a_key(compare: &Compare) -> bool {
     }
 }
 
-fn contains(text: &[u8], word: &[u8]) -> bool {
-    text.windows(word.len()).any(|at| at == word)
+fn contains(text: &[u8], needle: &[u8]) -> bool {
+    text.windows(needle.len()).any(|at| at == needle)
 }
 
-fn check_txn(txn: &TxnOp) -> Result<(), Refusal> {
+fn check_txn(txn: &TxnOp) -> Result<(), AdmissionError> {
     txn.success
         .iter()
         .chain(&txn.failure)
@@ -97,16 +101,16 @@ fn check_txn(txn: &TxnOp) -> Result<(), Refusal> {
         })
 }
 
-fn check_put(put: &PutOp) -> Result<(), Refusal> {
+fn check_put(put: &PutOp) -> Result<(), AdmissionError> {
     let below = |prefix: &str| put.key.starts_with(prefix.as_bytes());
     if below(CONFIG_PREFIX) && put.lease != 0 {
-        return Err(refuse(
+        return Err(reject(
             &put.key,
             "a config key cannot have a lease; put it without one",
         ));
     }
     if below(RESERVED_PREFIX) && !below(CONFIG_PREFIX) && !below(ENDPOINT_PREFIX) {
-        return Err(refuse(
+        return Err(reject(
             &put.key,
             "keys below /skein/ belong to Skein; use another prefix",
         ));
@@ -115,18 +119,18 @@ fn check_put(put: &PutOp) -> Result<(), Refusal> {
 }
 
 /// A delete that reaches config or endpoints, from however far, is for admission to judge.
-fn check_delete(delete: &DeleteOp) -> Result<(), Refusal> {
+fn check_delete(delete: &DeleteOp) -> Result<(), AdmissionError> {
     let meets = |prefix: &str| delete.range.intersects_prefix(prefix.as_bytes());
     if meets(RESERVED_PREFIX) && !meets(CONFIG_PREFIX) && !meets(ENDPOINT_PREFIX) {
         let remedy = "keys below /skein/ belong to Skein; leave them out of the range";
-        return Err(refuse(delete.range.start(), remedy));
+        return Err(reject(delete.range.start(), remedy));
     }
     Ok(())
 }
 
-fn refuse(key: &[u8], why: &str) -> Refusal {
-    Refusal {
-        message: format!("{}: key: {why}", String::from_utf8_lossy(key)),
+fn reject(key: &[u8], reason: &str) -> AdmissionError {
+    AdmissionError {
+        message: format!("{}: key: {reason}", String::from_utf8_lossy(key)),
     }
 }
 
@@ -144,7 +148,7 @@ mod tests {
         DeleteOp::new(KeyRange::from_etcd(key.into(), end.into()))
     }
 
-    fn route_put(op: PutOp) -> Result<Route, Refusal> {
+    fn route_put(op: PutOp) -> Result<Route, AdmissionError> {
         route(&Command::Put(op))
     }
 
@@ -154,11 +158,11 @@ mod tests {
         assert_eq!(route_put(put("/skein")), Ok(Route::Direct));
         assert_eq!(
             route_put(put("/skein/config/default/Cluster/web")),
-            Ok(Route::Lane)
+            Ok(Route::Admission)
         );
         assert_eq!(
             route_put(put("/skein/endpoints/default/web/1")),
-            Ok(Route::Lane)
+            Ok(Route::Admission)
         );
         for key in [
             "/skein/",
@@ -186,7 +190,7 @@ mod tests {
                 lease: 7,
                 ..put("/skein/endpoints/a")
             }),
-            Ok(Route::Lane)
+            Ok(Route::Admission)
         );
     }
 
@@ -195,9 +199,9 @@ mod tests {
         let route_delete = |key, end| route(&Command::Delete(delete(key, end)));
         assert_eq!(route_delete("a", "b"), Ok(Route::Direct));
         assert_eq!(route_delete("a", "\0"), Ok(Route::Direct));
-        assert_eq!(route_delete("\0", "\0"), Ok(Route::Lane));
-        assert_eq!(route_delete("/skein/", "/skein0"), Ok(Route::Lane));
-        assert_eq!(route_delete("/skein/config/x", ""), Ok(Route::Lane));
+        assert_eq!(route_delete("\0", "\0"), Ok(Route::Admission));
+        assert_eq!(route_delete("/skein/", "/skein0"), Ok(Route::Admission));
+        assert_eq!(route_delete("/skein/config/x", ""), Ok(Route::Admission));
         assert!(route_delete("/skein/secret", "").is_err());
         assert!(route_delete("/skein/f", "/skein/g").is_err());
     }
@@ -219,7 +223,7 @@ mod tests {
             failure: vec![config],
             ..TxnOp::default()
         };
-        assert_eq!(route(&Command::Txn(branch)), Ok(Route::Lane));
+        assert_eq!(route(&Command::Txn(branch)), Ok(Route::Admission));
         let free = TxnOp {
             success: vec![Op::Put(put("a"))],
             ..TxnOp::default()

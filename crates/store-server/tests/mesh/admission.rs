@@ -9,7 +9,7 @@ use store_api::etcdserverpb::request_op::Request as Op;
 use store_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use store_api::verdict::Proposed;
 use store_mvcc::{Caller, Command, Proposal, PutOp};
-use store_server::{Limits, Patience};
+use store_server::{LeaderDeadline, Limits};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
@@ -18,13 +18,13 @@ use crate::harness::{Mesh, delete, put, until};
 const WEB: &str = "/skein/config/default/Cluster/web";
 
 #[track_caller]
-fn assert_refused(status: &Status, words: &str) {
+fn assert_refused(status: &Status, expected: &str) {
     assert_eq!(status.code(), Code::InvalidArgument, "{status}");
     assert!(
         status.message().starts_with("skein: config refused: "),
         "{status}"
     );
-    assert!(status.message().contains(words), "{status}");
+    assert!(status.message().contains(expected), "{status}");
     assert_eq!(Proposed::of(status), Some(Proposed::No));
 }
 
@@ -82,15 +82,15 @@ async fn the_value_of_a_secret_is_compared_nowhere_and_goes_to_no_other_node() {
         target_union: Some(TargetUnion::Value("a private key".into())),
         ..Default::default()
     };
-    let asked = TxnRequest {
+    let request = TxnRequest {
         compare: vec![compare],
         ..txn(&[("free", "1")])
     };
-    let refused = mesh.node(leader).kv().txn(asked.clone()).await;
+    let refused = mesh.node(leader).kv().txn(request.clone()).await;
     assert_refused(&refused.unwrap_err(), "compare `mod_revision`");
     // Without a leader to send it to.
     mesh.kill(leader);
-    let refused = mesh.node(follower).kv().txn(asked).await;
+    let refused = mesh.node(follower).kv().txn(request).await;
     assert_refused(&refused.unwrap_err(), "compare `mod_revision`");
     assert_eq!(mesh.node(follower).value("free"), None);
 }
@@ -120,17 +120,17 @@ async fn accepted_changes_count_and_reach_every_road() {
     assert_eq!(deleted, 2, "an empty transaction branch wrote nothing");
     assert_eq!(node.store.image().config_revision(), ConfigRevision(2));
     assert_eq!(
-        node.rules.judgements(),
+        node.admission.checks(),
         3,
         "what does not touch /skein/ is not judged"
     );
     let written = node
         .server
-        .writes()
+        .writer()
         .submit(
-            &Caller::Nobody,
+            &Caller::Anonymous,
             Command::Put(PutOp::new(WEB, "2")),
-            Patience::own(&Limits::default()),
+            LeaderDeadline::internal(&Limits::default()),
         )
         .await
         .unwrap();
@@ -151,7 +151,7 @@ async fn concurrent_changes_all_get_their_turn() {
     }
     assert_eq!(node.store.image().config_revision(), ConfigRevision(40));
     assert_eq!(
-        node.rules.judgements(),
+        node.admission.checks(),
         40,
         "in one lane nobody is judged twice"
     );
@@ -164,8 +164,8 @@ async fn what_was_judged_on_a_stale_config_is_judged_anew() {
     let runtime = tokio::runtime::Handle::current();
     let store = node.store.clone();
     // While the first judgement is made the config moves, as by a leader before this one.
-    node.rules.at_each(move |image, judgement| {
-        if judgement == 1 {
+    node.admission.on_check(move |image, check| {
+        if check == 1 {
             let command = Command::Put(PutOp::new(format!("{WEB}-other"), "v"));
             let config_guard = Some(image.config_revision());
             let proposal = Proposal {
@@ -180,7 +180,7 @@ async fn what_was_judged_on_a_stale_config_is_judged_anew() {
         }
     });
     node.kv().put(put(WEB, "mine")).await.unwrap();
-    assert_eq!(node.rules.judgements(), 2);
+    assert_eq!(node.admission.checks(), 2);
     assert_eq!(node.store.image().config_revision(), ConfigRevision(2));
 }
 
@@ -188,21 +188,21 @@ async fn what_was_judged_on_a_stale_config_is_judged_anew() {
 async fn checks_hold_the_lane_though_their_caller_left() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
-    let (go_on, held) = std::sync::mpsc::channel::<()>();
+    let (release, held) = std::sync::mpsc::channel::<()>();
     let held = std::sync::Mutex::new(held);
-    node.rules
-        .at_each(move |_, _| held.lock().unwrap().recv().unwrap_or(()));
+    node.admission
+        .on_check(move |_, _| held.lock().unwrap().recv().unwrap_or(()));
     let mut kv = node.kv();
     let first = tokio::spawn(async move { kv.put(put(WEB, "1")).await });
-    let begun = async || (node.rules.judgements() == 1).then_some(());
-    until("its checks to begin", begun).await;
+    let has_started = async || (node.admission.checks() == 1).then_some(());
+    until("its checks to begin", has_started).await;
     first.abort();
     let mut kv = node.kv();
     let mut second = tokio::spawn(async move { kv.put(put(WEB, "2")).await });
     let overtakes = tokio::time::timeout(Duration::from_millis(300), &mut second).await;
-    let judgements = node.rules.judgements();
-    drop(go_on);
-    assert!(overtakes.is_err() && judgements == 1, "{overtakes:?}");
+    let checks = node.admission.checks();
+    drop(release);
+    assert!(overtakes.is_err() && checks == 1, "{overtakes:?}");
     second.await.unwrap().unwrap();
 }
 
@@ -212,8 +212,8 @@ async fn a_config_that_never_rests_is_given_up_with_a_clear_no() {
     let node = mesh.node(0);
     let runtime = tokio::runtime::Handle::current();
     let store = node.store.clone();
-    node.rules.at_each(move |image, judgement| {
-        let command = Command::Put(PutOp::new(format!("{WEB}-{judgement}"), "v"));
+    node.admission.on_check(move |image, check| {
+        let command = Command::Put(PutOp::new(format!("{WEB}-{check}"), "v"));
         let proposal = Proposal {
             config_guard: Some(image.config_revision()),
             ..Proposal::new(command)
@@ -235,7 +235,7 @@ async fn a_panic_of_the_checks_refuses_and_the_lane_goes_on() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let panics = Arc::new(std::sync::atomic::AtomicBool::new(true));
-    node.rules.at_each(move |_, _| {
+    node.admission.on_check(move |_, _| {
         assert!(
             !panics.swap(false, std::sync::atomic::Ordering::SeqCst),
             "a fault in a check"

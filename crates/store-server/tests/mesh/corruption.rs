@@ -9,32 +9,32 @@ use store_api::etcdserverpb::{
     RangeRequest, SnapshotRequest, StatusRequest, WatchRequest,
 };
 use store_api::verdict::Proposed;
-use store_disk::{DataDir, Doubt};
+use store_disk::{CorruptionMarker, DataDir};
 use tonic::{Code, Status};
 
 use crate::harness::{Mesh, Node, get, put, until};
 
 /// A node of three that knows from before its restart that it is damaged, and that nobody heals.
-async fn damaged() -> Mesh {
+async fn corrupt_node() -> Mesh {
     let mut mesh = Mesh::form(3).await;
     let leader = mesh.leader().await;
     mesh.node(leader).kv().put(put("a", "1")).await.unwrap();
     until("node 0 to have it", async || mesh.node(0).value("a")).await;
-    for place in 0..3 {
-        mesh.kill(place);
+    for index in 0..3 {
+        mesh.kill(index);
     }
     let data = until("the directory to be free", async || {
         DataDir::open(mesh.dirs[0].path()).ok()
     })
     .await;
-    Doubt::State.save(&data).unwrap();
+    CorruptionMarker::State.save(&data).unwrap();
     drop(data);
     mesh.start_again(0).await;
     mesh
 }
 
-fn assert_refused<T: std::fmt::Debug>(answer: Result<T, Status>) {
-    let status = answer.unwrap_err();
+fn assert_refused<T: std::fmt::Debug>(response: Result<T, Status>) {
+    let status = response.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable, "{status:?}");
     let text = status.message();
     assert!(text.contains("found to differ"), "the fault: {text}");
@@ -43,14 +43,14 @@ fn assert_refused<T: std::fmt::Debug>(answer: Result<T, Status>) {
 }
 
 async fn alarms(node: &Node) -> Vec<AlarmMember> {
-    let mut chores = MaintenanceClient::new(node.channel());
-    let listed = chores.alarm(AlarmRequest::default()).await.unwrap();
+    let mut maintenance = MaintenanceClient::new(node.channel());
+    let listed = maintenance.alarm(AlarmRequest::default()).await.unwrap();
     listed.into_inner().alarms
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn it_answers_nothing_from_its_state() {
-    let mesh = damaged().await;
+    let mesh = corrupt_node().await;
     let node = mesh.node(0);
     let mut kv = node.kv();
     assert_refused(kv.range(get("a")).await);
@@ -67,22 +67,33 @@ async fn it_answers_nothing_from_its_state() {
     let mut watches = WatchClient::new(node.channel());
     let requests = futures_util::stream::pending::<WatchRequest>();
     assert_refused(watches.watch(requests).await);
-    let mut chores = MaintenanceClient::new(node.channel());
-    assert_refused(chores.snapshot(SnapshotRequest {}).await);
-    assert_refused(chores.hash_kv(HashKvRequest { revision: 0 }).await);
+    let mut maintenance = MaintenanceClient::new(node.channel());
+    assert_refused(maintenance.snapshot(SnapshotRequest {}).await);
+    assert_refused(maintenance.hash_kv(HashKvRequest { revision: 0 }).await);
     let mut members = ClusterClient::new(node.channel());
     assert_refused(members.member_list(MemberListRequest::default()).await);
     // By the way of the node's own services, too.
-    let patience = node.server.patience(&tonic::metadata::MetadataMap::new());
-    assert_refused(node.server.linearizable_image(patience).await.map(drop));
+    let leader_deadline = node
+        .server
+        .leader_deadline(&tonic::metadata::MetadataMap::new());
+    assert_refused(
+        node.server
+            .linearizable_image(leader_deadline)
+            .await
+            .map(drop),
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn it_says_so() {
-    let mesh = damaged().await;
+    let mesh = corrupt_node().await;
     let node = mesh.node(0);
-    let mut chores = MaintenanceClient::new(node.channel());
-    let status = chores.status(StatusRequest {}).await.unwrap().into_inner();
+    let mut maintenance = MaintenanceClient::new(node.channel());
+    let status = maintenance
+        .status(StatusRequest {})
+        .await
+        .unwrap()
+        .into_inner();
     let id = node.store.id().0;
     assert!(
         status
@@ -91,8 +102,8 @@ async fn it_says_so() {
         "{:?}",
         status.errors
     );
-    let told = |text: &String| text.contains("found to differ");
-    assert!(status.errors.iter().any(told), "{:?}", status.errors);
+    let names_cause = |text: &String| text.contains("found to differ");
+    assert!(status.errors.iter().any(names_cause), "{:?}", status.errors);
     let corrupt = AlarmMember {
         member_id: id,
         alarm: AlarmType::Corrupt.into(),

@@ -6,16 +6,16 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tonic::{Request, Status};
 
-use crate::auth::{by, call_with, grant, guard, methods, revoke};
+use crate::auth::{call_with, enable_auth, grant, methods, revoke, with_token};
 use crate::harness::{Mesh, Node, get};
 
 /// Calls whose message is still to come, on one connection, which the node has let in.
-struct Held {
+struct DelayedCalls {
     release: watch::Sender<bool>,
     calls: Vec<(String, JoinHandle<Result<(), Status>>)>,
 }
 
-impl Held {
+impl DelayedCalls {
     async fn open(node: &Node, paths: &[String], token: Option<&str>) -> Self {
         let (release, channel) = (watch::Sender::new(false), node.channel());
         let mut calls = Vec::new();
@@ -38,7 +38,7 @@ impl Held {
         let mut later = KvClient::new(channel);
         let read = match token {
             None => Request::new(get("a")),
-            Some(token) => by(token, get("a")),
+            Some(token) => with_token(token, get("a")),
         };
         later.range(read).await.unwrap();
         Self { release, calls }
@@ -49,9 +49,9 @@ impl Held {
         self.release.send_replace(true);
         let mut others = Vec::new();
         for (path, call) in self.calls {
-            let answer = call.await.unwrap();
-            if !answer.as_ref().is_err_and(&expected) {
-                others.push(format!("{path}: {answer:?}"));
+            let response = call.await.unwrap();
+            if !response.as_ref().is_err_and(&expected) {
+                others.push(format!("{path}: {response:?}"));
             }
         }
         others
@@ -67,9 +67,9 @@ async fn a_call_that_was_begun_before_auth_was_enabled_gets_nothing_after() {
     paths.retain(|path| path != "/etcdserverpb.Watch/Watch");
     assert!(paths.len() > 40, "{}", paths.len());
     paths.push("/skein.v1.Mesh/Explain".to_owned());
-    let held = Held::open(node, &paths, None).await;
-    guard(node).await;
-    let others = held.not_refused(|refused| {
+    let delayed = DelayedCalls::open(node, &paths, None).await;
+    enable_auth(node).await;
+    let others = delayed.not_refused(|refused| {
         // Some first look whether anything is asked, which is not.
         let text = refused.message();
         text == errors::user_empty().message() || text.ends_with("provided")
@@ -81,9 +81,9 @@ async fn a_call_that_was_begun_before_auth_was_enabled_gets_nothing_after() {
 async fn a_call_that_was_begun_as_root_gets_nothing_once_that_was_taken() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
-    let (root, ann) = guard(node).await;
+    let (root, ann) = enable_auth(node).await;
     grant(node, &root, "ann", "root").await.unwrap();
-    let chores = [
+    let methods = [
         "/etcdserverpb.Cluster/MemberAdd",
         "/etcdserverpb.Cluster/MemberPromote",
         "/etcdserverpb.Cluster/MemberRemove",
@@ -96,9 +96,9 @@ async fn a_call_that_was_begun_as_root_gets_nothing_once_that_was_taken() {
         "/etcdserverpb.Maintenance/Snapshot",
         "/skein.v1.Mesh/Explain",
     ];
-    let held = Held::open(node, &chores.map(str::to_owned), Some(&ann)).await;
+    let delayed = DelayedCalls::open(node, &methods.map(str::to_owned), Some(&ann)).await;
     revoke(node, &root, "ann", "root").await.unwrap();
     let denied = errors::permission_denied();
-    let others = held.not_refused(|refused| refused.message() == denied.message());
+    let others = delayed.not_refused(|refused| refused.message() == denied.message());
     assert_eq!(others.await, [""; 0]);
 }

@@ -43,8 +43,8 @@ async fn put_get_delete_and_their_headers() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let mut kv = node.kv();
-    let answer = kv.put(put("a", "1")).await.unwrap().into_inner();
-    let header = answer.header.unwrap();
+    let response = kv.put(put("a", "1")).await.unwrap().into_inner();
+    let header = response.header.unwrap();
     assert_eq!(
         (header.cluster_id, header.member_id),
         (MESH.0, node.store.id().0)
@@ -56,15 +56,15 @@ async fn put_get_delete_and_their_headers() {
         prev_kv: true,
         ..put("a", "2")
     };
-    let answer = kv.put(again).await.unwrap().into_inner();
-    assert_eq!(answer.prev_kv.unwrap().value, "1");
+    let response = kv.put(again).await.unwrap().into_inner();
+    assert_eq!(response.prev_kv.unwrap().value, "1");
     kv.put(put("b", "1")).await.unwrap();
 
     let page = RangeRequest { limit: 1, ..all() };
-    let answer = kv.range(page).await.unwrap().into_inner();
-    assert!(answer.more);
-    assert_eq!((answer.count, answer.kvs.len()), (2, 1));
-    let row = &answer.kvs[0];
+    let response = kv.range(page).await.unwrap().into_inner();
+    assert!(response.more);
+    assert_eq!((response.count, response.kvs.len()), (2, 1));
+    let row = &response.kvs[0];
     assert_eq!(
         (row.create_revision, row.mod_revision, row.version),
         (2, 3, 2)
@@ -74,18 +74,24 @@ async fn put_get_delete_and_their_headers() {
         revision: 2,
         ..get("a")
     };
-    let answer = kv.range(past).await.unwrap().into_inner();
-    assert_eq!(answer.kvs[0].value, "1");
+    let response = kv.range(past).await.unwrap().into_inner();
+    assert_eq!(response.kvs[0].value, "1");
     assert_eq!(
-        answer.header.unwrap().revision,
+        response.header.unwrap().revision,
         4,
         "the header tells the present"
     );
 
-    let answer = kv.delete_range(delete("a")).await.unwrap().into_inner();
-    assert_eq!((answer.deleted, answer.header.unwrap().revision), (1, 5));
-    let answer = kv.delete_range(delete("a")).await.unwrap().into_inner();
-    assert_eq!((answer.deleted, answer.header.unwrap().revision), (0, 5));
+    let response = kv.delete_range(delete("a")).await.unwrap().into_inner();
+    assert_eq!(
+        (response.deleted, response.header.unwrap().revision),
+        (1, 5)
+    );
+    let response = kv.delete_range(delete("a")).await.unwrap().into_inner();
+    assert_eq!(
+        (response.deleted, response.header.unwrap().revision),
+        (0, 5)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -272,23 +278,23 @@ async fn a_streamed_range_is_the_range_in_pieces() {
         kv.put(put(&format!("k{n:03}"), &value)).await.unwrap();
     }
     let mut stream = kv.range_stream(all()).await.unwrap().into_inner();
-    let mut pieces = Vec::new();
-    while let Some(piece) = stream.message().await.unwrap() {
-        pieces.push(piece.range_response.unwrap());
+    let mut chunks = Vec::new();
+    while let Some(chunk) = stream.message().await.unwrap() {
+        chunks.push(chunk.range_response.unwrap());
     }
-    assert_eq!(pieces[0].kvs.len(), 10);
-    assert!(pieces.len() > 3, "{}", pieces.len());
-    let last = pieces.pop().unwrap();
+    assert_eq!(chunks[0].kvs.len(), 10);
+    assert!(chunks.len() > 3, "{}", chunks.len());
+    let last = chunks.pop().unwrap();
     assert_eq!((last.count, last.header.unwrap().revision), (120, 121));
     assert!(
-        pieces
+        chunks
             .iter()
-            .all(|piece| piece.header.is_none() && piece.count == 0)
+            .all(|chunk| chunk.header.is_none() && chunk.count == 0)
     );
-    let keys: Vec<_> = pieces
+    let keys: Vec<_> = chunks
         .iter()
         .chain([&last])
-        .flat_map(|piece| &piece.kvs)
+        .flat_map(|chunk| &chunk.kvs)
         .collect();
     assert!(keys.len() == 120 && keys.is_sorted_by_key(|row| &row.key));
 
@@ -403,8 +409,8 @@ async fn the_health_check_answers_as_grpcs_own() {
     assert_eq!(watched.message().await.unwrap().unwrap().ttl, serving);
     raw.ready().await.unwrap();
     let unknown = raw.server_streaming(of("foo"), path, codec()).await;
-    let told = unknown.unwrap().into_inner().message().await;
-    assert_eq!(told.unwrap().unwrap().ttl, 3, "unknown");
+    let response = unknown.unwrap().into_inner().message().await;
+    assert_eq!(response.unwrap().unwrap().ttl, 3, "unknown");
     mesh.node(0).store.shutdown().await;
     assert_eq!(
         watched.message().await.unwrap().unwrap().ttl,
@@ -468,6 +474,6 @@ async fn garbage_ends_its_own_request_or_connection_only() {
         "{error}"
     );
 
-    let answer = kv.range(get("a")).await.unwrap().into_inner();
-    assert_eq!(answer.kvs[0].value, "1", "the same connection goes on");
+    let response = kv.range(get("a")).await.unwrap().into_inner();
+    assert_eq!(response.kvs[0].value, "1", "the same connection goes on");
 }

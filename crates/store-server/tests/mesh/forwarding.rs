@@ -13,7 +13,7 @@ use store_api::skeinpb::forward_client::ForwardClient;
 use store_api::verdict::Proposed;
 use store_client::ClientError;
 use store_mvcc::{Caller, Command, Proposal, PutOp};
-use store_server::{Limits, Patience, Writes};
+use store_server::{LeaderDeadline, Limits, Writer};
 use tonic::Code;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Endpoint;
@@ -86,7 +86,7 @@ async fn a_follower_has_what_was_written_through_it_before_it_answers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_behind_waits_for_the_revision_that_it_is_asked_for() {
     let mut mesh = Mesh::form(3).await;
-    let (late, revision) = mesh.a_node_behind().await;
+    let (late, revision) = mesh.lagging_follower().await;
     let mut kv = mesh.node(late).kv();
     let there = RangeRequest {
         serializable: true,
@@ -129,7 +129,7 @@ async fn the_leader_admits_what_a_follower_takes() {
     assert_eq!(Proposed::of(&error), Some(Proposed::No));
     kv.put(put(key, "good")).await.unwrap();
     assert_eq!(
-        (leader.rules.judgements(), follower.rules.judgements()),
+        (leader.admission.checks(), follower.admission.checks()),
         (2, 0)
     );
     assert_eq!(leader.store.image().config_revision(), ConfigRevision(1));
@@ -198,8 +198,8 @@ async fn without_a_quorum_errors_come_in_time_and_say_what_is_known() {
     let mut mesh = Mesh::form_with(3, limits).await;
     mesh.node(0).kv().put(put("a", "1")).await.unwrap();
     let alone = mesh.follower().await;
-    for place in (0..3).filter(|place| *place != alone) {
-        mesh.kill(place);
+    for index in (0..3).filter(|place| *place != alone) {
+        mesh.kill(index);
     }
     let node = mesh.node(alone);
     let mut status = node.store.status_watch();
@@ -255,8 +255,8 @@ async fn the_forward_service_serves_its_own_mesh_and_points_to_the_leader() {
             proposal: None,
         }],
     };
-    let stranger = tonic::Request::new(tokio_stream::iter([message.clone()]));
-    let error = forward.propose_many(stranger).await.unwrap_err();
+    let outsider = tonic::Request::new(tokio_stream::iter([message.clone()]));
+    let error = forward.propose_many(outsider).await.unwrap_err();
     assert!(error.message().contains("mesh"), "{error}");
     assert_eq!(Proposed::of(&error), Some(Proposed::No));
     let mut request = tonic::Request::new(tokio_stream::iter([message]));
@@ -290,10 +290,12 @@ async fn what_no_node_can_propose_is_refused_by_every_node_at_once() {
     let mesh = Mesh::form(2).await;
     let put = PutOp::new("k", vec![0; store_raft::PROPOSAL_BYTES_MAX]);
     for node in mesh.running() {
-        let patience = node.server.patience(&MetadataMap::new());
-        let written = node.server.writes();
+        let leader_deadline = node.server.leader_deadline(&MetadataMap::new());
+        let written = node.server.writer();
         let command = Command::Put(put.clone());
-        let refused = written.submit(&Caller::Nobody, command, patience).await;
+        let refused = written
+            .submit(&Caller::Anonymous, command, leader_deadline)
+            .await;
         let refused = refused.unwrap_err();
         assert_eq!(refused.code(), Code::InvalidArgument, "{refused:?}");
         assert_eq!(refused.message(), "etcdserver: request is too large");
@@ -307,14 +309,14 @@ async fn a_read_that_was_given_up_does_not_keep_the_store_open() {
     let mut mesh = Mesh::form(2).await;
     let follower = mesh.follower().await;
     let server = &mesh.node(follower).server;
-    let read = server.linearizable_image(server.patience(&MetadataMap::new()));
+    let read = server.linearizable_image(server.leader_deadline(&MetadataMap::new()));
     assert!(read.now_or_never().is_none(), "nobody was asked");
     // It waits for its data directory.
     mesh.restart(follower).await;
 }
 
 /// Kills the follower of two nodes, and returns when the leader misses it. Tells their places.
-async fn leave_alone(mesh: &mut Mesh) -> (usize, usize) {
+async fn lose_quorum(mesh: &mut Mesh) -> (usize, usize) {
     let (leader, follower) = (mesh.leader().await, mesh.follower().await);
     mesh.kill(follower);
     let store = &mesh.node(leader).store;
@@ -328,13 +330,15 @@ async fn leave_alone(mesh: &mut Mesh) -> (usize, usize) {
 }
 
 /// What an error told of a write that looked for a leader for so long.
-async fn told(writes: &Writes, command: Command, leader_wait: Duration) -> Option<Proposed> {
+async fn proposed_of(writes: &Writer, command: Command, leader_wait: Duration) -> Option<Proposed> {
     let limits = Limits {
         leader_wait,
         ..Limits::default()
     };
-    let patience = Patience::own(&limits);
-    let written = writes.submit(&Caller::Nobody, command, patience).await;
+    let leader_deadline = LeaderDeadline::internal(&limits);
+    let written = writes
+        .submit(&Caller::Anonymous, command, leader_deadline)
+        .await;
     Proposed::of(&written.unwrap_err())
 }
 
@@ -343,15 +347,18 @@ async fn told(writes: &Writes, command: Command, leader_wait: Duration) -> Optio
 async fn a_compaction_that_a_leader_gave_up_is_never_told_as_not_done() {
     let (soon, late) = (Duration::from_millis(10), Duration::from_secs(30));
     let mut mesh = Mesh::form(2).await;
-    let (leader, follower) = leave_alone(&mut mesh).await;
+    let (leader, follower) = lose_quorum(&mut mesh).await;
     let (store, writes) = {
         let node = mesh.node(leader);
-        (node.store.clone(), node.server.writes())
+        (node.store.clone(), node.server.writer())
     };
     let put = Command::Put(PutOp::new("k", "v"));
-    assert_eq!(told(&writes, put, soon).await, Some(Proposed::No));
+    assert_eq!(proposed_of(&writes, put, soon).await, Some(Proposed::No));
     let compact = Command::Compact { revision: 1 };
-    assert_eq!(told(&writes, compact, soon).await, Some(Proposed::Unknown));
+    assert_eq!(
+        proposed_of(&writes, compact, soon).await,
+        Some(Proposed::Unknown)
+    );
 
     // Nor if it is refused when there is a leader again.
     let failed = store.counters().failed;
@@ -362,21 +369,21 @@ async fn a_compaction_that_a_leader_gave_up_is_never_told_as_not_done() {
         .await;
         mesh.start_again(follower).await;
         let node = mesh.node(follower);
-        store.tell_addresses([(node.store.id(), node.peer.to_string())].into());
+        store.set_gossiped_addresses([(node.store.id(), node.peer.to_string())].into());
     };
     let future = Command::Compact {
         revision: 1_000_000,
     };
-    let (told, ()) = tokio::join!(told(&writes, future, late), come_back);
-    assert_eq!(told, Some(Proposed::Unknown));
+    let (proposed, ()) = tokio::join!(proposed_of(&writes, future, late), come_back);
+    assert_eq!(proposed, Some(Proposed::Unknown));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nor_is_it_by_a_node_that_stops_before_there_is_another_leader() {
     let late = Duration::from_secs(30);
     let mut mesh = Mesh::form(2).await;
-    let (leader, _) = leave_alone(&mut mesh).await;
-    let (store, writes) = (&mesh.node(leader).store, mesh.node(leader).server.writes());
+    let (leader, _) = lose_quorum(&mut mesh).await;
+    let (store, writes) = (&mesh.node(leader).store, mesh.node(leader).server.writer());
     let failed = store.counters().failed;
     let stop = async {
         until("an attempt", async || {
@@ -386,8 +393,8 @@ async fn nor_is_it_by_a_node_that_stops_before_there_is_another_leader() {
         store.shutdown().await;
     };
     let compact = Command::Compact { revision: 1 };
-    let (of_it, ()) = tokio::join!(told(&writes, compact, late), stop);
-    assert_eq!(of_it, Some(Proposed::Unknown));
+    let (proposed, ()) = tokio::join!(proposed_of(&writes, compact, late), stop);
+    assert_eq!(proposed, Some(Proposed::Unknown));
     let put = Command::Put(PutOp::new("k", "v"));
-    assert_eq!(told(&writes, put, late).await, Some(Proposed::No));
+    assert_eq!(proposed_of(&writes, put, late).await, Some(Proposed::No));
 }

@@ -11,43 +11,43 @@ use tonic::codegen::Service;
 use crate::harness::{Mesh, Node, get, put};
 
 /// What came back: the head and the body, as they were sent.
-pub(crate) struct Told {
+pub(crate) struct Reply {
     pub(crate) status: u16,
     head: String,
     pub(crate) body: String,
 }
 
-impl Told {
+impl Reply {
     fn json(&self) -> Value {
-        serde_json::from_str(&self.body).unwrap_or_else(|fault| panic!("{fault}: {}", self.body))
+        serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("{error}: {}", self.body))
     }
 }
 
-async fn send(node: &Node, request: &str) -> Told {
+async fn send(node: &Node, request: &str) -> Reply {
     let mut stream = TcpStream::connect(node.client).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut all = String::new();
     stream.read_to_string(&mut all).await.unwrap();
     let (head, body) = all.split_once("\r\n\r\n").expect("a whole head");
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-    Told {
+    Reply {
         status,
         head: head.to_lowercase(),
         body: body.to_owned(),
     }
 }
 
-fn posting(path: &str, headers: &str, length: usize) -> String {
+fn post_head(path: &str, headers: &str, length: usize) -> String {
     format!("POST {path} HTTP/1.1\r\nhost: x\r\n{headers}content-length: {length}\r\n\r\n")
 }
 
-pub(crate) async fn post(node: &Node, path: &str, body: &Value) -> Told {
+pub(crate) async fn post(node: &Node, path: &str, body: &Value) -> Reply {
     let body = body.to_string();
-    let head = posting(path, "connection: close\r\n", body.len());
+    let head = post_head(path, "connection: close\r\n", body.len());
     send(node, &(head + &body)).await
 }
 
-async fn get_page(node: &Node, path: &str) -> Told {
+async fn get_page(node: &Node, path: &str) -> Reply {
     let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
     send(node, &request).await
 }
@@ -103,14 +103,14 @@ async fn keys_are_written_and_read_on_any_node() {
     let (leader, follower) = (mesh.node(leader), mesh.node(follower));
     let put_foo = |value: &str| json!({ "key": "Zm9v", "value": value, "prev_kv": true });
 
-    let told = post(follower, "/v3/kv/put", &put_foo("YmFy")).await;
-    assert_eq!(told.status, 200);
+    let reply = post(follower, "/v3/kv/put", &put_foo("YmFy")).await;
+    assert_eq!(reply.status, 200);
     assert!(
-        told.head.contains("content-type: application/json"),
+        reply.head.contains("content-type: application/json"),
         "{}",
-        told.head
+        reply.head
     );
-    let header = told.json()["header"].clone();
+    let header = reply.json()["header"].clone();
     assert_eq!(header["cluster_id"], crate::harness::MESH.0.to_string());
     assert_eq!(header["member_id"], follower.store.id().0.to_string());
     assert_eq!(header["revision"], "2");
@@ -123,13 +123,13 @@ async fn keys_are_written_and_read_on_any_node() {
         let found = post(node, "/v3/kv/range", &json!({ "key": "Zm9v" }))
             .await
             .json();
-        let row = json!({
+        let kv = json!({
             "key": "Zm9v", "create_revision": "2", "mod_revision": "3", "version": "2",
             "value": "eA==",
         });
         assert_eq!(
             (&found["kvs"], &found["count"]),
-            (&json!([row]), &json!("1"))
+            (&json!([kv]), &json!("1"))
         );
         let grpc = node.kv().range(get("foo")).await.unwrap().into_inner();
         assert_eq!(grpc.kvs[0].value, "x");
@@ -216,15 +216,15 @@ async fn errors_are_etcds() {
         ),
     ];
     for (path, body, status, code, message) in cases {
-        let told = post(node, path, &body).await;
-        assert_eq!(told.status, status, "{path}: {}", told.body);
+        let reply = post(node, path, &body).await;
+        assert_eq!(reply.status, status, "{path}: {}", reply.body);
         let expected = json!({ "error": message, "code": code, "message": message });
-        assert_eq!(told.json(), expected, "{path}");
+        assert_eq!(reply.json(), expected, "{path}");
     }
     // More than is read at all: said before it is sent, and the connection ends.
-    let told = send(node, &posting("/v3/kv/put", "", 1 << 30)).await;
+    let reply = send(node, &post_head("/v3/kv/put", "", 1 << 30)).await;
     assert_eq!(
-        (told.status, text(&told.json()["error"])),
+        (reply.status, text(&reply.json()["error"])),
         (400, "etcdserver: request is too large")
     );
 }
@@ -242,35 +242,35 @@ async fn what_is_no_call_is_turned_away_with_the_reason() {
         "/v2/keys",
         "/v3beta",
     ] {
-        for told in [
+        for reply in [
             post(node, path, &json!({})).await,
             get_page(node, path).await,
         ] {
             assert_eq!(
-                (told.status, &told.json()["code"]),
+                (reply.status, &reply.json()["code"]),
                 (404, &json!(5)),
                 "{path}"
             );
-            assert!(text(&told.json()["message"]).contains("/v3/kv/range"));
+            assert!(text(&reply.json()["message"]).contains("/v3/kv/range"));
         }
     }
-    let told = get_page(node, "/v3/kv/range").await;
-    assert_eq!((told.status, &told.json()["code"]), (405, &json!(12)));
-    assert!(told.head.contains("allow: post"), "{}", told.head);
-    let request = posting(
+    let reply = get_page(node, "/v3/kv/range").await;
+    assert_eq!((reply.status, &reply.json()["code"]), (405, &json!(12)));
+    assert!(reply.head.contains("allow: post"), "{}", reply.head);
+    let request = post_head(
         "/v3/kv/put",
         "origin: http://evil.example\r\nconnection: close\r\n",
         2,
     );
-    let told = send(node, &(request + "{}")).await;
-    assert_eq!((told.status, &told.json()["code"]), (403, &json!(7)));
-    let request = posting(
+    let reply = send(node, &(request + "{}")).await;
+    assert_eq!((reply.status, &reply.json()["code"]), (403, &json!(7)));
+    let request = post_head(
         "/v3/kv/put",
         "content-type: application/grpc\r\nconnection: close\r\n",
         0,
     );
-    let told = send(node, &request).await;
-    assert!(told.head.contains("grpc-status: 12"), "{}", told.head);
+    let reply = send(node, &request).await;
+    assert!(reply.head.contains("grpc-status: 12"), "{}", reply.head);
 }
 
 /// A browser sends a form's text anywhere without asking; the bytes of a put may be in it.
@@ -281,11 +281,11 @@ async fn what_a_web_page_can_send_reaches_no_service_of_grpc() {
     let put = "\0\0\0\0\x06\x0a\x01a\x12\x01x";
     for (kind, status) in [("text/plain", 404), ("application/grpc", 200)] {
         let headers = format!("content-type: {kind}\r\nconnection: close\r\n");
-        let request = posting("/etcdserverpb.KV/Put", &headers, put.len());
-        let told = send(node, &(request + put)).await;
-        assert_eq!(told.status, status, "{}", told.head);
+        let request = post_head("/etcdserverpb.KV/Put", &headers, put.len());
+        let reply = send(node, &(request + put)).await;
+        assert_eq!(reply.status, status, "{}", reply.head);
         // That status of HTTP is all that gRPC has.
-        assert!(status == 404 || told.head.contains("grpc-status: 12"));
+        assert!(status == 404 || reply.head.contains("grpc-status: 12"));
     }
     assert_eq!(node.value("a"), None);
 }
@@ -296,7 +296,7 @@ async fn a_watch_goes_on_while_the_body_does_and_after_it_ended() {
     let node = mesh.node(0);
     let create = r#"{"create_request":{"key":"YQ==","start_revision":"1"}}"#;
     // As `curl -d` does it.
-    let head = posting("/v3/watch", "", create.len());
+    let head = post_head("/v3/watch", "", create.len());
     let mut ended = Lines::open(node, &head, create).await;
     let mut open = Lines::chunked(node, "/v3/watch").await;
     open.chunk(&create[..20]).await;
@@ -307,11 +307,11 @@ async fn a_watch_goes_on_while_the_body_does_and_after_it_ended() {
     node.kv().put(put("a", "1")).await.unwrap();
     for lines in [&mut ended, &mut open] {
         let line = lines.next().await.unwrap();
-        let row = json!({
+        let kv = json!({
             "key": "YQ==", "create_revision": "2", "mod_revision": "2", "version": "1",
             "value": "MQ==",
         });
-        assert_eq!(line["result"]["events"], json!([{ "kv": row }]));
+        assert_eq!(line["result"]["events"], json!([{ "kv": kv }]));
     }
     open.chunk(r#" {"progress_request":{}} {"create_request":{"key":"Yg==","watch_id":7}}"#)
         .await;
@@ -358,9 +358,9 @@ async fn json_is_spoken_over_http_2_too() {
     let request = http::Request::post("/v3/kv/put")
         .body(tonic::body::Body::new(body))
         .unwrap();
-    let answer = channel.call(request).await.unwrap();
+    let response = channel.call(request).await.unwrap();
     assert_eq!(
-        (answer.status().as_u16(), answer.version()),
+        (response.status().as_u16(), response.version()),
         (200, http::Version::HTTP_2)
     );
     let read = mesh
@@ -401,11 +401,11 @@ async fn the_pages_are_etcds() {
         ("/metrics", "skein_up 1\n# EOF\n"),
     ];
     for (path, body) in pages {
-        let told = get_page(node, path).await;
-        assert_eq!((told.status, told.body.as_str()), (200, body), "{path}");
-        let told = post(node, path, &json!({})).await;
-        assert_eq!(told.status, 405, "{path}");
-        assert!(told.head.contains("allow: get, head"), "{}", told.head);
+        let reply = get_page(node, path).await;
+        assert_eq!((reply.status, reply.body.as_str()), (200, body), "{path}");
+        let reply = post(node, path, &json!({})).await;
+        assert_eq!(reply.status, 405, "{path}");
+        assert!(reply.head.contains("allow: get, head"), "{}", reply.head);
     }
     let version = get_page(node, "/version").await.json();
     let names: Vec<_> = version.as_object().unwrap().keys().collect();
@@ -420,12 +420,12 @@ async fn the_pages_are_etcds() {
             .head
             .contains("text/plain; version=0.0.4")
     );
-    let told = send(
+    let reply = send(
         node,
         "HEAD /livez HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n",
     )
     .await;
-    assert_eq!((told.status, told.body.as_str()), (200, ""));
+    assert_eq!((reply.status, reply.body.as_str()), (200, ""));
     assert_eq!(get_page(node, "/livez/linearizable_read").await.status, 404);
 }
 
@@ -446,10 +446,10 @@ async fn without_a_quorum_a_node_lives_but_is_not_ready() {
         .wait_for(|status| status.leader.is_none())
         .await
         .unwrap();
-    let told = get_page(node, "/health").await;
-    assert_eq!(told.status, 503);
+    let reply = get_page(node, "/health").await;
+    assert_eq!(reply.status, 503);
     assert_eq!(
-        told.json(),
+        reply.json(),
         json!({ "health": "false", "reason": "RAFT NO LEADER" })
     );
     assert_eq!(
@@ -457,33 +457,33 @@ async fn without_a_quorum_a_node_lives_but_is_not_ready() {
         200
     );
     assert_eq!(get_page(node, "/livez").await.status, 200);
-    let told = get_page(node, "/readyz").await;
-    assert_eq!(told.status, 503);
+    let reply = get_page(node, "/readyz").await;
+    assert_eq!(reply.status, 503);
     assert_eq!(
-        told.body,
+        reply.body,
         "[+]data_corruption ok\n[+]serializable_read ok\n\
         [-]linearizable_read failed: etcdserver: no leader\n[+]non_learner ok\n"
     );
 
-    let told = post(node, "/v3/kv/put", &json!({ "key": "YQ==" })).await;
+    let reply = post(node, "/v3/kv/put", &json!({ "key": "YQ==" })).await;
     assert_eq!(
-        (told.status, text(&told.json()["message"])),
+        (reply.status, text(&reply.json()["message"])),
         (503, "etcdserver: no leader")
     );
     assert!(
-        told.head.contains("grpc-metadata-skein-proposed: no"),
+        reply.head.contains("grpc-metadata-skein-proposed: no"),
         "{}",
-        told.head
+        reply.head
     );
     let body = r#"{"key":"YQ=="}"#;
-    let head = posting(
+    let head = post_head(
         "/v3/kv/range",
         "grpc-timeout: 50m\r\nconnection: close\r\n",
         body.len(),
     );
-    let told = send(node, &(head + body)).await;
-    assert!([503, 504].contains(&told.status), "{}", told.body);
-    assert!(told.json()["message"].is_string());
+    let reply = send(node, &(head + body)).await;
+    assert!([503, 504].contains(&reply.status), "{}", reply.body);
+    assert!(reply.json()["message"].is_string());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -507,7 +507,7 @@ async fn garbage_ends_its_connection_and_nothing_else() {
     }
     // A body that breaks off is no request.
     let mut stream = TcpStream::connect(node.client).await.unwrap();
-    let head = posting("/v3/kv/put", "", 100);
+    let head = post_head("/v3/kv/put", "", 100);
     stream
         .write_all((head + r#"{"key":"Yg=="}"#).as_bytes())
         .await

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use lifecycle::{Shutdown, ShutdownTrigger};
 use model::{CONFIG_PREFIX, MeshId, NodeId, Version};
-use rpc::{Answer, Answering, Call, MessageLimits, Port, Service, Services, Speaks};
+use rpc::{Answering, Call, Handler, MessageLimits, Port, Protocols, Service, Services};
 use store_api::etcdserverpb::kv_client::KvClient;
 use store_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use store_client::{Client, ClientOptions};
@@ -17,8 +17,8 @@ use store_disk::{DataDir, WalOptions};
 use store_mvcc::{Command, Image, Op};
 use store_raft::{Member, Role, Store, StoreConfig};
 use store_server::{
-    Admission, Introduction, Judgement, KeyShelf, Limits, Liveness, MetricsText, Refusal,
-    StoreServer, request_record,
+    Admission, AdmissionError, DataKeyStore, Limits, Liveness, MemberState, MetricsText,
+    NodeDescription, StoreServer, request_rejoin,
 };
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -31,7 +31,7 @@ use crate::files::Files;
 
 pub(crate) const MESH: MeshId = MeshId(0x5ee);
 /// Far above what anything takes on an idle machine; tests run beside others.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How "wrapped" travels.
 const WRAPPING: &str = "wrapped up, which is longer";
@@ -42,36 +42,36 @@ type Hook = Box<dyn Fn(&Image, usize) + Send + Sync>;
 /// Refuses every put of the value "bad" to config, conceals "private", wraps "wrapped" up on its way, and
 /// counts its judgements.
 #[derive(Default)]
-pub(crate) struct Rules {
-    judgements: Mutex<usize>,
+pub(crate) struct FakeAdmission {
+    checks: Mutex<usize>,
     hook: Mutex<Option<Hook>>,
 }
 
-impl Rules {
-    pub(crate) fn judgements(&self) -> usize {
-        *self.judgements.lock().unwrap()
+impl FakeAdmission {
+    pub(crate) fn checks(&self) -> usize {
+        *self.checks.lock().unwrap()
     }
 
-    pub(crate) fn at_each(&self, hook: impl Fn(&Image, usize) + Send + Sync + 'static) {
+    pub(crate) fn on_check(&self, hook: impl Fn(&Image, usize) + Send + Sync + 'static) {
         *self.hook.lock().unwrap() = Some(Box::new(hook));
     }
 }
 
-impl Admission for Rules {
-    fn admit(&self, image: &Image, mut command: Command) -> Result<Command, Refusal> {
-        let judgement = {
-            let mut judgements = self.judgements.lock().unwrap();
-            *judgements += 1;
-            *judgements
+impl Admission for FakeAdmission {
+    fn admit(&self, image: &Image, mut command: Command) -> Result<Command, AdmissionError> {
+        let check = {
+            let mut checks = self.checks.lock().unwrap();
+            *checks += 1;
+            *checks
         };
         let hook = self.hook.lock().unwrap().take();
         if let Some(hook) = hook {
-            hook(image, judgement);
+            hook(image, check);
             self.hook.lock().unwrap().get_or_insert(hook);
         }
         if has_bad(&command) {
             let message = "Cluster/web: endpoints: empty; name at least one".to_owned();
-            return Err(Refusal { message });
+            return Err(AdmissionError { message });
         }
         if let Command::Put(put) = &mut command
             && put.value == WRAPPING
@@ -81,7 +81,7 @@ impl Admission for Rules {
         Ok(command)
     }
 
-    fn conceal(&self, mut command: Command) -> Command {
+    fn seal_for_forwarding(&self, mut command: Command) -> Command {
         if let Command::Put(put) = &mut command {
             match &*put.value {
                 b"private" => put.value = "concealed".into(),
@@ -96,21 +96,21 @@ impl Admission for Rules {
 /// No node here has data keys.
 struct NoKeys;
 
-impl KeyShelf for NoKeys {
+impl DataKeyStore for NoKeys {
     fn share(&self, _: &[u8]) -> Result<Vec<u8>, String> {
         Err("there are none".to_owned())
     }
 }
 
 /// Stands for what a node tells of its config.
-struct Explains;
+struct FakeMeshService;
 
-impl Service for Explains {
+impl Service for FakeMeshService {
     const NAME: &'static str = "skein.v1.Mesh";
 
     fn call(&self, call: Call) -> Answering {
-        let tell = |_: Request<()>| async { Ok(Response::new(())) };
-        rpc::unary(call, MessageLimits::default(), tell)
+        let respond = |_: Request<()>| async { Ok(Response::new(())) };
+        rpc::unary(call, MessageLimits::default(), respond)
     }
 }
 
@@ -129,18 +129,18 @@ fn has_bad(command: &Command) -> bool {
 
 /// Everybody lives unless a test says otherwise.
 #[derive(Default)]
-pub(crate) struct Gossip {
-    judgements: Mutex<HashMap<NodeId, Judgement>>,
+pub(crate) struct FakeGossip {
+    states: Mutex<HashMap<NodeId, MemberState>>,
     versions: Mutex<HashMap<NodeId, Version>>,
 }
 
-impl Gossip {
-    pub(crate) fn say(&self, id: NodeId, judgement: Judgement) {
-        self.judgements.lock().unwrap().insert(id, judgement);
+impl FakeGossip {
+    pub(crate) fn set_state(&self, id: NodeId, state: MemberState) {
+        self.states.lock().unwrap().insert(id, state);
     }
 
     /// What a node runs.
-    pub(crate) fn runs(&self, id: NodeId, version: Version) {
+    pub(crate) fn set_version(&self, id: NodeId, version: Version) {
         self.versions.lock().unwrap().insert(id, version);
     }
 
@@ -150,14 +150,14 @@ impl Gossip {
     }
 }
 
-impl Liveness for Gossip {
-    fn judge(&self, id: NodeId) -> Judgement {
-        self.judgements
+impl Liveness for FakeGossip {
+    fn state(&self, id: NodeId) -> MemberState {
+        self.states
             .lock()
             .unwrap()
             .get(&id)
             .copied()
-            .unwrap_or(Judgement::Alive)
+            .unwrap_or(MemberState::Alive)
     }
 
     fn version(&self, id: NodeId) -> Option<Version> {
@@ -169,7 +169,7 @@ impl Liveness for Gossip {
 pub(crate) struct Node {
     pub(crate) store: Store,
     pub(crate) server: StoreServer,
-    pub(crate) rules: Arc<Rules>,
+    pub(crate) admission: Arc<FakeAdmission>,
     pub(crate) peer: SocketAddr,
     pub(crate) client: SocketAddr,
     name: String,
@@ -178,13 +178,13 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    async fn start(name: &str, dir: &TempDir, setting: &Setting) -> Self {
-        let Setting {
+    async fn start(name: &str, dir: &TempDir, settings: &NodeSettings) -> Self {
+        let NodeSettings {
             gossip,
             limits,
             version,
-            told,
-        } = setting.clone();
+            gossiped_version: reply,
+        } = settings.clone();
         let data = DataDir::open(dir.path()).unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -201,12 +201,12 @@ impl Node {
             ..StoreConfig::new(data)
         };
         let store = runtime.spawn(Store::start(config)).await.unwrap().unwrap();
-        gossip.runs(store.id(), told.unwrap_or(version));
+        gossip.set_version(store.id(), reply.unwrap_or(version));
         let (shutdown, requested) = ShutdownTrigger::new();
-        let rules = Arc::new(Rules::default());
+        let admission = Arc::new(FakeAdmission::default());
         let server = StoreServer::new(
             store.clone(),
-            rules.clone(),
+            admission.clone(),
             gossip,
             limits,
             requested.clone(),
@@ -215,31 +215,31 @@ impl Node {
         runtime.spawn(server.autopilot_task());
         runtime.spawn(server.lease_task());
         let metrics: MetricsText = Arc::new(|| "skein_up 1\n# EOF\n".to_owned());
-        let clients = server.client_services(metrics, Services::default().with(Explains));
-        let port = Port::plain(Speaks::Http1Or2);
+        let clients = server.client_services(metrics, Services::default().with(FakeMeshService));
+        let port = Port::plain(Protocols::Http1Or2);
         let client = serve(&runtime, port, clients, requested.clone(), listener());
         let listening = listener();
         let peer = listening.local_addr().unwrap();
-        let introduction = Introduction {
+        let description = NodeDescription {
             node: Member {
                 id: store.id(),
                 name: name.to_owned(),
                 peer_addr: peer.to_string(),
                 client_addr: client.to_string(),
             },
-            promised: false,
+            is_bootstrapping: false,
         };
-        let introduction = Arc::new(move || introduction.clone());
+        let describe = Arc::new(move || description.clone());
         let peers = Services::default()
             .with(store.peer_service())
-            .with(server.forward_service(introduction, Arc::new(NoKeys)));
-        let port = Port::plain(Speaks::Http2);
+            .with(server.forward_service(describe, Arc::new(NoKeys)));
+        let port = Port::plain(Protocols::Http2);
         serve(&runtime, port, Arc::new(peers), requested, listening);
         let (name, runtime) = (name.to_owned(), Some(runtime));
         Self {
             store,
             server,
-            rules,
+            admission,
             peer,
             client,
             name,
@@ -271,7 +271,7 @@ impl Node {
         self.store
             .image()
             .get(key.as_bytes())
-            .map(|row| row.value.clone())
+            .map(|kv| kv.value.clone())
     }
 
     /// Asks everything to stop; true if the client port has ended its connections in time.
@@ -282,7 +282,7 @@ impl Node {
                 sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, closed).await.is_ok()
+        tokio::time::timeout(TIMEOUT, closed).await.is_ok()
     }
 }
 
@@ -295,7 +295,7 @@ fn listener() -> std::net::TcpListener {
 fn serve(
     runtime: &Runtime,
     port: Port,
-    services: Arc<dyn Answer>,
+    services: Arc<dyn Handler>,
     shutdown: Shutdown,
     listener: std::net::TcpListener,
 ) -> SocketAddr {
@@ -320,57 +320,57 @@ impl Drop for Node {
 pub(crate) struct Mesh {
     nodes: Vec<Option<Node>>,
     names: Vec<String>,
-    pub(crate) gossip: Arc<Gossip>,
-    setting: Setting,
+    pub(crate) gossip: Arc<FakeGossip>,
+    settings: NodeSettings,
     files: Vec<Files>,
     pub(crate) dirs: Vec<TempDir>,
 }
 
 /// How a node is set up.
 #[derive(Clone)]
-pub(crate) struct Setting {
-    pub(crate) gossip: Arc<Gossip>,
+pub(crate) struct NodeSettings {
+    pub(crate) gossip: Arc<FakeGossip>,
     pub(crate) limits: Limits,
     pub(crate) version: Version,
     /// What gossip says instead of it.
-    pub(crate) told: Option<Version>,
+    pub(crate) gossiped_version: Option<Version>,
 }
 
-impl Default for Setting {
+impl Default for NodeSettings {
     fn default() -> Self {
         Self {
             gossip: Arc::default(),
             limits: Limits::default(),
-            version: Version::THIS,
-            told: None,
+            version: Version::CURRENT,
+            gossiped_version: None,
         }
     }
 }
 
 impl Mesh {
     pub(crate) async fn form(size: usize) -> Self {
-        Self::form_set(size, Setting::default()).await
+        Self::form_with_settings(size, NodeSettings::default()).await
     }
 
     pub(crate) async fn form_with(size: usize, limits: Limits) -> Self {
-        let setting = Setting {
+        let settings = NodeSettings {
             limits,
-            ..Setting::default()
+            ..NodeSettings::default()
         };
-        Self::form_set(size, setting).await
+        Self::form_with_settings(size, settings).await
     }
 
-    pub(crate) async fn form_set(size: usize, setting: Setting) -> Self {
+    pub(crate) async fn form_with_settings(size: usize, settings: NodeSettings) -> Self {
         let mut mesh = Self {
             nodes: vec![],
             names: vec![],
-            gossip: setting.gossip.clone(),
-            setting,
+            gossip: settings.gossip.clone(),
+            settings,
             files: vec![],
             dirs: vec![],
         };
-        for place in 0..size {
-            mesh.add(&format!("node-{place}")).await;
+        for index in 0..size {
+            mesh.add(&format!("node-{index}")).await;
         }
         let members = mesh.running().map(Node::member).collect();
         mesh.node(0).store.initialize(members, MESH).await.unwrap();
@@ -388,18 +388,18 @@ impl Mesh {
 
     /// Starts a node that is no member yet; returns its place.
     pub(crate) async fn add(&mut self, name: &str) -> usize {
-        let version = self.setting.version;
-        self.add_at(name, version).await
+        let version = self.settings.version;
+        self.add_with_version(name, version).await
     }
 
     /// The same, and the node is of this version.
-    pub(crate) async fn add_at(&mut self, name: &str, version: Version) -> usize {
+    pub(crate) async fn add_with_version(&mut self, name: &str, version: Version) -> usize {
         let dir = tempfile::tempdir().unwrap();
-        let setting = Setting {
+        let settings = NodeSettings {
             version,
-            ..self.setting.clone()
+            ..self.settings.clone()
         };
-        let node = Node::start(name, &dir, &setting).await;
+        let node = Node::start(name, &dir, &settings).await;
         self.names.push(name.to_owned());
         self.files.push(Files(dir.path().to_owned()));
         self.dirs.push(dir);
@@ -407,39 +407,39 @@ impl Mesh {
         self.nodes.len() - 1
     }
 
-    pub(crate) fn node(&self, place: usize) -> &Node {
-        self.nodes[place].as_ref().expect("this node runs")
+    pub(crate) fn node(&self, index: usize) -> &Node {
+        self.nodes[index].as_ref().expect("this node runs")
     }
 
     pub(crate) fn running(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().flatten()
     }
 
-    pub(crate) fn kill(&mut self, place: usize) {
-        self.nodes[place].take().expect("this node runs");
+    pub(crate) fn kill(&mut self, index: usize) {
+        self.nodes[index].take().expect("this node runs");
     }
 
     /// Kills a node and starts it again on its data, at other addresses.
-    pub(crate) async fn restart(&mut self, place: usize) {
-        self.kill(place);
-        self.start_again(place).await;
+    pub(crate) async fn restart(&mut self, index: usize) {
+        self.kill(index);
+        self.start_again(index).await;
     }
 
     /// The second half of that.
-    pub(crate) async fn start_again(&mut self, place: usize) {
-        let name = self.names[place].clone();
+    pub(crate) async fn start_again(&mut self, index: usize) {
+        let name = self.names[index].clone();
         // Its threads let go of the files one after the other.
         until("the data directory to be free", async || {
-            DataDir::open(self.dirs[place].path()).ok().map(drop)
+            DataDir::open(self.dirs[index].path()).ok().map(drop)
         })
         .await;
-        let node = Node::start(&name, &self.dirs[place], &self.setting).await;
-        self.nodes[place] = Some(node);
+        let node = Node::start(&name, &self.dirs[index], &self.settings).await;
+        self.nodes[index] = Some(node);
     }
 
     /// Kills a follower, and has it back when the others have written much and it has just found them again. Tells its
     /// place, and the newest revision then.
-    pub(crate) async fn a_node_behind(&mut self) -> (usize, i64) {
+    pub(crate) async fn lagging_follower(&mut self) -> (usize, i64) {
         let late = self.follower().await;
         self.kill(late);
         let mut kv = self.node(self.leader().await).kv();
@@ -451,7 +451,7 @@ impl Mesh {
         self.start_again(late).await;
         let node = self.node(late);
         let seeds: Vec<String> = self.running().map(|node| node.peer.to_string()).collect();
-        request_record(None, &seeds, &node.member(), MESH)
+        request_rejoin(None, &seeds, &node.member(), MESH)
             .await
             .unwrap();
         let mut status = node.store.status_watch();
@@ -472,8 +472,8 @@ impl Mesh {
 
     pub(crate) async fn follower(&self) -> usize {
         let leader = self.leader().await;
-        let follows = |(place, node): (usize, &Option<Node>)| {
-            (node.is_some() && place != leader).then_some(place)
+        let follows = |(index, node): (usize, &Option<Node>)| {
+            (node.is_some() && index != leader).then_some(index)
         };
         self.nodes
             .iter()
@@ -533,12 +533,12 @@ pub(crate) async fn until<T, F>(what: &str, mut check: impl FnMut() -> F) -> T
 where
     F: Future<Output = Option<T>>,
 {
-    let begin = Instant::now();
+    let start = Instant::now();
     loop {
         if let Some(found) = check().await {
             return found;
         }
-        assert!(begin.elapsed() < PATIENCE, "waited in vain for {what}");
+        assert!(start.elapsed() < TIMEOUT, "waited in vain for {what}");
         sleep(Duration::from_millis(10)).await;
     }
 }

@@ -2,7 +2,7 @@
 
 use model::{MeshId, Version};
 use store_raft::Member;
-use store_server::{JoinError, Judgement, request_join, request_record};
+use store_server::{JoinError, MemberState, request_join, request_rejoin};
 
 use crate::harness::{MESH, Mesh, get, put, until};
 
@@ -28,10 +28,10 @@ async fn a_node_that_joins_catches_up_and_gets_a_vote() {
             .await
             .unwrap();
     }
-    let place = mesh.add("newcomer").await;
-    let (old, new) = (mesh.node(0), mesh.node(place));
+    let index = mesh.add("newcomer").await;
+    let (old, new) = (mesh.node(0), mesh.node(index));
     let seeds = ["127.0.0.1:1".to_owned(), old.peer.to_string()];
-    let joined = request_join(None, &seeds, &new.member(), Version::THIS, None)
+    let joined = request_join(None, &seeds, &new.member(), Version::CURRENT, None)
         .await
         .unwrap();
     assert_eq!(joined.mesh_id, MESH);
@@ -40,7 +40,7 @@ async fn a_node_that_joins_catches_up_and_gets_a_vote() {
     let read = new.kv().range(get("k49")).await.unwrap().into_inner();
     assert_eq!(read.count, 1);
     // Asking again changes nothing.
-    request_join(None, &seeds, &new.member(), Version::THIS, Some(MESH))
+    request_join(None, &seeds, &new.member(), Version::CURRENT, Some(MESH))
         .await
         .unwrap();
 }
@@ -48,13 +48,13 @@ async fn a_node_that_joins_catches_up_and_gets_a_vote() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_points_a_joining_node_to_the_leader() {
     let mut mesh = Mesh::form(3).await;
-    let place = mesh.add("newcomer").await;
+    let index = mesh.add("newcomer").await;
     let follower = mesh.node(mesh.follower().await).peer.to_string();
     let joined = request_join(
         None,
         &[follower],
-        &mesh.node(place).member(),
-        Version::THIS,
+        &mesh.node(index).member(),
+        Version::CURRENT,
         None,
     )
     .await
@@ -68,11 +68,11 @@ async fn a_successor_replaces_its_namesake_once_that_is_dead() {
     let lost = mesh.follower().await;
     let lost_member = mesh.node(lost).member();
     mesh.kill(lost);
-    let place = mesh.add(&lost_member.name).await;
+    let index = mesh.add(&lost_member.name).await;
     let seeds: Vec<String> = mesh.running().map(|node| node.peer.to_string()).collect();
-    let me = mesh.node(place).member();
+    let me = mesh.node(index).member();
 
-    let error = request_join(None, &seeds[..2], &me, Version::THIS, None)
+    let error = request_join(None, &seeds[..2], &me, Version::CURRENT, None)
         .await
         .unwrap_err();
     let JoinError::Refused(text) = &error else {
@@ -83,26 +83,26 @@ async fn a_successor_replaces_its_namesake_once_that_is_dead() {
         "{text}"
     );
 
-    mesh.gossip.say(lost_member.id, Judgement::Dead);
-    request_join(None, &seeds[..2], &me, Version::THIS, None)
+    mesh.gossip.set_state(lost_member.id, MemberState::Dead);
+    request_join(None, &seeds[..2], &me, Version::CURRENT, None)
         .await
         .unwrap();
     let expected: Vec<u64> = mesh.running().map(|node| node.store.id().0).collect();
     voters(&mesh, &expected).await;
-    mesh.node(place).kv().put(put("a", "v")).await.unwrap();
+    mesh.node(index).kv().put(put("a", "v")).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn meshes_do_not_merge_and_a_node_without_one_takes_nobody_in() {
     let mut mesh = Mesh::form(1).await;
-    let place = mesh.add("stranger").await;
-    let (member, stranger) = (mesh.node(0), mesh.node(place));
+    let index = mesh.add("stranger").await;
+    let (member, outsider) = (mesh.node(0), mesh.node(index));
     let seeds = [member.peer.to_string()];
     let error = request_join(
         None,
         &seeds,
-        &stranger.member(),
-        Version::THIS,
+        &outsider.member(),
+        Version::CURRENT,
         Some(MeshId(7)),
     )
     .await
@@ -111,22 +111,22 @@ async fn meshes_do_not_merge_and_a_node_without_one_takes_nobody_in() {
         matches!(&error, JoinError::Refused(text) if text.contains("never merge")),
         "{error}"
     );
-    let empty = stranger.peer.to_string();
-    let error = request_record(None, std::slice::from_ref(&empty), &member.member(), MESH).await;
+    let empty = outsider.peer.to_string();
+    let error = request_rejoin(None, std::slice::from_ref(&empty), &member.member(), MESH).await;
     assert!(
         matches!(&error, Err(JoinError::Unavailable(text)) if text.contains("no mesh yet")),
         "{error:?}"
     );
     // It does not keep anybody from asking the next one.
     let both = [empty, member.peer.to_string()];
-    request_record(None, &both, &member.member(), MESH)
+    request_rejoin(None, &both, &member.member(), MESH)
         .await
         .unwrap();
     let error = request_join(
         None,
         &["127.0.0.1:1".to_owned()],
-        &stranger.member(),
-        Version::THIS,
+        &outsider.member(),
+        Version::CURRENT,
         None,
     )
     .await;
@@ -142,13 +142,13 @@ async fn a_member_has_its_new_address_recorded_and_keeps_its_vote() {
         client_addr: "127.0.0.1:9".to_owned(),
         ..mesh.node(moved).member()
     };
-    let joined = request_record(None, &seeds, &me, MESH).await.unwrap();
+    let joined = request_rejoin(None, &seeds, &me, MESH).await.unwrap();
     assert!(joined.members.contains(&me));
     let status = mesh.node(mesh.leader().await).store.status();
     assert!(status.voters.contains(&me) && status.voters.len() == 3);
     // Asking again changes nothing.
     let log = status.last_log;
-    request_record(None, &seeds, &me, MESH).await.unwrap();
+    request_rejoin(None, &seeds, &me, MESH).await.unwrap();
     assert_eq!(mesh.node(mesh.leader().await).store.status().last_log, log);
 }
 
@@ -174,7 +174,7 @@ async fn an_address_is_one_members_until_that_is_dead() {
             },
         ),
     ] {
-        let error = request_record(None, &seeds, &twice, MESH)
+        let error = request_rejoin(None, &seeds, &twice, MESH)
             .await
             .unwrap_err();
         let JoinError::Refused(text) = &error else {
@@ -186,17 +186,17 @@ async fn an_address_is_one_members_until_that_is_dead() {
         );
     }
     // A new node is told the same, and gets the place of a dead one.
-    let place = mesh.add("newcomer").await;
+    let index = mesh.add("newcomer").await;
     let new = Member {
         peer_addr: claimed.peer_addr.clone(),
-        ..mesh.node(place).member()
+        ..mesh.node(index).member()
     };
-    let error = request_join(None, &seeds, &new, Version::THIS, None)
+    let error = request_join(None, &seeds, &new, Version::CURRENT, None)
         .await
         .unwrap_err();
     assert!(matches!(error, JoinError::Refused(_)), "{error}");
-    mesh.gossip.say(claimed.id, Judgement::Dead);
-    request_join(None, &seeds, &new, Version::THIS, None)
+    mesh.gossip.set_state(claimed.id, MemberState::Dead);
+    request_join(None, &seeds, &new, Version::CURRENT, None)
         .await
         .unwrap();
 }
@@ -208,7 +208,7 @@ async fn one_that_was_removed_is_told_and_not_taken_back() {
     let gone = mesh.node(mesh.follower().await).member();
     leader.store.remove(gone.id).await.unwrap();
     let seeds: Vec<String> = mesh.running().map(|node| node.peer.to_string()).collect();
-    let error = request_record(None, &seeds, &gone, MESH).await.unwrap_err();
+    let error = request_rejoin(None, &seeds, &gone, MESH).await.unwrap_err();
     let JoinError::Removed(text) = &error else {
         panic!("{error}")
     };

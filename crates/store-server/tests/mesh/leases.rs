@@ -33,16 +33,16 @@ async fn revoke(node: &Node, id: i64) -> Result<LeaseRevokeResponse, Status> {
 
 async fn time_to_live(node: &Node, id: i64) -> LeaseTimeToLiveResponse {
     let request = LeaseTimeToLiveRequest { id, keys: true };
-    let answer = lease(node).lease_time_to_live(request).await.unwrap();
-    answer.into_inner()
+    let response = lease(node).lease_time_to_live(request).await.unwrap();
+    response.into_inner()
 }
 
 async fn leases(node: &Node) -> HashSet<i64> {
-    let answer = lease(node)
+    let response = lease(node)
         .lease_leases(LeaseLeasesRequest {})
         .await
         .unwrap();
-    let leases = answer.into_inner().leases;
+    let leases = response.into_inner().leases;
     leases.into_iter().map(|lease| lease.id).collect()
 }
 
@@ -62,12 +62,12 @@ async fn keep_alive(
 ) {
     let (sender, requests) = mpsc::channel(64);
     let requests = ReceiverStream::new(requests);
-    let answers = lease(node).lease_keep_alive(requests).await;
-    (sender, answers.unwrap().into_inner())
+    let responses = lease(node).lease_keep_alive(requests).await;
+    (sender, responses.unwrap().into_inner())
 }
 
-async fn next(answers: &mut Streaming<LeaseKeepAliveResponse>) -> LeaseKeepAliveResponse {
-    let message = tokio::time::timeout(Duration::from_secs(20), answers.message());
+async fn next(responses: &mut Streaming<LeaseKeepAliveResponse>) -> LeaseKeepAliveResponse {
+    let message = tokio::time::timeout(Duration::from_secs(20), responses.message());
     message.await.unwrap().unwrap().unwrap()
 }
 
@@ -94,24 +94,27 @@ async fn any_node_grants_tells_and_revokes() {
             node.kv().put(leased(key, id)).await.unwrap();
         }
         for other in mesh.running() {
-            let told = time_to_live(other, id).await;
-            assert!((58..=60).contains(&told.ttl), "{told:?}");
-            assert_eq!((told.id, told.granted_ttl), (id, 60));
-            assert_eq!(told.keys, [keys[1].clone(), keys[0].clone()]);
+            let response = time_to_live(other, id).await;
+            assert!((58..=60).contains(&response.ttl), "{response:?}");
+            assert_eq!((response.id, response.granted_ttl), (id, 60));
+            assert_eq!(response.keys, [keys[1].clone(), keys[0].clone()]);
             assert_eq!(leases(other).await, HashSet::from([id]));
         }
-        let before = told_revision(node).await;
+        let before = current_revision(node).await;
         let revoked = revoke(node, id).await.unwrap();
         assert_eq!(revoked.header.unwrap().revision, before + 1, "one revision");
         let gone = node.kv().range(get(&keys[0])).await.unwrap().into_inner();
         assert_eq!(gone.count, 0);
-        let told = time_to_live(node, id).await;
-        assert_eq!((told.id, told.ttl, told.granted_ttl), (id, -1, 0));
-        assert!(told.keys.is_empty() && leases(node).await.is_empty());
+        let response = time_to_live(node, id).await;
+        assert_eq!(
+            (response.id, response.ttl, response.granted_ttl),
+            (id, -1, 0)
+        );
+        assert!(response.keys.is_empty() && leases(node).await.is_empty());
     }
 }
 
-async fn told_revision(node: &Node) -> i64 {
+async fn current_revision(node: &Node) -> i64 {
     let read = node.kv().range(get("x")).await.unwrap().into_inner();
     read.header.unwrap().revision
 }
@@ -164,7 +167,7 @@ async fn a_lease_nobody_keeps_ends_and_watchers_see_its_keys_go() {
     let mesh = Mesh::form(3).await;
     let node = mesh.node(mesh.follower().await);
     grant(node, 7, 2).await.unwrap();
-    let begun = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     for key in ["a", "b"] {
         node.kv().put(leased(key, 7)).await.unwrap();
     }
@@ -175,9 +178,12 @@ async fn a_lease_nobody_keeps_ends_and_watchers_see_its_keys_go() {
         ..Default::default()
     };
     let mut events = crate::watching::watch(node, create).await;
-    let answer = crate::watching::next(&mut events).await;
-    assert!(begun.elapsed() >= Duration::from_secs(2), "it ended early");
-    let gone = answer.events.iter().map(|event| {
+    let response = crate::watching::next(&mut events).await;
+    assert!(
+        started.elapsed() >= Duration::from_secs(2),
+        "it ended early"
+    );
+    let gone = response.events.iter().map(|event| {
         assert_eq!(event.r#type, 1, "a delete");
         assert_eq!(event.prev_kv.as_ref().unwrap().lease, 7);
         event.kv.as_ref().unwrap().key.clone()
@@ -196,9 +202,9 @@ async fn one_stream_keeps_many_leases_alive_and_tells_which_are_gone() {
         granted.unwrap();
     }
     let clock = || node.store.image().meta().lease_clock_ms;
-    let begun = clock();
-    let (requests, mut answers) = keep_alive(node).await;
-    while clock() < begun + 6_000 {
+    let started = clock();
+    let (requests, mut responses) = keep_alive(node).await;
+    while clock() < started + 6_000 {
         let sending = async {
             for id in 1..=count + 1 {
                 requests.send(LeaseKeepAliveRequest { id }).await.unwrap();
@@ -206,12 +212,12 @@ async fn one_stream_keeps_many_leases_alive_and_tells_which_are_gone() {
         };
         let reading = async {
             for id in 1..=count + 1 {
-                let answer = next(&mut answers).await;
+                let response = next(&mut responses).await;
                 assert_eq!(
-                    (answer.id, answer.ttl),
+                    (response.id, response.ttl),
                     (id, if id > count { 0 } else { ttl })
                 );
-                assert!(answer.header.unwrap().revision > 0);
+                assert!(response.header.unwrap().revision > 0);
             }
         };
         tokio::join!(sending, reading);
@@ -220,7 +226,7 @@ async fn one_stream_keeps_many_leases_alive_and_tells_which_are_gone() {
     assert_eq!(leases(node).await.len(), 100);
     drop(requests);
     assert!(
-        answers.message().await.unwrap().is_none(),
+        responses.message().await.unwrap().is_none(),
         "the stream ends"
     );
     until("them to end", async || {
@@ -235,23 +241,23 @@ async fn keep_alives_of_some_time_share_a_proposal() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     grant(node, 7, 600).await.unwrap();
-    let (before, began) = (node.store.status().last_log, Instant::now());
+    let (before, started) = (node.store.status().last_log, Instant::now());
     let mut streams = Vec::new();
     for _ in 0..40 {
-        let (requests, answers) = keep_alive(node).await;
+        let (requests, responses) = keep_alive(node).await;
         requests
             .send(LeaseKeepAliveRequest { id: 7 })
             .await
             .unwrap();
-        streams.push((requests, answers));
+        streams.push((requests, responses));
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    for (_, answers) in &mut streams {
-        assert_eq!(next(answers).await.ttl, 600);
+    for (_, responses) in &mut streams {
+        assert_eq!(next(responses).await.ttl, 600);
     }
     let entries = u128::from(node.store.status().last_log - before);
     // Four a second, the first and the last, and two ticks of the clock each second.
-    let most = began.elapsed().as_millis() * 6 / 1000 + 4;
+    let most = started.elapsed().as_millis() * 6 / 1000 + 4;
     assert!(
         entries <= most,
         "{entries} entries for 40 keep-alives, not {most}"
@@ -263,10 +269,10 @@ async fn a_lease_that_is_about_to_end_does_not_wait_for_the_next_turn() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     grant(node, 7, 600).await.unwrap();
-    let (requests, mut answers) = keep_alive(node).await;
+    let (requests, mut responses) = keep_alive(node).await;
     let mut renew = async |id| {
         requests.send(LeaseKeepAliveRequest { id }).await.unwrap();
-        next(&mut answers).await.ttl
+        next(&mut responses).await.ttl
     };
     // Where others take the time of this machine it may be too late now and then, but not always.
     for _ in 0..10 {
@@ -275,10 +281,10 @@ async fn a_lease_that_is_about_to_end_does_not_wait_for_the_next_turn() {
             (time_to_live(node, late).await.ttl < 1).then_some(())
         })
         .await;
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         // The next turn is half a second after this.
         renew(7).await;
-        if renew(late).await == 2 && asked.elapsed() < Duration::from_millis(500) {
+        if renew(late).await == 2 && sent_at.elapsed() < Duration::from_millis(500) {
             return;
         }
     }
@@ -299,18 +305,18 @@ async fn a_client_that_does_not_read_its_keep_alives_stops_itself_only() {
     while let Ok(sent) = send().await {
         sent.unwrap();
     }
-    let (others, mut answers) = keep_alive(node).await;
+    let (others, mut responses) = keep_alive(node).await;
     others.send(LeaseKeepAliveRequest { id: 7 }).await.unwrap();
-    assert_eq!(next(&mut answers).await.ttl, 60);
+    assert_eq!(next(&mut responses).await.ttl, 60);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_of_keep_alives_end_when_the_node_stops() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
-    let (_requests, mut answers) = keep_alive(node).await;
+    let (_requests, mut responses) = keep_alive(node).await;
     assert!(node.stop().await);
-    let end = tokio::time::timeout(Duration::from_secs(20), answers.message()).await;
+    let end = tokio::time::timeout(Duration::from_secs(20), responses.message()).await;
     assert!(
         end.unwrap().is_err(),
         "it is told that this is no regular end"
@@ -323,35 +329,38 @@ async fn lease_time_goes_on_under_a_new_leader() {
     let leader = mesh.leader().await;
     grant(mesh.node(leader), 7, 3_600).await.unwrap();
     grant(mesh.node(leader), 8, 12).await.unwrap();
-    let begun = tokio::time::Instant::now();
-    let clock = |mesh: &Mesh, place| mesh.node(place).store.image().meta().lease_clock_ms;
+    let started = tokio::time::Instant::now();
+    let clock = |mesh: &Mesh, index| mesh.node(index).store.image().meta().lease_clock_ms;
     until("time to pass", async || {
         (clock(&mesh, leader) > 3_000).then_some(())
     })
     .await;
     let before = clock(&mesh, leader);
-    let ends = |mesh: &Mesh, place: usize, id| {
-        mesh.node(place)
+    let expiry = |mesh: &Mesh, index: usize, id| {
+        mesh.node(index)
             .store
             .image()
             .lease(id)
             .map(|lease| lease.expires_at_ms)
     };
-    let (seven, eight) = (ends(&mesh, leader, 7), ends(&mesh, leader, 8));
+    let (seven, eight) = (expiry(&mesh, leader, 7), expiry(&mesh, leader, 8));
     mesh.kill(leader);
     let successor = mesh.leader().await;
     until("time to go on", async || {
         (clock(&mesh, successor) > before).then_some(())
     })
     .await;
-    assert_eq!(ends(&mesh, successor, 7), seven, "no silent reset");
-    assert_eq!(ends(&mesh, successor, 8), eight);
+    assert_eq!(expiry(&mesh, successor, 7), seven, "no silent reset");
+    assert_eq!(expiry(&mesh, successor, 8), eight);
     until("the shorter one to end", async || {
-        ends(&mesh, successor, 8).is_none().then_some(())
+        expiry(&mesh, successor, 8).is_none().then_some(())
     })
     .await;
-    assert!(begun.elapsed() >= Duration::from_secs(12), "it ended early");
-    assert!(ends(&mesh, successor, 7).is_some());
+    assert!(
+        started.elapsed() >= Duration::from_secs(12),
+        "it ended early"
+    );
+    assert!(expiry(&mesh, successor, 7).is_some());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -365,8 +374,8 @@ async fn without_a_quorum_lease_time_stands_still() {
     let leader = mesh.leader().await;
     grant(mesh.node(leader), 7, 2).await.unwrap();
     mesh.node(leader).kv().put(leased("a", 7)).await.unwrap();
-    for place in (0..3).filter(|place| *place != leader) {
-        mesh.kill(place);
+    for index in (0..3).filter(|place| *place != leader) {
+        mesh.kill(index);
     }
     let node = mesh.node(leader);
     tokio::time::sleep(Duration::from_secs(5)).await;
@@ -374,12 +383,12 @@ async fn without_a_quorum_lease_time_stands_still() {
         node.value("a").is_some(),
         "its owner may have been unable to say that it lives"
     );
-    let (requests, mut answers) = keep_alive(node).await;
+    let (requests, mut responses) = keep_alive(node).await;
     requests
         .send(LeaseKeepAliveRequest { id: 7 })
         .await
         .unwrap();
-    let error = tokio::time::timeout(Duration::from_secs(20), answers.message()).await;
+    let error = tokio::time::timeout(Duration::from_secs(20), responses.message()).await;
     assert_eq!(error.unwrap().unwrap_err().code(), Code::Unavailable);
 }
 
@@ -414,9 +423,9 @@ async fn the_client_keeps_a_lease_over_the_death_of_a_leader() {
     mesh.kill(leader);
     let survivor = mesh.node(mesh.leader().await);
     let clock = || survivor.store.image().meta().lease_clock_ms;
-    let begun = clock();
+    let started = clock();
     until("twice its time", async || {
-        (clock() > begun + 8_000).then_some(())
+        (clock() > started + 8_000).then_some(())
     })
     .await;
     assert_eq!(client.lease_leases().await.unwrap().leases.len(), 1);

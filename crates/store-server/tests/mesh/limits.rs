@@ -37,7 +37,7 @@ fn large(key: &str, bytes: usize) -> PutRequest {
 #[tokio::test(flavor = "multi_thread")]
 async fn history_is_compacted_by_itself_and_watchers_behind_it_are_told() {
     let history = HistoryLimits {
-        keep: Duration::ZERO,
+        retention: Duration::ZERO,
         min_revisions: 5,
         max_bytes: u64::MAX,
     };
@@ -70,9 +70,9 @@ async fn history_is_compacted_by_itself_and_watchers_behind_it_are_told() {
     let mut watch = WatchClient::new(node.channel());
     let mut events = watch.watch(requests).await.unwrap().into_inner();
     assert!(events.message().await.unwrap().unwrap().created);
-    let told = events.message().await.unwrap().unwrap();
-    assert!(told.canceled);
-    assert_eq!(told.compact_revision, 26);
+    let response = events.message().await.unwrap().unwrap();
+    assert!(response.canceled);
+    assert_eq!(response.compact_revision, 26);
 }
 
 async fn alarms(node: &Node, action: AlarmAction) -> Vec<AlarmMember> {
@@ -168,10 +168,12 @@ async fn a_long_history_is_compacted_in_steps_on_request() {
     };
     let mesh = Mesh::form_with(1, limits).await;
     let node = mesh.node(0);
-    let writes = node.server.writes();
-    let patience = node.server.patience(&tonic::metadata::MetadataMap::new());
+    let writes = node.server.writer();
+    let leader_deadline = node
+        .server
+        .leader_deadline(&tonic::metadata::MetadataMap::new());
     let put = || Command::Put(PutOp::new("a", "v"));
-    let all = (0..4_500).map(|_| writes.submit(&Caller::Nobody, put(), patience));
+    let all = (0..4_500).map(|_| writes.submit(&Caller::Anonymous, put(), leader_deadline));
     for written in join_all(all).await {
         written.unwrap();
     }
@@ -258,19 +260,23 @@ pub(crate) fn metrics(node: &Node) -> impl Fn(&str) -> f64 {
 async fn a_leader_that_hears_no_quorum_is_told_as_none() {
     let mut mesh = Mesh::form(3).await;
     let leader = mesh.leader().await;
-    for place in (0..3).filter(|place| *place != leader) {
-        mesh.kill(place);
+    for index in (0..3).filter(|place| *place != leader) {
+        mesh.kill(index);
     }
     let node = mesh.node(leader);
     let mut status = node.store.status_watch();
     status.wait_for(|status| !status.quorum).await.unwrap();
-    let figure = metrics(node);
-    assert_eq!(figure("etcd_server_has_leader"), 0.0);
-    assert_eq!(figure("etcd_server_is_leader"), 0.0);
-    let mut chores = MaintenanceClient::new(node.channel());
-    let status = chores.status(StatusRequest {}).await.unwrap().into_inner();
-    let told = errors::no_leader().message().to_owned();
-    assert_eq!((status.leader, status.errors), (0, vec![told]));
+    let metric = metrics(node);
+    assert_eq!(metric("etcd_server_has_leader"), 0.0);
+    assert_eq!(metric("etcd_server_is_leader"), 0.0);
+    let mut maintenance = MaintenanceClient::new(node.channel());
+    let status = maintenance
+        .status(StatusRequest {})
+        .await
+        .unwrap()
+        .into_inner();
+    let no_leader = errors::no_leader().message().to_owned();
+    assert_eq!((status.leader, status.errors), (0, vec![no_leader]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -280,25 +286,25 @@ async fn the_metrics_are_etcds_by_name() {
     for n in 0..3 {
         node.kv().put(put(&format!("k{n}"), "v")).await.unwrap();
     }
-    let figure = metrics(node);
-    assert_eq!(figure("etcd_server_version{server_version=\"3.7.0\"}"), 1.0);
-    assert_eq!(figure("etcd_cluster_version{cluster_version=\"3.7\"}"), 1.0);
+    let metric = metrics(node);
+    assert_eq!(metric("etcd_server_version{server_version=\"3.7.0\"}"), 1.0);
+    assert_eq!(metric("etcd_cluster_version{cluster_version=\"3.7\"}"), 1.0);
     let id = format!("etcd_server_id{{server_id=\"{:x}\"}}", node.store.id().0);
-    assert_eq!(figure(&id), 1.0);
-    assert_eq!(figure("etcd_server_has_leader"), 1.0);
-    assert_eq!(figure("etcd_server_is_leader"), 1.0);
-    assert_eq!(figure("etcd_server_leader_changes_seen_total"), 1.0);
-    assert_eq!(figure("etcd_server_proposals_failed_total"), 0.0);
-    assert_eq!(figure("etcd_server_proposals_pending"), 0.0);
-    assert!(figure("etcd_server_proposals_applied_total") >= 4.0);
-    assert_eq!(figure("etcd_debugging_mvcc_keys_total"), 3.0);
-    assert_eq!(figure("etcd_debugging_mvcc_watcher_total"), 0.0);
+    assert_eq!(metric(&id), 1.0);
+    assert_eq!(metric("etcd_server_has_leader"), 1.0);
+    assert_eq!(metric("etcd_server_is_leader"), 1.0);
+    assert_eq!(metric("etcd_server_leader_changes_seen_total"), 1.0);
+    assert_eq!(metric("etcd_server_proposals_failed_total"), 0.0);
+    assert_eq!(metric("etcd_server_proposals_pending"), 0.0);
+    assert!(metric("etcd_server_proposals_applied_total") >= 4.0);
+    assert_eq!(metric("etcd_debugging_mvcc_keys_total"), 3.0);
+    assert_eq!(metric("etcd_debugging_mvcc_watcher_total"), 0.0);
     assert_eq!(
-        figure("etcd_server_quota_backend_bytes"),
+        metric("etcd_server_quota_backend_bytes"),
         (2_u64 << 30) as f64
     );
-    let syncs = figure("etcd_disk_wal_fsync_duration_seconds_count");
+    let syncs = metric("etcd_disk_wal_fsync_duration_seconds_count");
     assert!(syncs >= 4.0);
-    let all = figure("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"}");
+    let all = metric("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"}");
     assert_eq!(all, syncs);
 }

@@ -51,7 +51,7 @@ fn wait_for_lock(node: &Node, lease: i64) -> JoinHandle<Result<Bytes, Status>> {
 }
 
 /// Until a place in line is taken.
-async fn stands(node: &Node, key: &str) {
+async fn wait_until_queued(node: &Node, key: &str) {
     until("a place in line", async || node.value(key).map(drop)).await;
 }
 
@@ -77,9 +77,9 @@ async fn a_lock_goes_through_the_line_in_its_order() {
         first
     );
     let second = wait_for_lock(mesh.node(1), 0xb2);
-    stands(node, "door/b2").await;
+    wait_until_queued(node, "door/b2").await;
     let third = wait_for_lock(mesh.node(2), 0xc3);
-    stands(node, "door/c3").await;
+    wait_until_queued(node, "door/c3").await;
     assert!(!second.is_finished() && !third.is_finished());
 
     let request = UnlockRequest { key: first };
@@ -105,9 +105,9 @@ async fn one_who_stops_to_wait_leaves_the_line() {
     }
     let first = finished(wait_for_lock(node, 0xa1)).await.unwrap();
     let second = wait_for_lock(mesh.node(1), 0xb2);
-    stands(node, "door/b2").await;
+    wait_until_queued(node, "door/b2").await;
     let third = wait_for_lock(mesh.node(2), 0xc3);
-    stands(node, "door/c3").await;
+    wait_until_queued(node, "door/c3").await;
     second.abort();
     until("its place to be free", async || {
         node.value("door/b2").is_none().then_some(())
@@ -130,7 +130,7 @@ async fn a_second_call_of_the_same_lease_does_not_give_up_the_place_of_the_first
     }
     let holder = finished(wait_for_lock(node, 0xa1)).await.unwrap();
     let first = wait_for_lock(node, 0xb2);
-    stands(node, "door/b2").await;
+    wait_until_queued(node, "door/b2").await;
     let (name, lease) = (Bytes::from("door"), 0xb2);
     let mut again = tonic::Request::new(LockRequest { name, lease });
     again.set_timeout(Duration::from_secs(1));
@@ -174,19 +174,19 @@ async fn a_place_that_was_taken_again_is_not_given_up_by_a_node_that_is_late() {
     }
     let holder = finished(wait_for_lock(node, 0xa1)).await.unwrap();
     let first = wait_for_lock(slow, 0xb2);
-    stands(node, "door/b2").await;
+    wait_until_queued(node, "door/b2").await;
     let created = node.store.image().get(b"door/b2").unwrap().create_revision;
     // Its client lost patience, and asks another node.
     let again = wait_for_lock(node, 0xb2);
     until("the place to be taken again", async || {
         let image = node.store.image();
-        let row = image.get(b"door/b2").unwrap();
-        (row.version > 1).then_some(())
+        let kv = image.get(b"door/b2").unwrap();
+        (kv.version > 1).then_some(())
     })
     .await;
     // Only now the first node hears of it; what it then does is over when a later one has left.
     let later = wait_for_lock(slow, 0xc3);
-    stands(node, "door/c3").await;
+    wait_until_queued(node, "door/c3").await;
     for call in [first, later] {
         call.abort();
         let _ = call.await;
@@ -198,8 +198,8 @@ async fn a_place_that_was_taken_again_is_not_given_up_by_a_node_that_is_late() {
     let request = UnlockRequest { key: holder };
     lock(node).unlock(request).await.unwrap();
     assert_eq!(finished(again).await.unwrap(), "door/b2");
-    let row = node.store.image().get(b"door/b2").cloned().unwrap();
-    assert_eq!(row.create_revision, created, "the fencing token stays");
+    let kv = node.store.image().get(b"door/b2").cloned().unwrap();
+    assert_eq!(kv.create_revision, created, "the fencing token stays");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -216,16 +216,16 @@ async fn one_whose_lease_ends_in_line_is_told_and_one_without_gets_a_lease() {
     let id = i64::from_str_radix(id, 16).unwrap();
     let request = LeaseTimeToLiveRequest { id, keys: false };
     let mut leases = LeaseClient::new(node.channel());
-    let told = leases
+    let response = leases
         .lease_time_to_live(request)
         .await
         .unwrap()
         .into_inner();
-    assert_eq!(told.granted_ttl, 60);
+    assert_eq!(response.granted_ttl, 60);
 
     lease(node, 0xb2).await;
     let second = wait_for_lock(node, 0xb2);
-    stands(node, "door/b2").await;
+    wait_until_queued(node, "door/b2").await;
     revoke(node, 0xb2).await;
     node.kv()
         .delete_range(delete(&format!("door/{id:x}")))
@@ -243,7 +243,7 @@ async fn locks_that_wait_end_when_the_node_stops() {
     lease(node, 0xb2).await;
     finished(wait_for_lock(node, 0xa1)).await.unwrap();
     let second = wait_for_lock(node, 0xb2);
-    stands(node, "door/b2").await;
+    wait_until_queued(node, "door/b2").await;
     assert!(node.stop().await);
     finished(second).await.unwrap_err();
 }
@@ -261,12 +261,12 @@ async fn campaign(node: &Node, lease: i64, value: &'static str) -> Result<Leader
 
 async fn leader(node: &Node) -> Result<Bytes, Status> {
     let name = "chair".into();
-    let answer = election(node).leader(LeaderRequest { name }).await?;
-    Ok(answer.into_inner().kv.unwrap().value)
+    let response = election(node).leader(LeaderRequest { name }).await?;
+    Ok(response.into_inner().kv.unwrap().value)
 }
 
-async fn heard(answers: &mut Streaming<LeaderResponse>) -> Bytes {
-    let message = tokio::time::timeout(Duration::from_secs(20), answers.message());
+async fn next_value(responses: &mut Streaming<LeaderResponse>) -> Bytes {
+    let message = tokio::time::timeout(Duration::from_secs(20), responses.message());
     message.await.unwrap().unwrap().unwrap().kv.unwrap().value
 }
 
@@ -290,14 +290,14 @@ async fn an_election_is_won_spoken_for_observed_and_resigned() {
         (&b"chair"[..], &b"chair/a1"[..])
     );
     assert_eq!(first.lease, 0xa1);
-    assert_eq!(heard(&mut observing).await, "anna");
+    assert_eq!(next_value(&mut observing).await, "anna");
     for node in mesh.running() {
         assert_eq!(leader(node).await.unwrap(), "anna");
     }
     // The same lease again, with other words.
     let again = campaign(mesh.node(1), 0xa1, "anna II").await.unwrap();
     assert_eq!(again, first);
-    assert_eq!(heard(&mut observing).await, "anna II");
+    assert_eq!(next_value(&mut observing).await, "anna II");
     let proclaim = |leader: &LeaderKey, value: &'static str| ProclaimRequest {
         leader: Some(leader.clone()),
         value: value.into(),
@@ -306,7 +306,7 @@ async fn an_election_is_won_spoken_for_observed_and_resigned() {
         .proclaim(proclaim(&first, "anna III"))
         .await
         .unwrap();
-    assert_eq!(heard(&mut observing).await, "anna III");
+    assert_eq!(next_value(&mut observing).await, "anna III");
 
     let second = tokio::spawn({
         let mut client = election(mesh.node(1));
@@ -318,13 +318,13 @@ async fn an_election_is_won_spoken_for_observed_and_resigned() {
                 .await
         }
     });
-    stands(node, "chair/b2").await;
+    wait_until_queued(node, "chair/b2").await;
     let resign = |leader: &LeaderKey| ResignRequest {
         leader: Some(leader.clone()),
     };
     election(node).resign(resign(&first)).await.unwrap();
     let second = finished(second).await.unwrap().into_inner().leader.unwrap();
-    assert_eq!(heard(&mut observing).await, "berta");
+    assert_eq!(next_value(&mut observing).await, "berta");
     let late = election(node)
         .proclaim(proclaim(&first, "x"))
         .await
@@ -337,8 +337,8 @@ async fn an_election_is_won_spoken_for_observed_and_resigned() {
         second.rev,
         node.store.image().get(b"chair/b2").unwrap().create_revision
     );
-    let nobody = election(node).resign(ResignRequest { leader: None }).await;
-    assert!(nobody.unwrap_err().message().contains("must be provided"));
+    let missing = election(node).resign(ResignRequest { leader: None }).await;
+    assert!(missing.unwrap_err().message().contains("must be provided"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -354,6 +354,6 @@ async fn a_leader_that_speaks_without_its_lease_still_ends_with_it() {
     election(node).proclaim(proclaim).await.unwrap();
     assert_eq!(leader(node).await.unwrap(), "anna II");
     revoke(node, 0xa1).await;
-    let nobody = leader(node).await.unwrap_err();
-    assert_eq!(nobody.message(), "election: no leader");
+    let missing = leader(node).await.unwrap_err();
+    assert_eq!(missing.message(), "election: no leader");
 }

@@ -7,14 +7,14 @@ use store_api::errors;
 use store_api::etcdserverpb::cluster_client::ClusterClient;
 use store_api::etcdserverpb::*;
 use store_raft::Role;
-use store_server::{Judgement, Limits};
+use store_server::{Limits, MemberState};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::harness::{Mesh, get, put, until};
 
-fn cluster(mesh: &Mesh, place: usize) -> ClusterClient<Channel> {
-    ClusterClient::new(mesh.node(place).channel())
+fn cluster(mesh: &Mesh, index: usize) -> ClusterClient<Channel> {
+    ClusterClient::new(mesh.node(index).channel())
 }
 
 fn add(url: String) -> MemberAddRequest {
@@ -37,8 +37,8 @@ fn assert_same(error: &Status, expected: &Status) {
 }
 
 /// Waits until exactly the nodes at these places vote.
-async fn voters(mesh: &Mesh, places: &[usize]) {
-    let mut expected: Vec<_> = places.iter().map(|at| mesh.node(*at).store.id()).collect();
+async fn voters(mesh: &Mesh, indexes: &[usize]) {
+    let mut expected: Vec<_> = indexes.iter().map(|at| mesh.node(*at).store.id()).collect();
     expected.sort_unstable();
     until("these voters", async || {
         let status = mesh.node(mesh.leader().await).store.status();
@@ -52,20 +52,20 @@ async fn voters(mesh: &Mesh, places: &[usize]) {
 async fn a_running_node_is_added_by_its_address_and_becomes_a_voter() {
     let mut mesh = Mesh::form(3).await;
     mesh.node(0).kv().put(put("a", "1")).await.unwrap();
-    let place = mesh.add("newcomer").await;
-    let url = format!("http://{}", mesh.node(place).peer);
+    let index = mesh.add("newcomer").await;
+    let url = format!("http://{}", mesh.node(index).peer);
     let follower = mesh.follower().await;
     let added = cluster(&mesh, follower).member_add(add(url.clone())).await;
     let added = added.unwrap().into_inner();
     let member = added.member.unwrap();
-    assert_eq!(member.id, mesh.node(place).store.id().0);
+    assert_eq!(member.id, mesh.node(index).store.id().0);
     assert_eq!((&*member.name, member.is_learner), ("newcomer", true));
     assert_eq!(
         (added.members.len(), member.peer_ur_ls),
         (4, vec![url.clone()])
     );
-    voters(&mesh, &[0, 1, 2, place]).await;
-    let read = mesh.node(place).kv().range(get("a")).await.unwrap();
+    voters(&mesh, &[0, 1, 2, index]).await;
+    let read = mesh.node(index).kv().range(get("a")).await.unwrap();
     assert_eq!(read.into_inner().count, 1);
 
     let again = cluster(&mesh, follower).member_add(add(url)).await;
@@ -77,10 +77,13 @@ async fn nobody_is_added_who_is_not_there_or_belongs_elsewhere() {
     let mesh = Mesh::form(1).await;
     let other = Mesh::form(1).await;
     let mut cluster = cluster(&mesh, 0);
-    let nobody = cluster.member_add(add("http://127.0.0.1:1".to_owned()));
-    let nobody = nobody.await.unwrap_err();
-    assert_eq!(nobody.code(), Code::FailedPrecondition);
-    assert!(nobody.message().contains("skein node --join"), "{nobody}");
+    let unreachable = cluster.member_add(add("http://127.0.0.1:1".to_owned()));
+    let anonymous = unreachable.await.unwrap_err();
+    assert_eq!(anonymous.code(), Code::FailedPrecondition);
+    assert!(
+        anonymous.message().contains("skein node --join"),
+        "{anonymous}"
+    );
     // A client port is no peer port.
     let wrong = format!("http://{}", mesh.node(0).client);
     let wrong = cluster.member_add(add(wrong)).await.unwrap_err();
@@ -102,23 +105,25 @@ async fn nobody_is_added_who_is_not_there_or_belongs_elsewhere() {
 async fn a_member_is_removed_unless_that_costs_the_quorum() {
     let mut mesh = Mesh::form(3).await;
     let leader = mesh.leader().await;
-    let (asked, gone) = ((leader + 1) % 3, (leader + 2) % 3);
-    let unknown = cluster(&mesh, asked).member_remove(remove(NodeId(1))).await;
+    let (contacted, gone) = ((leader + 1) % 3, (leader + 2) % 3);
+    let unknown = cluster(&mesh, contacted)
+        .member_remove(remove(NodeId(1)))
+        .await;
     assert_same(&unknown.unwrap_err(), &errors::member_not_found());
 
     let lost = mesh.node(gone).store.id();
     mesh.kill(gone);
     until("the leader to miss it", async || {
         let status = mesh.node(leader).store.status();
-        (!status.answering.contains(&lost)).then_some(())
+        (!status.responsive.contains(&lost)).then_some(())
     })
     .await;
-    let living = remove(mesh.node(asked).store.id());
-    let refused = cluster(&mesh, asked).member_remove(living).await;
+    let living = remove(mesh.node(contacted).store.id());
+    let refused = cluster(&mesh, contacted).member_remove(living).await;
     assert_same(&refused.unwrap_err(), &errors::member_not_enough_started());
-    let removed = cluster(&mesh, asked).member_remove(remove(lost)).await;
+    let removed = cluster(&mesh, contacted).member_remove(remove(lost)).await;
     assert_eq!(removed.unwrap().into_inner().members.len(), 2);
-    mesh.node(asked).kv().put(put("a", "1")).await.unwrap();
+    mesh.node(contacted).kv().put(put("a", "1")).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -130,7 +135,7 @@ async fn two_removals_at_a_time_are_judged_one_after_the_other() {
     mesh.kill(gone);
     until("the leader to miss it", async || {
         let status = mesh.node(leader).store.status();
-        (!status.answering.contains(&lost)).then_some(())
+        (!status.responsive.contains(&lost)).then_some(())
     })
     .await;
     // Each alone leaves two of three.
@@ -162,19 +167,19 @@ async fn a_leader_hands_over_before_it_is_removed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_is_changed_and_a_vote_given_as_etcd_does() {
     let mut mesh = Mesh::form(3).await;
-    let asked = mesh.follower().await;
-    let mut cluster = cluster(&mesh, asked);
+    let contacted = mesh.follower().await;
+    let mut cluster = cluster(&mesh, contacted);
     let update = |id: u64, url: String| MemberUpdateRequest {
         id,
         peer_ur_ls: vec![url],
     };
     let (id, url) = (
-        mesh.node(asked).store.id().0,
+        mesh.node(contacted).store.id().0,
         "http://127.0.0.1:9".to_owned(),
     );
     let unknown = cluster.member_update(update(1, url.clone())).await;
     assert_same(&unknown.unwrap_err(), &errors::member_not_found());
-    let taken = format!("http://{}", mesh.node((asked + 1) % 3).peer);
+    let taken = format!("http://{}", mesh.node((contacted + 1) % 3).peer);
     let taken = cluster.member_update(update(id, taken)).await;
     assert_same(&taken.unwrap_err(), &errors::peer_url_exists());
     let bad = cluster
@@ -193,9 +198,9 @@ async fn an_address_is_changed_and_a_vote_given_as_etcd_does() {
     let voter = cluster.member_promote(promote(id)).await.unwrap_err();
     assert_same(&voter, &errors::member_not_learner());
     // A learner that nobody can reach is never in sync.
-    let place = mesh.add("silent").await;
-    let silent = mesh.node(place).member();
-    mesh.kill(place);
+    let index = mesh.add("silent").await;
+    let silent = mesh.node(index).member();
+    mesh.kill(index);
     let leader = mesh.node(mesh.leader().await);
     leader.store.add_learner(silent.clone()).await.unwrap();
     let lags = cluster.member_promote(promote(silent.id.0)).await;
@@ -212,10 +217,10 @@ async fn who_has_been_dead_for_long_is_removed_and_nobody_else() {
     let lost = mesh.follower().await;
     let id = mesh.node(lost).store.id();
     // Gossip errs about one that answers Raft.
-    let wronged = mesh.node((lost + 1) % 4).store.id();
-    mesh.gossip.say(wronged, Judgement::Dead);
+    let misjudged = mesh.node((lost + 1) % 4).store.id();
+    mesh.gossip.set_state(misjudged, MemberState::Dead);
     mesh.kill(lost);
-    mesh.gossip.say(id, Judgement::Dead);
+    mesh.gossip.set_state(id, MemberState::Dead);
     let left: Vec<usize> = (0..4).filter(|at| *at != lost).collect();
     voters(&mesh, &left).await;
 }
@@ -226,8 +231,8 @@ async fn a_successor_that_somebody_promotes_gets_the_vote_of_its_predecessor() {
     let mut mesh = Mesh::form(3).await;
     let leader = mesh.leader().await;
     let (lost, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    let place = mesh.add(&mesh.node(lost).member().name).await;
-    let successor = mesh.node(place).member();
+    let index = mesh.add(&mesh.node(lost).member().name).await;
+    let successor = mesh.node(index).member();
     let request = MemberPromoteRequest { id: successor.id.0 };
     mesh.node(leader)
         .store
@@ -251,5 +256,5 @@ async fn a_successor_that_somebody_promotes_gets_the_vote_of_its_predecessor() {
         cluster(&mesh, leader).member_promote(request).await.ok()
     })
     .await;
-    voters(&mesh, &[leader, other, place]).await;
+    voters(&mesh, &[leader, other, index]).await;
 }

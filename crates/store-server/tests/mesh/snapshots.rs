@@ -23,17 +23,17 @@ async fn fill(node: &Node) {
 
 async fn open(channel: Channel) -> Result<Streaming<SnapshotResponse>, Status> {
     let mut maintenance = MaintenanceClient::new(channel);
-    let answers = maintenance.snapshot(SnapshotRequest {}).await?;
-    Ok(answers.into_inner())
+    let responses = maintenance.snapshot(SnapshotRequest {}).await?;
+    Ok(responses.into_inner())
 }
 
 /// The rest of a stream, after what was taken of it.
 async fn rest(
     mut taken: Vec<u8>,
-    mut answers: Streaming<SnapshotResponse>,
+    mut responses: Streaming<SnapshotResponse>,
 ) -> Result<Vec<u8>, Status> {
-    while let Some(answer) = answers.message().await? {
-        taken.extend_from_slice(&answer.blob);
+    while let Some(response) = responses.message().await? {
+        taken.extend_from_slice(&response.blob);
     }
     Ok(taken)
 }
@@ -58,12 +58,12 @@ async fn a_snapshot_holds_everything_and_tells_its_length() {
     };
     node.kv().put(leased).await.unwrap();
     node.kv().put(put("a", "2")).await.unwrap();
-    let mut answers = open(node.channel()).await.unwrap();
-    let first = answers.message().await.unwrap().unwrap();
+    let mut responses = open(node.channel()).await.unwrap();
+    let first = responses.message().await.unwrap().unwrap();
     assert_eq!(first.header.unwrap().member_id, node.store.id().0);
     assert_eq!(first.version, "3.7.0");
     let all = first.remaining_bytes + first.blob.len() as u64;
-    let bytes = rest(first.blob.to_vec(), answers).await.unwrap();
+    let bytes = rest(first.blob.to_vec(), responses).await.unwrap();
     assert_eq!(bytes.len() as u64, all);
     // By this etcd's clients tell a whole file.
     assert_eq!(bytes.len() % 512, 32);
@@ -72,7 +72,7 @@ async fn a_snapshot_holds_everything_and_tells_its_length() {
     assert_eq!(info.mesh_id, node.store.mesh_id());
     let now = node.store.image();
     assert_eq!(image.revision(), first.header.unwrap().revision);
-    assert!(image.rows().eq(now.rows()));
+    assert!(image.key_values().eq(now.key_values()));
     assert_eq!(image.lease_count(), 1);
     assert_eq!(image.hash(3), now.hash(3));
 }
@@ -82,14 +82,14 @@ async fn writes_go_on_beside_a_slow_reader_and_are_not_in_its_snapshot() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     fill(node).await;
-    let mut answers = open(node.channel()).await.unwrap();
-    let first = answers.message().await.unwrap().unwrap();
+    let mut responses = open(node.channel()).await.unwrap();
+    let first = responses.message().await.unwrap().unwrap();
     let revision = first.header.unwrap().revision;
     for at in 0..50 {
         let written = node.kv().put(put("later", &at.to_string())).await;
         assert!(written.unwrap().into_inner().header.unwrap().revision > revision);
     }
-    let (_, image) = read(&rest(first.blob.to_vec(), answers).await.unwrap());
+    let (_, image) = read(&rest(first.blob.to_vec(), responses).await.unwrap());
     assert_eq!(image.revision(), revision);
     assert_eq!(image.len(), LARGE);
 }
@@ -119,10 +119,10 @@ async fn a_stop_in_the_middle_is_no_quiet_end() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     fill(node).await;
-    let mut answers = open(node.channel()).await.unwrap();
-    let first = answers.message().await.unwrap().unwrap();
+    let mut responses = open(node.channel()).await.unwrap();
+    let first = responses.message().await.unwrap().unwrap();
     let stopping = node.stop();
-    let reading = rest(first.blob.to_vec(), answers);
+    let reading = rest(first.blob.to_vec(), responses);
     let (_, read) = tokio::join!(stopping, reading);
     assert_eq!(read.unwrap_err().code(), Code::Unavailable);
 }
@@ -133,9 +133,9 @@ async fn json_gets_it_line_by_line() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     node.kv().put(put("a", "1")).await.unwrap();
-    let told = crate::gateway::post(node, "/v3/maintenance/snapshot", &json!({})).await;
-    assert_eq!(told.status, 200);
-    let lines = told.body.lines().filter(|line| line.starts_with('{'));
+    let reply = crate::gateway::post(node, "/v3/maintenance/snapshot", &json!({})).await;
+    assert_eq!(reply.status, 200);
+    let lines = reply.body.lines().filter(|line| line.starts_with('{'));
     let mut bytes = Vec::new();
     for line in lines {
         let line: serde_json::Value = serde_json::from_str(line).unwrap();

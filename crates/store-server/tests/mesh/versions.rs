@@ -11,18 +11,18 @@ use store_raft::{StartError, Store, StoreConfig};
 use store_server::{JoinError, request_join};
 use tonic::{Code, Status};
 
-use crate::harness::{Mesh, Node, Setting, put, until};
+use crate::harness::{Mesh, Node, NodeSettings, put, until};
 
 fn v(minor: u16) -> Version {
     Version { major: 0, minor }
 }
 
 async fn mesh_of(size: usize, version: Version) -> Mesh {
-    let setting = Setting {
+    let settings = NodeSettings {
         version,
-        ..Setting::default()
+        ..NodeSettings::default()
     };
-    Mesh::form_set(size, setting).await
+    Mesh::form_with_settings(size, settings).await
 }
 
 async fn agreed(mesh: &Mesh, version: Version, downgrade: bool) {
@@ -36,15 +36,17 @@ async fn agreed(mesh: &Mesh, version: Version, downgrade: bool) {
 }
 
 /// Asks for a version as any command does that needs it.
-async fn ask_for(node: &Node, version: Version) -> Result<(), Status> {
+async fn request_version(node: &Node, version: Version) -> Result<(), Status> {
     let command = Command::SetClusterVersion(SetVersionOp {
         version,
         downgrade: false,
     });
-    let patience = node.server.patience(&tonic::metadata::MetadataMap::new());
+    let leader_deadline = node
+        .server
+        .leader_deadline(&tonic::metadata::MetadataMap::new());
     node.server
-        .writes()
-        .submit(&Caller::Nobody, command, patience)
+        .writer()
+        .submit(&Caller::Anonymous, command, leader_deadline)
         .await?;
     Ok(())
 }
@@ -60,12 +62,12 @@ async fn downgrade(node: &Node, action: DowngradeAction, version: &str) -> Resul
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_mesh_rises_when_the_last_member_did() {
-    let setting = Setting {
+    let settings = NodeSettings {
         version: v(3),
-        told: Some(v(2)),
-        ..Setting::default()
+        gossiped_version: Some(v(2)),
+        ..NodeSettings::default()
     };
-    let mesh = Mesh::form_set(3, setting).await;
+    let mesh = Mesh::form_with_settings(3, settings).await;
     agreed(&mesh, v(2), false).await;
     // Of the last one, nobody heard since the others are newer.
     let last = mesh.node(mesh.follower().await);
@@ -74,9 +76,9 @@ async fn the_mesh_rises_when_the_last_member_did() {
         .running()
         .filter(|node| node.store.id() != last.store.id())
     {
-        mesh.gossip.runs(node.store.id(), v(3));
+        mesh.gossip.set_version(node.store.id(), v(3));
     }
-    let refused = ask_for(last, v(3)).await.unwrap_err();
+    let refused = request_version(last, v(3)).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
     let expected = format!(
         "skein: a change of the cluster version needs every node at version 0.3 or newer; the mesh \
@@ -87,9 +89,9 @@ async fn the_mesh_rises_when_the_last_member_did() {
     last.kv().put(put("a", "v")).await.unwrap();
     assert_eq!(last.store.image().cluster_version(), v(2));
 
-    mesh.gossip.runs(last.store.id(), v(3));
+    mesh.gossip.set_version(last.store.id(), v(3));
     agreed(&mesh, v(3), false).await;
-    ask_for(last, v(3)).await.unwrap();
+    request_version(last, v(3)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,20 +106,20 @@ async fn only_neighbours_of_the_version_are_taken_in() {
             "upgrade the members by one minor version at a time first",
         ),
     ] {
-        let place = mesh.add_at("newcomer", version).await;
-        let refused = request_join(None, &seeds, &mesh.node(place).member(), version, None).await;
+        let index = mesh.add_with_version("newcomer", version).await;
+        let refused = request_join(None, &seeds, &mesh.node(index).member(), version, None).await;
         let Err(JoinError::Refused(text)) = refused else {
             panic!("{refused:?}")
         };
         assert!(text.contains("the mesh is at version 0.2"), "{text}");
         assert!(text.contains(remedy), "{text}");
-        mesh.kill(place);
+        mesh.kill(index);
     }
-    let place = mesh.add_at("newcomer", v(3)).await;
-    request_join(None, &seeds, &mesh.node(place).member(), v(3), None)
+    let index = mesh.add_with_version("newcomer", v(3)).await;
+    request_join(None, &seeds, &mesh.node(index).member(), v(3), None)
         .await
         .unwrap();
-    mesh.node(place).kv().put(put("a", "v")).await.unwrap();
+    mesh.node(index).kv().put(put("a", "v")).await.unwrap();
     assert_eq!(mesh.node(0).store.image().cluster_version(), v(2));
 }
 
@@ -137,7 +139,7 @@ async fn a_node_that_is_too_old_or_too_new_does_not_start() {
         DataDir::open(mesh.dirs[0].path()).ok()
     })
     .await;
-    for (version, fault) in [
+    for (version, expected) in [
         (
             v(1),
             "this node runs version 0.1, and the mesh is at version 0.2: run version 0.2 or the \
@@ -154,7 +156,7 @@ async fn a_node_that_is_too_old_or_too_new_does_not_start() {
             ..StoreConfig::new(data.clone())
         };
         match Store::start(config).await {
-            Err(StartError::Version(text)) => assert_eq!(text, fault),
+            Err(StartError::Version(text)) => assert_eq!(text, expected),
             Err(other) => panic!("{other}"),
             Ok(_) => panic!("it starts"),
         }
@@ -250,7 +252,7 @@ async fn a_downgrade_closes_the_gate_until_it_is_cancelled() {
     assert_eq!((info.enabled, info.target_version.as_str()), (true, "0.2"));
 
     // The gate is closed though all members are newer.
-    let refused = ask_for(node, v(3)).await.unwrap_err();
+    let refused = request_version(node, v(3)).await.unwrap_err();
     assert!(
         refused
             .message()
@@ -259,14 +261,14 @@ async fn a_downgrade_closes_the_gate_until_it_is_cancelled() {
     );
     // Its log would stop an older node; members that are older start again from what they applied.
     let seeds = [node.peer.to_string()];
-    let place = mesh.add_at("newcomer", v(2)).await;
-    let newcomer = mesh.node(place);
+    let index = mesh.add_with_version("newcomer", v(2)).await;
+    let newcomer = mesh.node(index);
     let refused = request_join(None, &seeds, &newcomer.member(), v(2), None).await;
     assert!(
         matches!(&refused, Err(JoinError::Refused(text)) if text.contains("is under way")),
         "{refused:?}"
     );
-    mesh.kill(place);
+    mesh.kill(index);
 
     downgrade(mesh.node(follower), DowngradeAction::Cancel, "")
         .await
@@ -277,12 +279,12 @@ async fn a_downgrade_closes_the_gate_until_it_is_cancelled() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_downgrade_strands_nobody() {
-    let setting = Setting {
+    let settings = NodeSettings {
         version: v(2),
-        told: Some(v(3)),
-        ..Setting::default()
+        gossiped_version: Some(v(3)),
+        ..NodeSettings::default()
     };
-    let mesh = Mesh::form_set(3, setting).await;
+    let mesh = Mesh::form_with_settings(3, settings).await;
     agreed(&mesh, v(2), false).await;
     let (leader, follower) = (mesh.leader().await, mesh.follower().await);
     let refused = downgrade(mesh.node(follower), DowngradeAction::Enable, "0.1")
@@ -298,7 +300,7 @@ async fn a_downgrade_strands_nobody() {
     assert!(!refused.message().contains(&mesh.node(leader).member().name));
 
     for node in mesh.running() {
-        mesh.gossip.runs(node.store.id(), v(2));
+        mesh.gossip.set_version(node.store.id(), v(2));
     }
     downgrade(mesh.node(follower), DowngradeAction::Enable, "0.1")
         .await

@@ -35,18 +35,18 @@ pub(crate) async fn watch(node: &Node, create: WatchCreateRequest) -> Streaming<
     let requests = tokio_stream::once(create);
     let endpoint = Endpoint::from_shared(format!("http://{}", node.client)).unwrap();
     let mut client = WatchClient::new(endpoint.connect().await.unwrap());
-    let mut answers = client.watch(requests).await.unwrap().into_inner();
-    assert!(answers.message().await.unwrap().unwrap().created);
-    answers
+    let mut responses = client.watch(requests).await.unwrap().into_inner();
+    assert!(responses.message().await.unwrap().unwrap().created);
+    responses
 }
 
-pub(crate) async fn next(answers: &mut Streaming<WatchResponse>) -> WatchResponse {
-    let message = tokio::time::timeout(Duration::from_secs(20), answers.message());
+pub(crate) async fn next(responses: &mut Streaming<WatchResponse>) -> WatchResponse {
+    let message = tokio::time::timeout(Duration::from_secs(20), responses.message());
     message.await.unwrap().unwrap().unwrap()
 }
 
-fn revisions(answer: &WatchResponse) -> Vec<i64> {
-    answer
+fn revisions(response: &WatchResponse) -> Vec<i64> {
+    response
         .events
         .iter()
         .map(|event| event.kv.as_ref().unwrap().mod_revision)
@@ -63,10 +63,10 @@ async fn a_watch_on_any_node_sees_writes_by_any_node() {
     for (n, node) in mesh.running().enumerate() {
         node.kv().put(put("a", &n.to_string())).await.unwrap();
     }
-    for answers in &mut watches {
+    for responses in &mut watches {
         let mut seen = Vec::new();
         while seen.len() < 3 {
-            seen.extend(revisions(&next(answers).await));
+            seen.extend(revisions(&next(responses).await));
         }
         assert_eq!(seen, [2, 3, 4]);
     }
@@ -77,13 +77,13 @@ async fn a_client_that_does_not_read_holds_nobody_up_and_misses_nothing() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let mut idle = watch(node, all(2)).await;
-    let mut lively = watch(node, all(2)).await;
+    let mut active = watch(node, all(2)).await;
     // Far more than the sockets, the windows and the mailbox take together.
     let value = "x".repeat(200_000);
     let mut kv = node.kv();
     for n in 0..100 {
         kv.put(put("a", &value)).await.unwrap();
-        assert_eq!(revisions(&next(&mut lively).await), [n + 2]);
+        assert_eq!(revisions(&next(&mut active).await), [n + 2]);
     }
     let mut seen = Vec::new();
     while seen.len() < 100 {
@@ -193,15 +193,15 @@ async fn clients_that_vanish_cost_nothing_later() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_from_now_has_nothing_from_before_on_a_node_that_is_behind() {
     let mut mesh = Mesh::form(3).await;
-    let (late, newest) = mesh.a_node_behind().await;
+    let (late, newest) = mesh.lagging_follower().await;
     let mut watching = watch(mesh.node(late), all(0)).await;
     let mut kv = mesh.node(mesh.leader().await).kv();
     kv.put(put("a", "now")).await.unwrap();
     assert_eq!(revisions(&next(&mut watching).await), [newest + 1]);
 
     // Without a leader it begins where the node is.
-    for place in (0..3).filter(|place| *place != late) {
-        mesh.kill(place);
+    for index in (0..3).filter(|place| *place != late) {
+        mesh.kill(index);
     }
     watch(mesh.node(late), all(0)).await;
 }
@@ -225,10 +225,10 @@ async fn requests_on_one_stream_are_answered_in_their_order() {
         request_union: Some(request),
     });
     let requests = tokio_stream::iter(requests.collect::<Vec<_>>());
-    let answers = WatchClient::new(node.channel()).watch(requests).await;
-    let mut answers = answers.unwrap().into_inner();
+    let responses = WatchClient::new(node.channel()).watch(requests).await;
+    let mut responses = responses.unwrap().into_inner();
     for id in ids {
-        let (created, canceled) = (next(&mut answers).await, next(&mut answers).await);
+        let (created, canceled) = (next(&mut responses).await, next(&mut responses).await);
         assert!(created.created && canceled.canceled, "{id}");
         assert_eq!((created.watch_id, canceled.watch_id), (id, id));
     }

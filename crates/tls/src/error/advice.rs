@@ -4,7 +4,7 @@
 
 use rustls::{CertificateError, Error, OtherError, PeerMisbehaved};
 
-use crate::verify::pinned::NotPinned;
+use crate::verify::pinned::NotPinnedError;
 
 /// The remedy for a certificate of version 1, or without subject alternative names.
 pub(crate) const REISSUE: &str = "make one of version 3 with subject alternative names: `openssl x509 \
@@ -38,7 +38,7 @@ fn certificate_advice(error: &CertificateError) -> Option<String> {
             "the certificate is signed with an unsupported algorithm, such as SHA-1 or MD5",
             "sign it again with `openssl x509 -req -sha256`",
         ),
-        CertificateError::Other(OtherError(other)) if other.is::<NotPinned>() => {
+        CertificateError::Other(OtherError(other)) if other.is::<NotPinnedError>() => {
             return Some(other.to_string());
         }
         CertificateError::Other(OtherError(other)) => match other.downcast_ref()? {

@@ -10,15 +10,15 @@ use crate::error::advice::advice;
 
 /// Why a TLS connection cannot go on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Breach {
-    class: BreachClass,
+pub struct TlsError {
+    kind: TlsErrorKind,
     text: String,
     has_advice: bool,
 }
 
 /// What kind of breach it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BreachClass {
+pub enum TlsErrorKind {
     /// What arrived is no TLS.
     NotTls,
     /// No version of TLS in common.
@@ -45,7 +45,7 @@ pub enum BreachClass {
     Protocol,
 }
 
-impl BreachClass {
+impl TlsErrorKind {
     /// All of them, in the order of their numbers.
     pub const ALL: [Self; 12] = [
         Self::NotTls,
@@ -81,18 +81,18 @@ impl BreachClass {
     }
 }
 
-impl fmt::Display for Breach {
+impl fmt::Display for TlsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
 }
 
-impl std::error::Error for Breach {}
+impl std::error::Error for TlsError {}
 
-impl Breach {
+impl TlsError {
     /// Its class.
-    pub fn class(&self) -> BreachClass {
-        self.class
+    pub fn kind(&self) -> TlsErrorKind {
+        self.kind
     }
 
     /// Whether the text names a misconfiguration and its fix.
@@ -100,65 +100,65 @@ impl Breach {
         self.has_advice
     }
 
-    pub(crate) fn of(fault: &Error) -> Self {
-        let advice = advice(fault);
+    pub(crate) fn from_rustls(error: &Error) -> Self {
+        let advice = advice(error);
         Self {
-            class: class(fault),
+            kind: classify(error),
             has_advice: advice.is_some(),
-            text: advice.unwrap_or_else(|| fault.to_string()),
+            text: advice.unwrap_or_else(|| error.to_string()),
         }
     }
 
-    pub(crate) fn other(fault: impl fmt::Display) -> Self {
+    pub(crate) fn other(error: impl fmt::Display) -> Self {
         Self {
-            class: BreachClass::Protocol,
-            text: fault.to_string(),
+            kind: TlsErrorKind::Protocol,
+            text: error.to_string(),
             has_advice: false,
         }
     }
 }
 
-fn class(fault: &Error) -> BreachClass {
+fn classify(error: &Error) -> TlsErrorKind {
     use InvalidMessage as Message;
     use PeerIncompatible as Peer;
-    match fault {
+    match error {
         Error::InvalidMessage(
             Message::InvalidContentType
             | Message::UnknownProtocolVersion
             | Message::InvalidEmptyPayload
             | Message::MessageTooLarge,
-        ) => BreachClass::NotTls,
+        ) => TlsErrorKind::NotTls,
         Error::PeerIncompatible(
             Peer::ServerDoesNotSupportTls12Or13
             | Peer::ServerTlsVersionIsDisabledByOurConfig
             | Peer::SupportedVersionsExtensionRequired
             | Peer::Tls12NotOffered
             | Peer::Tls12NotOfferedOrEnabled,
-        ) => BreachClass::Version,
-        Error::PeerIncompatible(_) => BreachClass::Cipher,
-        Error::NoApplicationProtocol => BreachClass::Alpn,
+        ) => TlsErrorKind::Version,
+        Error::PeerIncompatible(_) => TlsErrorKind::Cipher,
+        Error::NoApplicationProtocol => TlsErrorKind::Alpn,
         // rustls has no other word for it: the resolver found nothing to show.
         Error::General(text) if text.contains("certificate chain resolved") => {
-            BreachClass::UnknownName
+            TlsErrorKind::UnknownName
         }
-        Error::NoCertificatesPresented => BreachClass::NoCertificate,
-        Error::InvalidCertificate(why) => of_certificate(why),
-        Error::AlertReceived(_) => BreachClass::Alert,
-        _ => BreachClass::Protocol,
+        Error::NoCertificatesPresented => TlsErrorKind::NoCertificate,
+        Error::InvalidCertificate(cause) => classify_certificate(cause),
+        Error::AlertReceived(_) => TlsErrorKind::Alert,
+        _ => TlsErrorKind::Protocol,
     }
 }
 
-fn of_certificate(why: &CertificateError) -> BreachClass {
+fn classify_certificate(error: &CertificateError) -> TlsErrorKind {
     use CertificateError as Why;
-    match why {
+    match error {
         Why::Expired
         | Why::ExpiredContext { .. }
         | Why::NotValidYet
-        | Why::NotValidYetContext { .. } => BreachClass::CertificateExpired,
+        | Why::NotValidYetContext { .. } => TlsErrorKind::CertificateExpired,
         // A CA of the same name, and another key.
-        Why::UnknownIssuer | Why::BadSignature => BreachClass::CertificateUntrusted,
-        Why::NotValidForName | Why::NotValidForNameContext { .. } => BreachClass::CertificateName,
-        _ => BreachClass::CertificateBad,
+        Why::UnknownIssuer | Why::BadSignature => TlsErrorKind::CertificateUntrusted,
+        Why::NotValidForName | Why::NotValidForNameContext { .. } => TlsErrorKind::CertificateName,
+        _ => TlsErrorKind::CertificateBad,
     }
 }
 
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn every_class_is_listed_at_its_number() {
-        for (index, class) in BreachClass::ALL.into_iter().enumerate() {
+        for (index, class) in TlsErrorKind::ALL.into_iter().enumerate() {
             assert_eq!(class as usize, index, "{class:?}");
         }
     }

@@ -4,7 +4,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::error::connection::BreachClass;
+use crate::error::connection::TlsErrorKind;
 use crate::port::credentials::now;
 
 /// One warning for each class of failure within this many seconds.
@@ -12,15 +12,15 @@ const INTERVAL_SECONDS: u64 = 10;
 
 /// When each class of failure was last logged, in seconds since the Unix epoch.
 #[derive(Debug, Default)]
-pub(crate) struct WarningLimit([AtomicU64; BreachClass::ALL.len()]);
+pub(crate) struct WarningLimit([AtomicU64; TlsErrorKind::ALL.len()]);
 
 impl WarningLimit {
     /// Whether a failure of this class should be logged now. If so, it counts as logged.
-    pub(crate) fn allows(&self, class: BreachClass) -> bool {
+    pub(crate) fn allows(&self, class: TlsErrorKind) -> bool {
         self.allows_at(class, now())
     }
 
-    fn allows_at(&self, class: BreachClass, now: u64) -> bool {
+    fn allows_at(&self, class: TlsErrorKind, now: u64) -> bool {
         let logged = &self.0[class as usize];
         let last = logged.load(Ordering::Relaxed);
         // The difference is absolute because the clock may be set back.
@@ -36,8 +36,8 @@ mod tests {
     fn each_class_is_logged_once_per_interval() {
         let limit = WarningLimit::default();
         let allowed =
-            [1000, 1000, 1009, 1010, 500].map(|now| limit.allows_at(BreachClass::Alpn, now));
+            [1000, 1000, 1009, 1010, 500].map(|now| limit.allows_at(TlsErrorKind::Alpn, now));
         assert_eq!(allowed, [true, false, false, true, true]);
-        assert!(limit.allows_at(BreachClass::Alert, 500));
+        assert!(limit.allows_at(TlsErrorKind::Alert, 500));
     }
 }

@@ -15,33 +15,33 @@ use rustls::{CertificateError, RootCertStore};
 
 use crate::error::advice::REISSUE;
 use crate::load::pem_contents::{
-    Entry, Purpose, WANTED_KEY, certificates, private_key, readable_certificates,
+    Entry, KEY_HINT, Purpose, certificates, private_key, readable_certificates,
 };
-use crate::source::{Contents, Fault, Files, Named, read};
-use crate::verify::ca::{Expected, Servers, Trust};
+use crate::source::{Contents, LoadError, PemSource, TlsFiles, read};
+use crate::verify::ca::{ClientVerifier, ExpectedNames, ServerVerifier};
 use crate::x509::certificate::is_before_v3;
 use crate::x509::validity::{Validity, date};
 
-pub(crate) const WANTED: &str = "give a certificate in PEM (-----BEGIN CERTIFICATE-----), first the own one, \
+pub(crate) const CERTIFICATE_HINT: &str = "give a certificate in PEM (-----BEGIN CERTIFICATE-----), first the own one, \
                       then those between it and its CA";
-const KEYS: &str = "make a certificate with an ECDSA key on P-256, P-384 or P-521, an Ed25519 key, or an RSA key of 2048 to 4096 bits";
-pub(crate) const WANTED_CA: &str =
+const KEY_TYPES_HINT: &str = "make a certificate with an ECDSA key on P-256, P-384 or P-521, an Ed25519 key, or an RSA key of 2048 to 4096 bits";
+pub(crate) const CA_HINT: &str =
     "give the certificates of the CAs in PEM (-----BEGIN CERTIFICATE-----)";
 
 /// What one end of TLS works with.
 pub(crate) struct Material {
-    pub(crate) own: Option<Own>,
+    pub(crate) identity: Option<LocalCertificate>,
     pub(crate) roots: Option<Arc<RootCertStore>>,
 }
 
 /// What one end shows of itself.
-pub(crate) struct Own {
+pub(crate) struct LocalCertificate {
     pub(crate) key: Arc<CertifiedKey>,
     /// The last second of its certificate.
     pub(crate) not_after: u64,
 }
 
-impl Own {
+impl LocalCertificate {
     pub(crate) fn resolver(&self) -> Arc<SingleCertAndKey> {
         Arc::new(SingleCertAndKey::from(Arc::clone(&self.key)))
     }
@@ -59,98 +59,111 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 impl Material {
     /// Checks what was read from `files`, as of `now`, in seconds since the Unix epoch. The CAs
     /// will be trusted for `purposes`.
-    pub(crate) fn of(
-        files: &Files,
+    pub(crate) fn load(
+        files: &TlsFiles,
         contents: &Contents,
         purposes: &[Purpose],
         now: u64,
-    ) -> Result<Self, Fault> {
-        let own = match (&files.own, &contents.own) {
-            (Some((certificate, key)), Some(read)) => {
-                Some(own((certificate, key), (&read.0, &read.1), now)?)
-            }
+    ) -> Result<Self, LoadError> {
+        let own = match (&files.identity, &contents.identity) {
+            (Some((certificate, key)), Some(read)) => Some(local_certificate(
+                (certificate, key),
+                (&read.0, &read.1),
+                now,
+            )?),
             _ => None,
         };
         let roots = match (&files.trusted_ca, &contents.trusted_ca) {
             (Some(file), Some(read)) => Some(roots(file, read, purposes)?),
             _ => None,
         };
-        Ok(Self { own, roots })
+        Ok(Self {
+            identity: own,
+            roots,
+        })
     }
 }
 
-fn own(files: (&Named, &Named), read: (&[u8], &[u8]), now: u64) -> Result<Own, Fault> {
+fn local_certificate(
+    files: (&PemSource, &PemSource),
+    read: (&[u8], &[u8]),
+    now: u64,
+) -> Result<LocalCertificate, LoadError> {
     let file = files.0;
-    let (key, validity) = key_of(files, read)?;
-    check_time(file, validity, now)?;
-    Ok(Own {
+    let (key, validity) = certified_key(files, read)?;
+    check_validity(file, validity, now)?;
+    Ok(LocalCertificate {
         key: Arc::new(key),
         not_after: validity.not_after,
     })
 }
 
-fn check_time(file: &Named, validity: Validity, now: u64) -> Result<(), Fault> {
+fn check_validity(file: &PemSource, validity: Validity, now: u64) -> Result<(), LoadError> {
     let Validity {
         not_before,
         not_after,
     } = validity;
     if not_after < now {
         let what = format!("the certificate expired on {}", date(not_after));
-        return Err(file.fault(what, "renew it, or correct this machine's clock"));
+        return Err(file.error(what, "renew it, or correct this machine's clock"));
     }
     if now < not_before {
         let what = format!("the certificate is not valid before {}", date(not_before));
-        return Err(file.fault(what, "wait, or correct this machine's clock"));
+        return Err(file.error(what, "wait, or correct this machine's clock"));
     }
     Ok(())
 }
 
 /// A certificate with its key, whenever it is valid.
-pub(crate) fn key_of(
-    files: (&Named, &Named),
+pub(crate) fn certified_key(
+    files: (&PemSource, &PemSource),
     read: (&[u8], &[u8]),
-) -> Result<(CertifiedKey, Validity), Fault> {
+) -> Result<(CertifiedKey, Validity), LoadError> {
     let (file, key_file) = files;
-    let chain = certificates(file, read.0, WANTED)?;
+    let chain = certificates(file, read.0, CERTIFICATE_HINT)?;
     let chain: Vec<_> = chain.into_iter().map(|entry| entry.der).collect();
     let validity = chain.first().and_then(|first| Validity::of(first));
-    let validity = validity.ok_or_else(|| file.fault("the certificate is malformed", WANTED))?;
-    if chain.first().is_some_and(|own| is_before_v3(own)) {
-        return Err(file.fault(
+    let validity =
+        validity.ok_or_else(|| file.error("the certificate is malformed", CERTIFICATE_HINT))?;
+    if chain.first().is_some_and(|leaf| is_before_v3(leaf)) {
+        return Err(file.error(
             "the certificate is of X.509 version 1, which is not supported: it does not say which hosts it is for",
             REISSUE,
         ));
     }
     let key = private_key(key_file, read.1)?;
-    let key = CertifiedKey::from_der(chain, key, &provider()).map_err(|fault| match fault {
-        rustls::Error::InconsistentKeys(_) => key_file.fault(
-            format!("it is not the key of the certificate in {}", file.place()),
+    let key = CertifiedKey::from_der(chain, key, &provider()).map_err(|error| match error {
+        rustls::Error::InconsistentKeys(_) => key_file.error(
+            format!(
+                "it is not the key of the certificate in {}",
+                file.location()
+            ),
             "give the key that the certificate was made for",
         ),
-        rustls::Error::General(_) => key_file.fault(
+        rustls::Error::General(_) => key_file.error(
             "the key is damaged, or of a kind that is not supported",
-            KEYS,
+            KEY_TYPES_HINT,
         ),
-        fault => key_file.fault(fault, WANTED_KEY),
+        error => key_file.error(error, KEY_HINT),
     })?;
     Ok((key, validity))
 }
 
 /// The CAs in a file that may be trusted for all of `purposes`: at least one.
 pub(crate) fn roots(
-    file: &Named,
+    file: &PemSource,
     read: &[u8],
     purposes: &[Purpose],
-) -> Result<Arc<RootCertStore>, Fault> {
+) -> Result<Arc<RootCertStore>, LoadError> {
     let mut roots = RootCertStore::empty();
     let mut excluded = Vec::new();
-    for (index, entry) in certificates(file, read, WANTED_CA)?.into_iter().enumerate() {
+    for (index, entry) in certificates(file, read, CA_HINT)?.into_iter().enumerate() {
         let number = index + 1;
         if !purposes.iter().all(|purpose| entry.allows(*purpose)) {
             // Leaving it out does not help: a peer that presents it still chains to the root.
             let parsed = crate::x509::certificate::parse(&entry.der);
             if parsed.is_some_and(|it| it.subject().as_raw() != it.issuer().as_raw()) {
-                return Err(file.fault(
+                return Err(file.error(
                     format!("the trust settings of certificate {number} exclude an intermediate CA, which cannot be enforced"),
                     "list only the intermediate CAs to trust, without their root",
                 ));
@@ -158,11 +171,11 @@ pub(crate) fn roots(
             excluded.push(number);
             continue;
         }
-        let malformed = |_| file.fault(format!("certificate {number} is malformed"), WANTED_CA);
+        let malformed = |_| file.error(format!("certificate {number} is malformed"), CA_HINT);
         roots.add(entry.der).map_err(malformed)?;
     }
     if roots.is_empty() {
-        return Err(file.fault(
+        return Err(file.error(
             "the trust settings of its TRUSTED CERTIFICATE blocks exclude this use",
             "give another CA, or remove the settings with `openssl x509 -in FILE`",
         ));
@@ -174,7 +187,7 @@ pub(crate) fn roots(
 }
 
 /// The CAs that this system trusts for servers: at least one. Unusable ones are logged and left out.
-pub(crate) fn system_roots(file: &Named, read: &[u8]) -> Result<Arc<RootCertStore>, Fault> {
+pub(crate) fn system_roots(file: &PemSource, read: &[u8]) -> Result<Arc<RootCertStore>, LoadError> {
     let mut roots = RootCertStore::empty();
     let found = readable_certificates(file, read).into_iter();
     let trusted = found.filter(|entry| entry.allows(Purpose::Servers));
@@ -183,7 +196,7 @@ pub(crate) fn system_roots(file: &Named, read: &[u8]) -> Result<Arc<RootCertStor
         tracing::warn!(%file, malformed, "malformed CA certificates are ignored");
     }
     if added == 0 {
-        return Err(file.fault(
+        return Err(file.error(
             "the system's CA bundle has no usable certificate",
             "install the package ca-certificates, or configure the CA to trust",
         ));
@@ -194,13 +207,13 @@ pub(crate) fn system_roots(file: &Named, read: &[u8]) -> Result<Arc<RootCertStor
 /// Whether a certificate and a private key can be shown together, whenever the certificate is valid.
 ///
 /// # Errors
-/// [`Fault`], which shows nothing of either.
-pub fn check_pair(certificate: &Named, key: &Named) -> Result<(), Fault> {
+/// [`LoadError`], which shows nothing of either.
+pub fn check_pair(certificate: &PemSource, key: &PemSource) -> Result<(), LoadError> {
     let read = (read(certificate)?, read(key)?);
-    let (pair, _) = key_of((certificate, key), (&read.0, &read.1))?;
+    let (pair, _) = certified_key((certificate, key), (&read.0, &read.1))?;
     // Those behind the first one are sent as they are, whatever they are.
-    if pair.cert.iter().any(|one| Validity::of(one).is_none()) {
-        return Err(certificate.fault("one of the certificates is malformed", WANTED));
+    if pair.cert.iter().any(|item| Validity::of(item).is_none()) {
+        return Err(certificate.error("one of the certificates is malformed", CERTIFICATE_HINT));
     }
     Ok(())
 }
@@ -209,80 +222,80 @@ pub fn check_pair(certificate: &Named, key: &Named) -> Result<(), Fault> {
 /// epoch. One that cannot be read is none of this function's business.
 ///
 /// # Errors
-/// [`Fault`], for the first that is not.
-pub fn check_valid_at(now: u64, chain: &Named) -> Result<(), Fault> {
-    let certificates = certificates(chain, &read(chain)?, WANTED).unwrap_or_default();
+/// [`LoadError`], for the first that is not.
+pub fn check_valid_at(now: u64, chain: &PemSource) -> Result<(), LoadError> {
+    let certificates = certificates(chain, &read(chain)?, CERTIFICATE_HINT).unwrap_or_default();
     let mut validities = certificates
         .iter()
         .filter_map(|Entry { der, .. }| Validity::of(der));
-    validities.try_for_each(|validity| check_time(chain, validity, now))
+    validities.try_for_each(|validity| check_validity(chain, validity, now))
 }
 
 /// Whether these are the certificates of CAs.
 ///
 /// # Errors
-/// [`Fault`].
-pub fn check_ca(ca: &Named) -> Result<(), Fault> {
+/// [`LoadError`].
+pub fn check_ca(ca: &PemSource) -> Result<(), LoadError> {
     roots(ca, &read(ca)?, &[]).map(drop)
 }
 
 /// Checks that the certificate serves both ends of a connection between nodes, as the others will:
 /// of the trusted CA, for `host`, to serve and to call.
 pub(crate) fn check_peer(
-    files: &Files,
-    own: &Own,
+    files: &TlsFiles,
+    identity: &LocalCertificate,
     roots: &Arc<RootCertStore>,
     host: &ServerName<'_>,
     now: u64,
-) -> Result<(), Fault> {
-    let (Some((file, _)), Some(ca_file)) = (&files.own, &files.trusted_ca) else {
+) -> Result<(), LoadError> {
+    let (Some((file, _)), Some(ca_file)) = (&files.identity, &files.trusted_ca) else {
         return Ok(());
     };
-    let Some((certificate, between)) = own.key.cert.split_first() else {
+    let Some((certificate, intermediates)) = identity.key.cert.split_first() else {
         return Ok(());
     };
     let now = UnixTime::since_unix_epoch(Duration::from_secs(now));
-    let server = Servers::new(Arc::clone(roots), Expected::any());
-    let serves = server.verify_server_cert(certificate, between, host, &[], now);
-    serves.map_err(|fault| peer_fault(file, ca_file, &fault, Some(host)))?;
-    let client = Trust::of_clients(ca_file, Arc::clone(roots), Expected::any(), false)?;
-    let calls = client.verify_client_cert(certificate, between, now);
-    calls.map_err(|fault| peer_fault(file, ca_file, &fault, None))?;
+    let server = ServerVerifier::new(Arc::clone(roots), ExpectedNames::any());
+    let serves = server.verify_server_cert(certificate, intermediates, host, &[], now);
+    serves.map_err(|error| peer_error(file, ca_file, &error, Some(host)))?;
+    let client = ClientVerifier::new(ca_file, Arc::clone(roots), ExpectedNames::any(), false)?;
+    let calls = client.verify_client_cert(certificate, intermediates, now);
+    calls.map_err(|error| peer_error(file, ca_file, &error, None))?;
     Ok(())
 }
 
-fn peer_fault(
-    file: &Named,
-    ca_file: &Named,
-    fault: &rustls::Error,
+fn peer_error(
+    file: &PemSource,
+    ca_file: &PemSource,
+    error: &rustls::Error,
     host: Option<&ServerName<'_>>,
-) -> Fault {
+) -> LoadError {
     use CertificateError as Why;
-    let rustls::Error::InvalidCertificate(why) = fault else {
-        return file.fault(fault, WANTED);
+    let rustls::Error::InvalidCertificate(cause) = error else {
+        return file.error(error, CERTIFICATE_HINT);
     };
-    match (why, host) {
+    match (cause, host) {
         (Why::UnknownIssuer, _) => {
-            let ca = ca_file.place();
+            let ca = ca_file.location();
             let what = format!("the certificate is not signed by a CA in {ca}");
-            file.fault(what, "give one of that CA, or the CA that signed it")
+            file.error(what, "give one of that CA, or the CA that signed it")
         }
-        (Why::NotValidForName | Why::NotValidForNameContext { .. }, Some(host)) => file.fault(
+        (Why::NotValidForName | Why::NotValidForNameContext { .. }, Some(host)) => file.error(
             format!(
                 "the certificate is not valid for {}, where the other nodes call this one",
                 host.to_str()
             ),
             "make one with the advertised peer host among its subject alternative names",
         ),
-        (Why::InvalidPurpose | Why::InvalidPurposeContext { .. }, Some(_)) => file.fault(
+        (Why::InvalidPurpose | Why::InvalidPurposeContext { .. }, Some(_)) => file.error(
             "the certificate may not serve",
             "make one whose extended key usage has serverAuth and clientAuth",
         ),
-        (Why::InvalidPurpose | Why::InvalidPurposeContext { .. }, None) => file.fault(
+        (Why::InvalidPurpose | Why::InvalidPurposeContext { .. }, None) => file.error(
             "the certificate may not call others",
             "make one whose extended key usage has serverAuth and clientAuth",
         ),
-        (why, _) => file.fault(why, WANTED),
+        (cause, _) => file.error(cause, CERTIFICATE_HINT),
     }
 }
 
@@ -317,16 +330,16 @@ ZvgFD61IAFd6PAydMCXtXpmDg3rKAiBca30L3kLNykqTJSOJVDkFYvKzrE+PKgzM
     #[test]
     fn a_pair_is_looked_at_and_nothing_of_a_bad_key_is_told() {
         let ((certificate, key), (other, _)) = (pair(), pair());
-        let held = |field, text: &str| Named::held(field, "Secret/a", text);
+        let held = |field, text: &str| PemSource::inline(field, "Secret/a", text);
         let check = |chain: &str, key: &str| {
             let checked = check_pair(&held("certificate_chain", chain), &held("private_key", key));
-            checked.map_err(|fault| fault.to_string())
+            checked.map_err(|error| error.to_string())
         };
         assert_eq!(check(&certificate, &key), Ok(()));
         let secret = key.lines().nth(1).unwrap();
         let as_numbers: Vec<_> = secret.bytes().map(|byte| byte.to_string()).collect();
         let as_numbers = as_numbers.join(", ");
-        for (chain, key, fault) in [
+        for (chain, key, error) in [
             (
                 &other,
                 key.clone(),
@@ -360,7 +373,7 @@ ZvgFD61IAFd6PAydMCXtXpmDg3rKAiBca30L3kLNykqTJSOJVDkFYvKzrE+PKgzM
             ),
         ] {
             let told = check(chain, &key).unwrap_err();
-            assert!(told.starts_with(&format!("Secret/a: {fault}")), "{told}");
+            assert!(told.starts_with(&format!("Secret/a: {error}")), "{told}");
             assert!(
                 !told.contains(secret) && !told.contains(&as_numbers),
                 "{told}"
@@ -374,7 +387,7 @@ ZvgFD61IAFd6PAydMCXtXpmDg3rKAiBca30L3kLNykqTJSOJVDkFYvKzrE+PKgzM
     fn what_openssl_makes_and_nobody_takes_is_named_with_the_remedy() {
         let (_, key) = pair();
         let check = |chain: &str, key: &str| {
-            let held = |field, text: &str| Named::held(field, "Secret/a", text);
+            let held = |field, text: &str| PemSource::inline(field, "Secret/a", text);
             let checked = check_pair(&held("certificate_chain", chain), &held("private_key", key));
             checked.unwrap_err().to_string()
         };
@@ -396,7 +409,7 @@ ZvgFD61IAFd6PAydMCXtXpmDg3rKAiBca30L3kLNykqTJSOJVDkFYvKzrE+PKgzM
             &rcgen::PKCS_RSA_SHA256,
         ] {
             let (certificate, key) = pair_of(kind);
-            let held = |field, text: &str| Named::held(field, "Secret/a", text);
+            let held = |field, text: &str| PemSource::inline(field, "Secret/a", text);
             check_pair(
                 &held("certificate_chain", &certificate),
                 &held("private_key", &key),
@@ -417,15 +430,15 @@ ZvgFD61IAFd6PAydMCXtXpmDg3rKAiBca30L3kLNykqTJSOJVDkFYvKzrE+PKgzM
             parameters.self_signed(&key).unwrap().pem()
         };
         let (long, short) = (made(1971, 1990), made(1972, 1973));
-        let chain = Named::held("certificate_chain", "Secret/a", long + &short);
-        let told = |now| check_valid_at(now, &chain).map_err(|fault| fault.to_string());
-        assert_eq!(told(2 * 365 * DAY + DAY), Ok(()));
-        let early = told(365 * DAY + DAY).unwrap_err();
+        let chain = PemSource::inline("certificate_chain", "Secret/a", long + &short);
+        let text = |now| check_valid_at(now, &chain).map_err(|error| error.to_string());
+        assert_eq!(text(2 * 365 * DAY + DAY), Ok(()));
+        let early = text(365 * DAY + DAY).unwrap_err();
         assert!(
             early.contains("is not valid before 1972-01-01 00:00 UTC; wait"),
             "{early}"
         );
-        let late = told(4 * 365 * DAY).unwrap_err();
+        let late = text(4 * 365 * DAY).unwrap_err();
         assert!(
             late.contains("expired on 1973-01-01 00:00 UTC; renew it"),
             "{late}"

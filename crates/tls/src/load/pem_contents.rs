@@ -7,10 +7,10 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::asn1_rs::{Any, Class, FromDer, Tag};
 
 use crate::load::pem_blocks::{Block, PemError, blocks};
-use crate::source::{Fault, Named};
+use crate::source::{LoadError, PemSource};
 use crate::x509::certificate::elements;
 
-pub(crate) const WANTED_KEY: &str =
+pub(crate) const KEY_HINT: &str =
     "give the private key in PEM: PKCS#8, PKCS#1 or SEC1, not encrypted";
 
 /// A certificate that is followed by OpenSSL's trust settings (`openssl x509 -trustout`).
@@ -38,19 +38,20 @@ pub(crate) struct Entry {
 
 /// The certificates in a file: at least one. `remedy` says what the file should hold.
 pub(crate) fn certificates(
-    file: &Named,
+    file: &PemSource,
     read: &[u8],
     remedy: &'static str,
-) -> Result<Vec<Entry>, Fault> {
-    let (found, others): (Vec<_>, Vec<_>) =
-        intact(file, read)?.into_iter().partition(is_certificate);
+) -> Result<Vec<Entry>, LoadError> {
+    let (found, others): (Vec<_>, Vec<_>) = all_blocks(file, read)?
+        .into_iter()
+        .partition(is_certificate);
     if found.is_empty() {
         return Err(match others.iter().any(|block| block.label == "PKCS7") {
-            true => file.fault(
+            true => file.error(
                 "it is a PKCS#7 bundle",
                 "convert it with `openssl pkcs7 -print_certs -in FILE`",
             ),
-            false => file.fault(missing("certificate", &others), remedy),
+            false => file.error(missing("certificate", &others), remedy),
         });
     }
     log_ignored(file, &others);
@@ -58,7 +59,7 @@ pub(crate) fn certificates(
 }
 
 /// The certificates in a bundle that the operator does not maintain: damaged blocks are only logged.
-pub(crate) fn readable_certificates(file: &Named, read: &[u8]) -> Vec<Entry> {
+pub(crate) fn readable_certificates(file: &PemSource, read: &[u8]) -> Vec<Entry> {
     let readable = blocks(read).into_iter().filter_map(|block| {
         let log =
             |error: &PemError| tracing::warn!(%file, error = error.cause, "a PEM block is ignored");
@@ -70,34 +71,34 @@ pub(crate) fn readable_certificates(file: &Named, read: &[u8]) -> Vec<Entry> {
 }
 
 /// The first private key in a file.
-pub(crate) fn private_key(file: &Named, read: &[u8]) -> Result<PrivateKeyDer<'static>, Fault> {
-    let (keys, others): (Vec<_>, Vec<_>) = intact(file, read)?.into_iter().partition(is_key);
+pub(crate) fn private_key(
+    file: &PemSource,
+    read: &[u8],
+) -> Result<PrivateKeyDer<'static>, LoadError> {
+    let (keys, others): (Vec<_>, Vec<_>) = all_blocks(file, read)?.into_iter().partition(is_key);
     if keys.len() > 1 {
         tracing::warn!(%file, "the file has several private keys; only the first is used");
     }
     let Some(key) = keys.into_iter().next() else {
-        return Err(file.fault(missing("private key", &others), WANTED_KEY));
+        return Err(file.error(missing("private key", &others), KEY_HINT));
     };
     log_ignored(file, &others);
     match key.label.as_str() {
-        _ if key.is_encrypted => Err(file.fault(
+        _ if key.is_encrypted => Err(file.error(
             "the private key is encrypted with a password",
             "decrypt it with `openssl pkey -in FILE`",
         )),
         "PRIVATE KEY" => Ok(PrivateKeyDer::Pkcs8(key.der.into())),
         "RSA PRIVATE KEY" => Ok(PrivateKeyDer::Pkcs1(key.der.into())),
         "EC PRIVATE KEY" => Ok(PrivateKeyDer::Sec1(key.der.into())),
-        label => Err(file.fault(
-            format!("keys of type {label} are not supported"),
-            WANTED_KEY,
-        )),
+        label => Err(file.error(format!("keys of type {label} are not supported"), KEY_HINT)),
     }
 }
 
 /// All blocks of a file, or the first error.
-fn intact(file: &Named, read: &[u8]) -> Result<Vec<Block>, Fault> {
+fn all_blocks(file: &PemSource, read: &[u8]) -> Result<Vec<Block>, LoadError> {
     let blocks: Result<_, _> = blocks(read).into_iter().collect();
-    blocks.map_err(|error| file.fault(error.cause, error.remedy))
+    blocks.map_err(|error| file.error(error.cause, error.remedy))
 }
 
 fn is_certificate(block: &Block) -> bool {
@@ -120,7 +121,7 @@ fn is_ignored(block: &Block) -> bool {
     !is_certificate(block) && !is_key(block) && !block.label.ends_with(" PARAMETERS")
 }
 
-fn log_ignored(file: &Named, blocks: &[Block]) {
+fn log_ignored(file: &PemSource, blocks: &[Block]) {
     for Block { label, .. } in blocks.iter().filter(|block| is_ignored(block)) {
         tracing::warn!(%file, label, "a PEM block is ignored: only certificates and private keys are used");
     }
@@ -181,8 +182,8 @@ mod tests {
         pem::encode(&pem::Pem::new(label, der))
     }
 
-    fn file() -> Named {
-        Named::new("--key", "/a.pem")
+    fn file() -> PemSource {
+        PemSource::new("--key", "/a.pem")
     }
 
     #[test]
@@ -245,7 +246,7 @@ mod tests {
         let key = private_key(&file(), text.as_bytes()).unwrap();
         assert!(matches!(&key, PrivateKeyDer::Sec1(_)) && key.secret_der() == b"EC PRIVATE KEY");
         assert_eq!(certificates(&file(), text.as_bytes(), "").unwrap().len(), 2);
-        let blocks = intact(&file(), text.as_bytes()).unwrap();
+        let blocks = all_blocks(&file(), text.as_bytes()).unwrap();
         let ignored: Vec<_> = blocks.iter().map(is_ignored).collect();
         assert_eq!(ignored, [false, false, false, false, true]);
     }

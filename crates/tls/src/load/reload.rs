@@ -6,66 +6,69 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::source::Fault;
+use crate::source::LoadError;
 
 /// Where something comes from.
 pub(crate) trait Source {
     /// What the files hold.
     type Contents: PartialEq;
     /// What is made of it.
-    type Made;
+    type Loaded;
 
     /// Reads the files.
-    fn read(&self) -> Result<Self::Contents, Fault>;
+    fn read(&self) -> Result<Self::Contents, LoadError>;
     /// Checks what was read, and makes of it what comes into force. `before`: what is in force.
-    fn make(
+    fn build(
         &self,
         contents: &Self::Contents,
-        before: Option<(&Self::Contents, &Self::Made)>,
-    ) -> Result<Self::Made, Fault>;
+        before: Option<(&Self::Contents, &Self::Loaded)>,
+    ) -> Result<Self::Loaded, LoadError>;
     /// The names of the files, for a line in the log.
-    fn shown(&self) -> String;
+    fn describe(&self) -> String;
 }
 
 /// What is in force.
-pub(crate) struct Reloaded<S: Source> {
+pub(crate) struct Reloadable<S: Source> {
     pub(crate) source: S,
     state: Mutex<State<S>>,
 }
 
 struct State<S: Source> {
-    made: Arc<S::Made>,
+    loaded: Arc<S::Loaded>,
     contents: Arc<S::Contents>,
     /// Why the files were no good at the last look, if so...
-    doubt: Option<Fault>,
+    last_error: Option<LoadError>,
     /// ...and at the one before too.
-    refused: Option<Fault>,
+    reported_error: Option<LoadError>,
     reloads: u64,
 }
 
-impl<S: Source> Reloaded<S> {
+impl<S: Source> Reloadable<S> {
     /// Reads and makes it for the first time.
-    pub(crate) fn load(source: S) -> Result<Self, Fault> {
+    pub(crate) fn load(source: S) -> Result<Self, LoadError> {
         Self::load_after(source, None)
     }
 
     /// As [`load`](Self::load), after what is in force here.
-    pub(crate) fn succeed(&self, source: S) -> Result<Self, Fault> {
-        let (known, in_force) = {
+    pub(crate) fn reconfigure(&self, source: S) -> Result<Self, LoadError> {
+        let (known, active) = {
             let state = self.state();
-            (Arc::clone(&state.contents), Arc::clone(&state.made))
+            (Arc::clone(&state.contents), Arc::clone(&state.loaded))
         };
-        Self::load_after(source, Some((&known, &in_force)))
+        Self::load_after(source, Some((&known, &active)))
     }
 
-    fn load_after(source: S, before: Option<(&S::Contents, &S::Made)>) -> Result<Self, Fault> {
+    fn load_after(
+        source: S,
+        before: Option<(&S::Contents, &S::Loaded)>,
+    ) -> Result<Self, LoadError> {
         let contents = source.read()?;
-        let made = source.make(&contents, before)?;
+        let made = source.build(&contents, before)?;
         let state = State {
-            made: Arc::new(made),
+            loaded: Arc::new(made),
             contents: Arc::new(contents),
-            doubt: None,
-            refused: None,
+            last_error: None,
+            reported_error: None,
             reloads: 0,
         };
         Ok(Self {
@@ -75,47 +78,50 @@ impl<S: Source> Reloaded<S> {
     }
 
     /// What is in force.
-    pub(crate) fn made(&self) -> Arc<S::Made> {
-        Arc::clone(&self.state().made)
+    pub(crate) fn current(&self) -> Arc<S::Loaded> {
+        Arc::clone(&self.state().loaded)
     }
 
     /// How often new files came into force, and why those on disk are not, if so.
-    pub(crate) fn history(&self) -> (u64, Option<Fault>) {
+    pub(crate) fn reload_status(&self) -> (u64, Option<LoadError>) {
         let state = self.state();
-        (state.reloads, state.refused.clone())
+        (state.reloads, state.reported_error.clone())
     }
 
     /// Looks at the files once.
-    pub(crate) fn look(&self) {
+    pub(crate) fn reload(&self) {
         // The lock is not held while files are read and certificates checked: handshakes take it.
-        let (known, in_force) = {
+        let (known, active) = {
             let state = self.state();
-            (Arc::clone(&state.contents), Arc::clone(&state.made))
+            (Arc::clone(&state.contents), Arc::clone(&state.loaded))
         };
         let made = self.source.read().and_then(|read| {
             if read == *known {
                 return Ok(None);
             }
-            let made = self.source.make(&read, Some((&known, &in_force)))?;
+            let made = self.source.build(&read, Some((&known, &active)))?;
             Ok(Some((read, made)))
         });
         let mut state = self.state();
         match made {
-            Ok(None) => state.all_is_well(),
+            Ok(None) => state.clear_errors(),
             Ok(Some((contents, made))) => {
-                state.made = Arc::new(made);
+                state.loaded = Arc::new(made);
                 state.contents = Arc::new(contents);
                 state.reloads += 1;
-                state.all_is_well();
-                tracing::info!(files = self.source.shown(), "new certificates are in force");
+                state.clear_errors();
+                tracing::info!(
+                    files = self.source.describe(),
+                    "new certificates are in force"
+                );
             }
-            Err(fault) => {
-                let again = state.doubt.as_ref() == Some(&fault);
-                if again && state.refused.as_ref() != Some(&fault) {
-                    tracing::error!(%fault, "the new certificates cannot be used; the old ones stay in force");
-                    state.refused = Some(fault.clone());
+            Err(error) => {
+                let again = state.last_error.as_ref() == Some(&error);
+                if again && state.reported_error.as_ref() != Some(&error) {
+                    tracing::error!(fault = %error, "the new certificates cannot be used; the old ones stay in force");
+                    state.reported_error = Some(error.clone());
                 }
-                state.doubt = Some(fault);
+                state.last_error = Some(error);
             }
         }
     }
@@ -126,8 +132,8 @@ impl<S: Source> Reloaded<S> {
 }
 
 impl<S: Source> State<S> {
-    fn all_is_well(&mut self) {
-        self.doubt = None;
-        self.refused = None;
+    fn clear_errors(&mut self) {
+        self.last_error = None;
+        self.reported_error = None;
     }
 }

@@ -16,19 +16,19 @@ use tokio::net::TcpStream;
 
 use crate::load::material::{Material, check_peer, provider};
 use crate::load::pem_contents::Purpose;
-use crate::load::reload::{Reloaded, Source};
+use crate::load::reload::{Reloadable, Source};
 use crate::port::dialer::client_config;
-use crate::port::handshake_limit::Handshakes;
+use crate::port::handshake_limit::HandshakeLimit;
 use crate::port::server_stream::ServerStream;
-use crate::source::{Contents, Fault, Files};
-use crate::verify::ca::{Expected, Trust};
+use crate::source::{Contents, LoadError, TlsFiles};
+use crate::verify::ca::{ClientVerifier, ExpectedNames};
 
 /// How often the files are looked at.
-pub const LOOK_EVERY: Duration = Duration::from_secs(2);
+pub const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What a port's certificates are for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Use {
+pub enum PortKind {
     /// A port for clients, who speak HTTP/1.1 or HTTP/2. With a trusted CA, a client must show a
     /// certificate of it.
     Clients,
@@ -39,30 +39,30 @@ pub enum Use {
 
 /// How the certificates of a port stand.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct CertificateStatus {
     /// The last second of the certificate in force, since the Unix epoch.
     pub expires: u64,
     /// How often new files came into force.
     pub reloads: u64,
     /// Why those on disk are not in force, if so.
-    pub refused: Option<Fault>,
+    pub reload_error: Option<LoadError>,
 }
 
 /// The certificates of one port.
 pub struct Credentials {
-    port: Reloaded<Port>,
-    handshakes: Arc<Handshakes>,
+    port: Reloadable<Port>,
+    handshakes: Arc<HandshakeLimit>,
 }
 
 /// Where the certificates of a port come from.
 struct Port {
-    files: Files,
+    files: TlsFiles,
     /// The host by which other nodes call this port; `None` on a port for clients.
     peer_host: Option<ServerName<'static>>,
 }
 
 /// What the files make.
-struct Made {
+struct Loaded {
     server: Arc<ServerConfig>,
     client: Option<Arc<ClientConfig>>,
     expires: u64,
@@ -78,22 +78,22 @@ impl fmt::Debug for Credentials {
 
 impl Credentials {
     /// Reads and checks `files`, which must have a certificate of one's own, and for
-    /// [`Use::Peers`] a trusted CA.
+    /// [`PortKind::Peers`] a trusted CA.
     ///
     /// # Errors
-    /// [`Fault`] names the file, what is wrong with it, and what helps.
+    /// [`LoadError`] names the file, what is wrong with it, and what helps.
     ///
     /// # Panics
     /// Without those files: whoever takes the settings checks that they are given.
-    pub fn load(files: Files, purpose: Use) -> Result<Arc<Self>, Fault> {
+    pub fn load(files: TlsFiles, purpose: PortKind) -> Result<Arc<Self>, LoadError> {
         let peer_host = match purpose {
-            Use::Clients => None,
-            Use::Peers(address) => Some(ServerName::IpAddress(address.into())),
+            PortKind::Clients => None,
+            PortKind::Peers(address) => Some(ServerName::IpAddress(address.into())),
         };
         Self::load_port(Port { files, peer_host })
     }
 
-    /// Like [`Credentials::load`] with [`Use::Peers`], for a node that the others call by `host`: a DNS
+    /// Like [`Credentials::load`] with [`PortKind::Peers`], for a node that the others call by `host`: a DNS
     /// name, or an IP address without brackets.
     ///
     /// # Errors
@@ -101,11 +101,11 @@ impl Credentials {
     ///
     /// # Panics
     /// As for [`Credentials::load`].
-    pub fn load_for_peers(files: Files, host: &str) -> Result<Arc<Self>, Fault> {
+    pub fn load_for_peers(files: TlsFiles, host: &str) -> Result<Arc<Self>, LoadError> {
         let peer_host = ServerName::try_from(host.to_owned()).map_err(|_| {
-            let own = files.own.as_ref();
+            let own = files.identity.as_ref();
             let (certificate, _) = own.expect("the caller checks that a certificate is given");
-            certificate.fault(
+            certificate.error(
                 format!("no certificate can be valid for {host:?}"),
                 "advertise a DNS name or an IP address to peers",
             )
@@ -114,9 +114,9 @@ impl Credentials {
         Self::load_port(Port { files, peer_host })
     }
 
-    fn load_port(port: Port) -> Result<Arc<Self>, Fault> {
+    fn load_port(port: Port) -> Result<Arc<Self>, LoadError> {
         Ok(Arc::new(Self {
-            port: Reloaded::load(port)?,
+            port: Reloadable::load(port)?,
             handshakes: Arc::default(),
         }))
     }
@@ -132,74 +132,78 @@ impl Credentials {
     pub fn accept(
         &self,
         stream: TcpStream,
-        stranger: impl FnOnce() + Send + 'static,
+        on_failure: impl FnOnce() + Send + 'static,
     ) -> ServerStream {
-        let config = Arc::clone(&self.port.made().server);
+        let config = Arc::clone(&self.port.current().server);
         // Without an address it is gone already.
         let from = stream.peer_addr().ok();
-        let place = from.and_then(|from| self.handshakes.enter(from.ip()));
-        ServerStream::tls(stream, config, place, Box::new(stranger))
+        let permit = from.and_then(|from| self.handshakes.try_acquire(from.ip()));
+        ServerStream::tls(stream, config, permit, Box::new(on_failure))
     }
 
     /// How they stand.
-    pub fn standing(&self) -> Standing {
-        let (reloads, refused) = self.port.history();
-        Standing {
-            expires: self.port.made().expires,
+    pub fn status(&self) -> CertificateStatus {
+        let (reloads, reload_error) = self.port.reload_status();
+        CertificateStatus {
+            expires: self.port.current().expires,
             reloads,
-            refused,
+            reload_error,
         }
     }
 
     /// Looks at the files from time to time, for as long as it is polled.
-    pub async fn follow(self: Arc<Self>) {
+    pub async fn watch_files(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
-            let looking = Arc::clone(&self);
+            tokio::time::sleep(RELOAD_INTERVAL).await;
+            let credentials = Arc::clone(&self);
             // A file system that hangs must not hold a thread of the runtime.
-            let looked = tokio::task::spawn_blocking(move || looking.look());
+            let reloaded = tokio::task::spawn_blocking(move || credentials.reload());
             // Only a panic ends it otherwise, and the next look may do better.
-            let _ = looked.await;
+            let _ = reloaded.await;
         }
     }
 
     /// Looks at the files once.
-    pub(crate) fn look(&self) {
-        self.port.look();
+    pub(crate) fn reload(&self) {
+        self.port.reload();
     }
 
     pub(crate) fn client(&self) -> Option<Arc<ClientConfig>> {
-        self.port.made().client.clone()
+        self.port.current().client.clone()
     }
 
-    pub(crate) fn files(&self) -> &Files {
+    pub(crate) fn files(&self) -> &TlsFiles {
         &self.port.source.files
     }
 }
 
 impl Source for Port {
     type Contents = Contents;
-    type Made = Made;
+    type Loaded = Loaded;
 
-    fn read(&self) -> Result<Contents, Fault> {
+    fn read(&self) -> Result<Contents, LoadError> {
         Contents::read(&self.files)
     }
 
-    fn make(&self, contents: &Contents, _: Option<(&Contents, &Made)>) -> Result<Made, Fault> {
-        make(&self.files, contents, self.peer_host.as_ref())
+    fn build(
+        &self,
+        contents: &Contents,
+        _: Option<(&Contents, &Loaded)>,
+    ) -> Result<Loaded, LoadError> {
+        build(&self.files, contents, self.peer_host.as_ref())
     }
 
-    fn shown(&self) -> String {
-        Shown(&self.files).to_string()
+    fn describe(&self) -> String {
+        FileNames(&self.files).to_string()
     }
 }
 
 /// The names of the files, for a line in the log.
-struct Shown<'a>(&'a Files);
+struct FileNames<'a>(&'a TlsFiles);
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for FileNames<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some((certificate, key)) = &self.0.own {
+        if let Some((certificate, key)) = &self.0.identity {
             write!(f, "{certificate} {key}")?;
         }
         match &self.0.trusted_ca {
@@ -215,19 +219,19 @@ pub(crate) fn now() -> u64 {
     since.map_or(0, |since| since.as_secs())
 }
 
-fn make(
-    files: &Files,
+fn build(
+    files: &TlsFiles,
     contents: &Contents,
     peer_host: Option<&ServerName<'_>>,
-) -> Result<Made, Fault> {
+) -> Result<Loaded, LoadError> {
     let now = now();
     let purposes: &[Purpose] = match peer_host {
         None => &[Purpose::Clients],
         Some(_) => &[Purpose::Clients, Purpose::Servers],
     };
-    let material = Material::of(files, contents, purposes, now)?;
+    let material = Material::load(files, contents, purposes, now)?;
     let own = material
-        .own
+        .identity
         .expect("settings without a certificate of one's own make no port");
     let client = match peer_host {
         None => None,
@@ -243,7 +247,8 @@ fn make(
         .expect("the provider has the suites of these versions");
     let builder = match (&files.trusted_ca, &material.roots) {
         (Some(file), Some(roots)) => {
-            let clients = Trust::of_clients(file, Arc::clone(roots), Expected::any(), false)?;
+            let clients =
+                ClientVerifier::new(file, Arc::clone(roots), ExpectedNames::any(), false)?;
             builder.with_client_cert_verifier(Arc::new(clients))
         }
         _ => builder.with_no_client_auth(),
@@ -256,7 +261,7 @@ fn make(
     // Nothing is resumed: each handshake checks the certificates anew, by the CA of now.
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
-    Ok(Made {
+    Ok(Loaded {
         server: Arc::new(server),
         client: client.map(Arc::new),
         expires: own.not_after,
@@ -270,7 +275,7 @@ mod tests {
     use rcgen::{CertificateParams, KeyPair};
 
     use super::*;
-    use crate::source::Named;
+    use crate::source::PemSource;
 
     /// A new certificate and its key, in PEM.
     fn pair() -> (String, String) {
@@ -280,10 +285,10 @@ mod tests {
         (certificate.pem(), key.serialize_pem())
     }
 
-    fn files(dir: &Path) -> Files {
-        let named = |setting, name: &str| Named::new(setting, dir.join(name));
-        Files {
-            own: Some((named("--cert", "a.crt"), named("--key", "a.key"))),
+    fn files(dir: &Path) -> TlsFiles {
+        let named = |setting, name: &str| PemSource::new(setting, dir.join(name));
+        TlsFiles {
+            identity: Some((named("--cert", "a.crt"), named("--key", "a.key"))),
             trusted_ca: None,
         }
     }
@@ -295,31 +300,35 @@ mod tests {
         let (certificate, key) = pair();
         write("a.crt", &certificate);
         write("a.key", &key);
-        let credentials = Credentials::load(files(dir.path()), Use::Clients).unwrap();
-        let standing = || credentials.standing();
-        credentials.look();
-        assert_eq!((standing().reloads, standing().refused), (0, None));
+        let credentials = Credentials::load(files(dir.path()), PortKind::Clients).unwrap();
+        let status = || credentials.status();
+        credentials.reload();
+        assert_eq!((status().reloads, status().reload_error), (0, None));
 
         let (other_certificate, other_key) = pair();
         write("a.key", &other_key);
-        credentials.look();
-        assert_eq!(standing().refused, None, "the other one may be on its way");
+        credentials.reload();
+        assert_eq!(
+            status().reload_error,
+            None,
+            "the other one may be on its way"
+        );
         write("a.crt", &other_certificate);
-        credentials.look();
-        assert_eq!((standing().reloads, standing().refused), (1, None));
+        credentials.reload();
+        assert_eq!((status().reloads, status().reload_error), (1, None));
 
         write("a.key", &key);
-        credentials.look();
-        credentials.look();
-        let fault = standing().refused.unwrap().to_string();
+        credentials.reload();
+        credentials.reload();
+        let error = status().reload_error.unwrap().to_string();
         assert!(
-            fault.starts_with("--key ") && fault.contains("not the key"),
-            "{fault}"
+            error.starts_with("--key ") && error.contains("not the key"),
+            "{error}"
         );
-        assert_eq!(standing().reloads, 1);
+        assert_eq!(status().reloads, 1);
         write("a.key", &other_key);
-        credentials.look();
-        assert_eq!((standing().reloads, standing().refused), (1, None));
+        credentials.reload();
+        assert_eq!((status().reloads, status().reload_error), (1, None));
     }
 
     #[test]
@@ -328,14 +337,14 @@ mod tests {
         let (certificate, key) = pair();
         std::fs::write(dir.path().join("a.crt"), certificate).unwrap();
         std::fs::write(dir.path().join("a.key"), &key).unwrap();
-        let credentials = Credentials::load(files(dir.path()), Use::Clients).unwrap();
+        let credentials = Credentials::load(files(dir.path()), PortKind::Clients).unwrap();
         let shown = format!("{credentials:?}");
         let line = key.lines().nth(1).unwrap();
         assert!(shown.contains("a.key") && !shown.contains(line), "{shown}");
     }
 
     /// Files with a self-signed certificate for `localhost` and the user `root`, which is its own CA.
-    fn self_trusting(dir: &Path) -> Files {
+    fn self_trusting(dir: &Path) -> TlsFiles {
         let mut parameters = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
         parameters
             .distinguished_name
@@ -344,14 +353,14 @@ mod tests {
         let certificate = parameters.self_signed(&key).unwrap();
         std::fs::write(dir.join("a.crt"), certificate.pem()).unwrap();
         std::fs::write(dir.join("a.key"), key.serialize_pem()).unwrap();
-        Files {
-            trusted_ca: Some(Named::new("--cacert", dir.join("a.crt"))),
+        TlsFiles {
+            trusted_ca: Some(PemSource::new("--cacert", dir.join("a.crt"))),
             ..files(dir)
         }
     }
 
     /// The Common Name that a port learns from a client that dials it by DNS name.
-    async fn learned_name(port: &Credentials, client: Files) -> Option<String> {
+    async fn learned_name(port: &Credentials, client: TlsFiles) -> Option<String> {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -381,15 +390,15 @@ mod tests {
     async fn only_a_verified_certificate_names_the_client() {
         let [dir, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let trusted = self_trusting(dir.path());
-        let verifying = Credentials::load(trusted.clone(), Use::Clients).unwrap();
+        let verifying = Credentials::load(trusted.clone(), PortKind::Clients).unwrap();
         let name = learned_name(&verifying, trusted.clone()).await;
         assert_eq!(name.as_deref(), Some("root"));
-        let untrusted = Files {
-            own: self_trusting(other.path()).own,
+        let untrusted = TlsFiles {
+            identity: self_trusting(other.path()).identity,
             ..trusted.clone()
         };
         assert_eq!(learned_name(&verifying, untrusted).await, None);
-        let open = Credentials::load(files(dir.path()), Use::Clients).unwrap();
+        let open = Credentials::load(files(dir.path()), PortKind::Clients).unwrap();
         assert_eq!(learned_name(&open, trusted).await, None);
         assert!(verifying.verifies_clients() && !open.verifies_clients());
     }
@@ -414,31 +423,32 @@ mod tests {
         let (certificate, key) = pair();
         std::fs::write(dir.path().join("a.crt"), certificate).unwrap();
         std::fs::write(dir.path().join("a.key"), key).unwrap();
-        let credentials = Credentials::load(files(dir.path()), Use::Clients).unwrap();
+        let credentials = Credentials::load(files(dir.path()), PortKind::Clients).unwrap();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let strangers = Arc::<AtomicUsize>::default();
+        let failures = Arc::<AtomicUsize>::default();
         let accept = async || {
             let client = TcpStream::connect(address).await.unwrap();
             let (stream, _) = listener.accept().await.unwrap();
-            let counted = Arc::clone(&strangers);
+            let counted = Arc::clone(&failures);
             let stream = credentials.accept(stream, move || {
                 counted.fetch_add(1, Ordering::Relaxed);
             });
             (client, stream)
         };
-        let begun = accept().await;
+        let started = accept().await;
         // As many as there may be, without as many descriptors.
         let here = address.ip();
-        let others: Vec<_> = std::iter::from_fn(|| credentials.handshakes.enter(here)).collect();
+        let others: Vec<_> =
+            std::iter::from_fn(|| credentials.handshakes.try_acquire(here)).collect();
         let (mut client, stream) = accept().await;
-        assert_eq!(strangers.load(Ordering::Relaxed), 1);
+        assert_eq!(failures.load(Ordering::Relaxed), 1);
         assert_eq!(client.read(&mut [0; 1]).await.unwrap(), 0, "it is closed");
         drop(stream);
         // Where one ends another may begin.
-        drop(begun);
+        drop(started);
         let _next = accept().await;
-        assert_eq!(strangers.load(Ordering::Relaxed), 1);
+        assert_eq!(failures.load(Ordering::Relaxed), 1);
         drop(others);
     }
 }

@@ -20,46 +20,50 @@ pub fn was_refused(reason: &str) -> bool {
 
 /// One connection, and the settings that its certificates come from.
 #[derive(Debug, Clone)]
-pub(crate) struct Call {
+pub(crate) struct DialTarget {
     /// `HOST:PORT`.
     pub(crate) authority: String,
-    pub(crate) ca: &'static str,
-    pub(crate) own: &'static str,
+    pub(crate) ca_setting: &'static str,
+    pub(crate) cert_setting: &'static str,
 }
 
-impl Call {
+impl DialTarget {
     /// The fault in words; as it is if it has none to do with TLS.
-    pub(crate) fn explain(&self, fault: io::Error) -> io::Error {
-        let Some(known) = fault.get_ref().and_then(|inner| inner.downcast_ref()) else {
-            return match fault.kind() {
+    pub(crate) fn explain(&self, error: io::Error) -> io::Error {
+        let Some(tls_error) = error.get_ref().and_then(|inner| inner.downcast_ref()) else {
+            return match error.kind() {
                 io::ErrorKind::UnexpectedEof => {
                     let text =
                         "the connection was closed in the TLS handshake; does the port speak TLS?";
-                    io::Error::new(fault.kind(), text)
+                    io::Error::new(error.kind(), text)
                 }
-                _ => fault,
+                _ => error,
             };
         };
-        io::Error::new(fault.kind(), self.words(known))
+        io::Error::new(error.kind(), self.describe(tls_error))
     }
 
     /// What a plain connection says whose other end answered as TLS does.
-    pub(crate) fn speaks_tls(&self) -> io::Error {
+    pub(crate) fn unexpected_tls(&self) -> io::Error {
         let Self { authority, .. } = self;
         let text = format!("the port speaks TLS: use https://{authority}");
         io::Error::new(io::ErrorKind::InvalidData, text)
     }
 
-    fn words(&self, fault: &rustls::Error) -> String {
-        let Self { authority, ca, own } = self;
-        if let Some(advice) = advice(fault) {
+    fn describe(&self, error: &rustls::Error) -> String {
+        let Self {
+            authority,
+            ca_setting: ca,
+            cert_setting: own,
+        } = self;
+        if let Some(advice) = advice(error) {
             return format!("{authority}: {advice}");
         }
-        match fault {
+        match error {
             rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
                 format!("the port speaks plain text, not TLS: use http://{authority}")
             }
-            rustls::Error::InvalidCertificate(why) => self.distrust(why),
+            rustls::Error::InvalidCertificate(cause) => self.describe_certificate_error(cause),
             rustls::Error::AlertReceived(alert) => match alert {
                 AlertDescription::CertificateRequired => {
                     format!("{REFUSED}the port asks for a certificate of this end; give {own}")
@@ -86,14 +90,18 @@ impl Call {
                     "the other end ended the TLS handshake ({alert:?}); see its log, and {ca}"
                 ),
             },
-            fault => fault.to_string(),
+            error => error.to_string(),
         }
     }
 
-    fn distrust(&self, why: &CertificateError) -> String {
+    fn describe_certificate_error(&self, cause: &CertificateError) -> String {
         use CertificateError as Why;
-        let Self { authority, ca, .. } = self;
-        match why {
+        let Self {
+            authority,
+            ca_setting: ca,
+            ..
+        } = self;
+        match cause {
             Why::UnknownIssuer => format!(
                 "the certificate of {authority} is of a CA that is not trusted here; give its CA with {ca}"
             ),
@@ -105,7 +113,7 @@ impl Call {
                  name, or make one with this name",
                 presented.join(", ")
             ),
-            why => format!("the certificate of {authority} is not accepted: {why}"),
+            cause => format!("the certificate of {authority} is not accepted: {cause}"),
         }
     }
 }
@@ -114,13 +122,13 @@ impl Call {
 mod tests {
     use super::*;
 
-    fn explained(fault: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> String {
-        let call = Call {
+    fn explained(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> String {
+        let call = DialTarget {
             authority: "a:1".to_owned(),
-            ca: "--cacert",
-            own: "--cert and --key",
+            ca_setting: "--cacert",
+            cert_setting: "--cert and --key",
         };
-        call.explain(io::Error::new(io::ErrorKind::InvalidData, fault))
+        call.explain(io::Error::new(io::ErrorKind::InvalidData, error))
             .to_string()
     }
 
@@ -148,7 +156,7 @@ mod tests {
 
     #[test]
     fn a_plain_port_is_called_plain() {
-        let fault = rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType);
-        assert!(explained(fault).contains("use http://a:1"));
+        let error = rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType);
+        assert!(explained(error).contains("use http://a:1"));
     }
 }

@@ -21,46 +21,46 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tower_service::Service;
 
-use crate::load::material::{Material, Own, provider, system_roots};
+use crate::load::material::{LocalCertificate, Material, provider, system_roots};
 use crate::load::pem_contents::Purpose;
 use crate::port::credentials::{Credentials, now};
-use crate::port::dial_error::Call;
-use crate::source::{Contents, Fault, Files, system_cas};
-use crate::verify::ca::{Expected, Servers};
+use crate::port::dial_error::DialTarget;
+use crate::source::{Contents, LoadError, TlsFiles, system_cas};
+use crate::verify::ca::{ExpectedNames, ServerVerifier};
 
 /// The type of an alert record (RFC 8446, 5.1).
 const ALERT: u8 = 0x15;
 /// Nodes whose faults are remembered, so that each is said once. One more, and all are forgotten.
-const SAID_MAX: usize = 64;
+const LOGGED_ERRORS_MAX: usize = 64;
 
 /// Opens connections. A clone opens them alike.
 #[derive(Debug, Clone)]
 pub struct Dialer {
-    how: How,
-    ca: &'static str,
-    own: &'static str,
+    mode: Mode,
+    ca_setting: &'static str,
+    cert_setting: &'static str,
     /// What was said of which node.
-    said: Option<Arc<Mutex<Vec<Said>>>>,
+    logged: Option<Arc<Mutex<Vec<LoggedError>>>>,
 }
 
 /// A node, and what was said of it.
-type Said = (String, String);
+type LoggedError = (String, String);
 
 #[derive(Debug, Clone)]
-enum How {
+enum Mode {
     Plain,
     Fixed(Arc<ClientConfig>),
-    InForce(Arc<Credentials>),
+    Reloading(Arc<Credentials>),
 }
 
 impl Dialer {
     /// Opens plain connections.
     pub fn plain() -> Self {
         Self {
-            how: How::Plain,
-            ca: "--cacert",
-            own: "--cert and --key",
-            said: None,
+            mode: Mode::Plain,
+            ca_setting: "--cacert",
+            cert_setting: "--cert and --key",
+            logged: None,
         }
     }
 
@@ -68,8 +68,8 @@ impl Dialer {
     /// trusted, or those in the file that `SSL_CERT_FILE` names.
     ///
     /// # Errors
-    /// [`Fault`] names the file, what is wrong with it, and what helps.
-    pub fn tls(mut files: Files) -> Result<Self, Fault> {
+    /// [`LoadError`] names the file, what is wrong with it, and what helps.
+    pub fn tls(mut files: TlsFiles) -> Result<Self, LoadError> {
         let is_system = files.trusted_ca.is_none();
         let ca = files
             .trusted_ca
@@ -77,24 +77,24 @@ impl Dialer {
         let ca = ca.clone();
         let contents = Contents::read(&files)?;
         let (material, roots) = if is_system {
-            let own = Files {
+            let own = TlsFiles {
                 trusted_ca: None,
                 ..files.clone()
             };
-            let material = Material::of(&own, &contents, &[], now())?;
+            let material = Material::load(&own, &contents, &[], now())?;
             let read = contents.trusted_ca.as_deref().unwrap_or_default();
             (material, system_roots(&ca, read)?)
         } else {
-            let material = Material::of(&files, &contents, &[Purpose::Servers], now())?;
+            let material = Material::load(&files, &contents, &[Purpose::Servers], now())?;
             let roots = material
                 .roots
                 .clone()
                 .unwrap_or_else(|| RootCertStore::empty().into());
             (material, roots)
         };
-        let config = client_config(roots, material.own.as_ref());
+        let config = client_config(roots, material.identity.as_ref());
         Ok(Self {
-            how: How::Fixed(Arc::new(config)),
+            mode: Mode::Fixed(Arc::new(config)),
             ..Self::plain()
         })
     }
@@ -103,25 +103,25 @@ impl Dialer {
     /// node that is not reached for a reason of TLS is told in the log, once.
     pub fn peers(credentials: Arc<Credentials>) -> Self {
         let ca = credentials.files().trusted_ca.as_ref();
-        let own = credentials.files().own.as_ref();
+        let own = credentials.files().identity.as_ref();
         Self {
-            ca: ca.map_or("", |file| file.setting),
-            own: own.map_or("", |(certificate, _)| certificate.setting),
-            how: How::InForce(credentials),
-            said: Some(Arc::default()),
+            ca_setting: ca.map_or("", |file| file.setting),
+            cert_setting: own.map_or("", |(certificate, _)| certificate.setting),
+            mode: Mode::Reloading(credentials),
+            logged: Some(Arc::default()),
         }
     }
 
     /// Whether it speaks TLS.
     pub fn is_tls(&self) -> bool {
-        !matches!(self.how, How::Plain)
+        !matches!(self.mode, Mode::Plain)
     }
 
     fn config(&self) -> Option<Arc<ClientConfig>> {
-        match &self.how {
-            How::Plain => None,
-            How::Fixed(config) => Some(Arc::clone(config)),
-            How::InForce(credentials) => credentials.client(),
+        match &self.mode {
+            Mode::Plain => None,
+            Mode::Fixed(config) => Some(Arc::clone(config)),
+            Mode::Reloading(credentials) => credentials.client(),
         }
     }
 
@@ -136,49 +136,57 @@ impl Dialer {
         let port = uri.port_u16().ok_or_else(malformed)?;
         let stream = TcpStream::connect((host, port)).await?;
         stream.set_nodelay(true)?;
-        let call = Call {
+        let target = DialTarget {
             authority: uri.authority().map(ToString::to_string).unwrap_or_default(),
-            ca: self.ca,
-            own: self.own,
+            ca_setting: self.ca_setting,
+            cert_setting: self.cert_setting,
         };
         let Some(config) = self.config() else {
-            let was_heard = false;
-            return Ok(ClientStream(State::Plain { stream, was_heard }, call, None));
+            let has_read = false;
+            return Ok(ClientStream(
+                State::Plain { stream, has_read },
+                target,
+                None,
+            ));
         };
         let name = ServerName::try_from(host.to_owned());
-        let name = name.map_err(|fault| io::Error::new(io::ErrorKind::InvalidInput, fault))?;
+        let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         match TlsConnector::from(config).connect(name, stream).await {
-            Ok(stream) => Ok(ClientStream(State::Tls(Box::new(stream)), call, Some(self))),
-            Err(fault) => {
-                let fault = call.explain(fault);
-                self.say(&call.authority, &fault);
-                Err(fault)
+            Ok(stream) => Ok(ClientStream(
+                State::Tls(Box::new(stream)),
+                target,
+                Some(self),
+            )),
+            Err(error) => {
+                let error = target.explain(error);
+                self.log_once(&target.authority, &error);
+                Err(error)
             }
         }
     }
 
-    fn say(&self, authority: &str, fault: &io::Error) {
-        let Some(said) = &self.said else { return };
-        let text = fault.to_string();
-        let mut said = said.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = said.iter().position(|(of, _)| of == authority);
-        if known.is_some_and(|at| said[at].1 == text) {
+    fn log_once(&self, authority: &str, error: &io::Error) {
+        let Some(logged) = &self.logged else { return };
+        let text = error.to_string();
+        let mut logged = logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = logged.iter().position(|(of, _)| of == authority);
+        if known.is_some_and(|at| logged[at].1 == text) {
             return;
         }
         tracing::warn!(peer = authority, fault = %text, "another node is not reached");
         if let Some(at) = known {
-            said.swap_remove(at);
+            logged.swap_remove(at);
         }
-        if said.len() >= SAID_MAX {
-            said.clear();
+        if logged.len() >= LOGGED_ERRORS_MAX {
+            logged.clear();
         }
-        said.push((authority.to_owned(), text));
+        logged.push((authority.to_owned(), text));
     }
 
-    fn forget(&self, authority: &str) {
-        if let Some(said) = &self.said {
-            let mut said = said.lock().unwrap_or_else(PoisonError::into_inner);
-            said.retain(|(of, _)| of != authority);
+    fn clear_logged(&self, authority: &str) {
+        if let Some(logged) = &self.logged {
+            let mut logged = logged.lock().unwrap_or_else(PoisonError::into_inner);
+            logged.retain(|(of, _)| of != authority);
         }
     }
 }
@@ -200,13 +208,19 @@ impl Service<Uri> for Dialer {
 }
 
 /// The settings of an end that calls.
-pub(crate) fn client_config(roots: Arc<RootCertStore>, own: Option<&Own>) -> ClientConfig {
+pub(crate) fn client_config(
+    roots: Arc<RootCertStore>,
+    identity: Option<&LocalCertificate>,
+) -> ClientConfig {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("the provider has the suites of these versions")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Servers::new(roots, Expected::any())));
-    let mut config = match own {
+        .with_custom_certificate_verifier(Arc::new(ServerVerifier::new(
+            roots,
+            ExpectedNames::any(),
+        )));
+    let mut config = match identity {
         Some(own) => builder.with_client_cert_resolver(own.resolver()),
         None => builder.with_no_client_auth(),
     };
@@ -217,26 +231,26 @@ pub(crate) fn client_config(roots: Arc<RootCertStore>, own: Option<&Own>) -> Cli
 }
 
 /// A connection that this end opened; with whoever dialled it, until the other end is heard.
-pub struct ClientStream(State, Call, Option<Dialer>);
+pub struct ClientStream(State, DialTarget, Option<Dialer>);
 
 enum State {
-    Plain { stream: TcpStream, was_heard: bool },
+    Plain { stream: TcpStream, has_read: bool },
     Tls(Box<TlsStream<TcpStream>>),
 }
 
 impl ClientStream {
     /// The fault in words.
-    fn explained(&mut self, fault: io::Error) -> io::Error {
-        let fault = self.1.explain(fault);
+    fn explain(&mut self, error: io::Error) -> io::Error {
+        let error = self.1.explain(error);
         if let Some(dialer) = self.2.take() {
-            dialer.say(&self.1.authority, &fault);
+            dialer.log_once(&self.1.authority, &error);
         }
-        fault
+        error
     }
 
     /// Whether the other end ended the connection before it said anything, and said why: a client
     /// that writes on may see its own side fail first.
-    fn last_word(&mut self, context: &mut Context<'_>) -> Option<io::Error> {
+    fn pending_alert(&mut self, context: &mut Context<'_>) -> Option<io::Error> {
         self.2.as_ref()?;
         let State::Tls(stream) = &mut self.0 else {
             return None;
@@ -244,22 +258,22 @@ impl ClientStream {
         let mut scratch = [0; 1];
         let mut read = ReadBuf::new(&mut scratch);
         match Pin::new(stream).poll_read(context, &mut read) {
-            Poll::Ready(Err(fault)) => Some(fault),
+            Poll::Ready(Err(error)) => Some(error),
             _ => None,
         }
     }
 
-    fn written<T>(
+    fn map_write_error<T>(
         &mut self,
         context: &mut Context<'_>,
         result: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        let fault = match result {
-            Poll::Ready(Err(fault)) => fault,
+        let error = match result {
+            Poll::Ready(Err(error)) => error,
             other => return other,
         };
-        let fault = self.last_word(context).unwrap_or(fault);
-        Poll::Ready(Err(self.explained(fault)))
+        let error = self.pending_alert(context).unwrap_or(error);
+        Poll::Ready(Err(self.explain(error)))
     }
 }
 
@@ -272,22 +286,25 @@ impl AsyncRead for ClientStream {
         let this = &mut *self;
         let before = buffer.filled().len();
         match &mut this.0 {
-            State::Plain { stream, was_heard } => {
+            State::Plain {
+                stream,
+                has_read: was_heard,
+            } => {
                 let result = ready!(Pin::new(stream).poll_read(context, buffer));
                 let is_first = !std::mem::replace(was_heard, true);
                 if is_first && buffer.filled().get(before) == Some(&ALERT) {
-                    return Poll::Ready(Err(this.1.speaks_tls()));
+                    return Poll::Ready(Err(this.1.unexpected_tls()));
                 }
                 Poll::Ready(result)
             }
             State::Tls(stream) => match ready!(Pin::new(stream).poll_read(context, buffer)) {
                 Ok(()) => {
                     if let Some(dialer) = this.2.take() {
-                        dialer.forget(&this.1.authority);
+                        dialer.clear_logged(&this.1.authority);
                     }
                     Poll::Ready(Ok(()))
                 }
-                Err(fault) => Poll::Ready(Err(this.explained(fault))),
+                Err(error) => Poll::Ready(Err(this.explain(error))),
             },
         }
     }
@@ -303,7 +320,7 @@ impl AsyncWrite for ClientStream {
             State::Plain { stream, .. } => return Pin::new(stream).poll_write(context, bytes),
             State::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
         };
-        self.written(context, result)
+        self.map_write_error(context, result)
     }
 
     fn poll_write_vectored(
@@ -317,7 +334,7 @@ impl AsyncWrite for ClientStream {
             }
             State::Tls(stream) => Pin::new(stream).poll_write_vectored(context, slices),
         };
-        self.written(context, result)
+        self.map_write_error(context, result)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -329,7 +346,7 @@ impl AsyncWrite for ClientStream {
             State::Plain { stream, .. } => return Pin::new(stream).poll_flush(context),
             State::Tls(stream) => Pin::new(stream).poll_flush(context),
         };
-        self.written(context, result)
+        self.map_write_error(context, result)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -12,28 +12,28 @@ pub(crate) const HANDSHAKES_MAX: usize = 1024;
 
 /// The places of one port.
 #[derive(Debug, Default)]
-pub(crate) struct Handshakes(Mutex<HashMap<IpAddr, usize>>);
+pub(crate) struct HandshakeLimit(Mutex<HashMap<IpAddr, usize>>);
 
 /// One of them, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Place {
-    of: Arc<Handshakes>,
+pub(crate) struct Permit {
+    limit: Arc<HandshakeLimit>,
     source: IpAddr,
 }
 
-impl Handshakes {
+impl HandshakeLimit {
     /// A place for a connection from there, if it has fewer than are free.
-    pub(crate) fn enter(self: &Arc<Self>, from: IpAddr) -> Option<Place> {
+    pub(crate) fn try_acquire(self: &Arc<Self>, from: IpAddr) -> Option<Permit> {
         let source = source(from);
         let mut taken = self.lock();
         let free = HANDSHAKES_MAX - taken.values().sum::<usize>();
-        let own = taken.get(&source).copied().unwrap_or_default();
-        if own >= free {
+        let held = taken.get(&source).copied().unwrap_or_default();
+        if held >= free {
             return None;
         }
-        taken.insert(source, own + 1);
-        Some(Place {
-            of: self.clone(),
+        taken.insert(source, held + 1);
+        Some(Permit {
+            limit: self.clone(),
             source,
         })
     }
@@ -43,12 +43,12 @@ impl Handshakes {
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
-        let mut taken = self.of.lock();
-        if let Some(own) = taken.get_mut(&self.source) {
-            *own -= 1;
-            if *own == 0 {
+        let mut taken = self.limit.lock();
+        if let Some(held) = taken.get_mut(&self.source) {
+            *held -= 1;
+            if *held == 0 {
                 taken.remove(&self.source);
             }
         }
@@ -69,17 +69,21 @@ mod tests {
 
     #[test]
     fn who_takes_many_leaves_as_many() {
-        let handshakes = Arc::<Handshakes>::default();
-        let all_of = |source: &str| -> Vec<Place> {
+        let handshakes = Arc::<HandshakeLimit>::default();
+        let all_of = |source: &str| -> Vec<Permit> {
             let address = source.parse().unwrap();
-            std::iter::from_fn(|| handshakes.enter(address)).collect()
+            std::iter::from_fn(|| handshakes.try_acquire(address)).collect()
         };
         let first = all_of("10.0.0.1");
         assert_eq!(first.len(), HANDSHAKES_MAX / 2);
         let second = all_of("2001:db8::1");
         assert_eq!(second.len(), HANDSHAKES_MAX / 4);
         assert!(all_of("2001:db8::2").is_empty(), "it is the same network");
-        assert!(handshakes.enter("10.0.0.2".parse().unwrap()).is_some());
+        assert!(
+            handshakes
+                .try_acquire("10.0.0.2".parse().unwrap())
+                .is_some()
+        );
         drop((first, second));
         assert!(handshakes.lock().is_empty());
     }

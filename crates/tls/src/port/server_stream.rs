@@ -18,33 +18,33 @@ use tokio::time::Sleep;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::{FallibleAccept, TlsStream};
 
-use crate::error::connection::Breach;
+use crate::error::connection::TlsError;
 use crate::error::warning_limit::WarningLimit;
 use crate::port::client_identity::ClientIdentity;
-use crate::port::handshake_limit::Place;
+use crate::port::handshake_limit::Permit;
 
 /// How long a handshake may take, and after a failed one the last word.
-const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// So many bytes of a stranger are read, so that the last word is not lost to a reset.
 const LINGER_BYTES_MAX: usize = 64 * 1024;
 
 /// How TLS begins: the type of a handshake record (RFC 8446, 5.1).
 const HANDSHAKE: u8 = 0x16;
 /// To whoever speaks HTTP/1.1.
-const TO_HTTP: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\n\
+const HTTP_REJECTION: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\n\
     connection: close\r\ncontent-length: 39\r\n\r\nskein: this port speaks TLS: use https\n";
 /// To all others: a fatal alert, `protocol_version` (RFC 8446, 6). Our own clients know it.
-const TO_OTHERS: &[u8] = &[0x15, 3, 1, 0, 2, 2, 70];
+const ALERT_REJECTION: &[u8] = &[0x15, 3, 1, 0, 2, 2, 70];
 
 /// Called once for a connection that comes to nothing.
-type Stranger = Box<dyn FnOnce() + Send>;
+type FailureCallback = Box<dyn FnOnce() + Send>;
 
 /// A connection that somebody opened.
 pub struct ServerStream(State, ClientIdentity);
 
 enum State {
     Plain(TcpStream),
-    Opening(Box<Opening>),
+    Handshaking(Box<PendingHandshake>),
     Tls(Box<TlsStream<TcpStream>>),
     Closed,
 }
@@ -64,27 +64,27 @@ impl ServerStream {
     pub(crate) fn tls(
         stream: TcpStream,
         config: Arc<ServerConfig>,
-        place: Option<Place>,
-        stranger: Stranger,
+        permit: Option<Permit>,
+        on_failure: FailureCallback,
     ) -> Self {
-        let Some(place) = place else {
-            stranger();
+        let Some(permit) = permit else {
+            on_failure();
             return Self(State::Closed, ClientIdentity::default());
         };
-        let opening = Box::new(Opening {
-            step: Step::Look(stream),
+        let handshake = Box::new(PendingHandshake {
+            step: Step::Peek(stream),
             config,
-            deadline: Box::pin(tokio::time::sleep(HANDSHAKE_TIME)),
-            stranger: Some(stranger),
-            _place: place,
+            deadline: Box::pin(tokio::time::sleep(HANDSHAKE_TIMEOUT)),
+            on_failure: Some(on_failure),
+            _permit: permit,
         });
-        Self(State::Opening(opening), ClientIdentity::pending())
+        Self(State::Handshaking(handshake), ClientIdentity::pending())
     }
 
     /// Goes on with the handshake. Afterwards this is open, or closed.
     fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if let State::Opening(opening) = &mut self.0 {
-            self.0 = match ready!(opening.poll(context)) {
+        if let State::Handshaking(handshake) = &mut self.0 {
+            self.0 = match ready!(handshake.poll(context)) {
                 Some(stream) => {
                     if let Some([verified, ..]) = stream.get_ref().1.peer_certificates() {
                         self.1.set(verified);
@@ -99,48 +99,48 @@ impl ServerStream {
 }
 
 /// A connection that is not open yet.
-struct Opening {
+struct PendingHandshake {
     step: Step,
     config: Arc<ServerConfig>,
     deadline: Pin<Box<Sleep>>,
-    stranger: Option<Stranger>,
-    _place: Place,
+    on_failure: Option<FailureCallback>,
+    _permit: Permit,
 }
 
 enum Step {
     /// How does it begin?
-    Look(TcpStream),
+    Peek(TcpStream),
     Handshake(Box<FallibleAccept<TcpStream>>),
     /// The last word, and how much of it is said.
-    Tell(TcpStream, &'static [u8]),
+    Reject(TcpStream, &'static [u8]),
     /// Nothing more is said; what comes is read until the end, up to so many bytes.
     Linger(TcpStream, usize),
-    Over,
+    Done,
 }
 
-impl Opening {
+impl PendingHandshake {
     /// The connection, open; `None` if it came to nothing.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<TlsStream<TcpStream>>> {
         if self.deadline.as_mut().poll(context).is_ready() {
             // Who connects and says nothing may only look; who begins and does not go on is counted.
             if matches!(self.step, Step::Handshake(_)) {
-                self.count();
+                self.report_failure();
             }
             return Poll::Ready(None);
         }
         loop {
-            match std::mem::replace(&mut self.step, Step::Over) {
-                Step::Look(stream) => {
+            match std::mem::replace(&mut self.step, Step::Done) {
+                Step::Peek(stream) => {
                     let mut first = [0; 3];
-                    let mut looked = ReadBuf::new(&mut first);
-                    let Poll::Ready(result) = stream.poll_peek(context, &mut looked) else {
-                        self.step = Step::Look(stream);
+                    let mut peeked = ReadBuf::new(&mut first);
+                    let Poll::Ready(result) = stream.poll_peek(context, &mut peeked) else {
+                        self.step = Step::Peek(stream);
                         return Poll::Pending;
                     };
                     if !matches!(result, Ok(1..)) {
                         return Poll::Ready(None);
                     }
-                    self.step = self.begin(stream, first);
+                    self.step = self.start(stream, first);
                 }
                 Step::Handshake(mut accept) => match Pin::new(&mut accept).poll(context) {
                     Poll::Pending => {
@@ -148,26 +148,26 @@ impl Opening {
                         return Poll::Pending;
                     }
                     Poll::Ready(Ok(stream)) => return Poll::Ready(Some(stream)),
-                    Poll::Ready(Err((fault, stream))) => {
-                        log_failure(&fault, &stream);
-                        self.count();
-                        self.step = Step::Tell(stream, &[]);
+                    Poll::Ready(Err((error, stream))) => {
+                        log_failure(&error, &stream);
+                        self.report_failure();
+                        self.step = Step::Reject(stream, &[]);
                     }
                 },
-                Step::Tell(mut stream, words) if words.is_empty() => {
+                Step::Reject(mut stream, reply) if reply.is_empty() => {
                     let Poll::Ready(_) = Pin::new(&mut stream).poll_shutdown(context) else {
-                        self.step = Step::Tell(stream, words);
+                        self.step = Step::Reject(stream, reply);
                         return Poll::Pending;
                     };
                     self.step = Step::Linger(stream, LINGER_BYTES_MAX);
                 }
-                Step::Tell(mut stream, words) => {
-                    match Pin::new(&mut stream).poll_write(context, words) {
+                Step::Reject(mut stream, reply) => {
+                    match Pin::new(&mut stream).poll_write(context, reply) {
                         Poll::Pending => {
-                            self.step = Step::Tell(stream, words);
+                            self.step = Step::Reject(stream, reply);
                             return Poll::Pending;
                         }
-                        Poll::Ready(Ok(count)) => self.step = Step::Tell(stream, &words[count..]),
+                        Poll::Ready(Ok(count)) => self.step = Step::Reject(stream, &reply[count..]),
                         Poll::Ready(Err(_)) => return Poll::Ready(None),
                     }
                 }
@@ -185,43 +185,43 @@ impl Opening {
                     }
                     self.step = Step::Linger(stream, left - count);
                 }
-                Step::Over => return Poll::Ready(None),
+                Step::Done => return Poll::Ready(None),
             }
         }
     }
 
-    fn begin(&mut self, stream: TcpStream, first: [u8; 3]) -> Step {
+    fn start(&mut self, stream: TcpStream, first: [u8; 3]) -> Step {
         if first[0] == HANDSHAKE {
             let acceptor = TlsAcceptor::from(Arc::clone(&self.config));
             return Step::Handshake(Box::new(acceptor.accept(stream).into_fallible()));
         }
-        self.count();
+        self.report_failure();
         // HTTP/2 begins as a request of HTTP/1.1 whose method is PRI.
-        let words = if first[0].is_ascii_uppercase() && &first != b"PRI" {
-            TO_HTTP
+        let reply = if first[0].is_ascii_uppercase() && &first != b"PRI" {
+            HTTP_REJECTION
         } else {
-            TO_OTHERS
+            ALERT_REJECTION
         };
-        Step::Tell(stream, words)
+        Step::Reject(stream, reply)
     }
 
-    fn count(&mut self) {
-        if let Some(stranger) = self.stranger.take() {
-            stranger();
+    fn report_failure(&mut self) {
+        if let Some(on_failure) = self.on_failure.take() {
+            on_failure();
         }
     }
 }
 
 /// Logs a failed handshake: as a warning if the operator can fix its cause.
-fn log_failure(fault: &io::Error, stream: &TcpStream) {
+fn log_failure(error: &io::Error, stream: &TcpStream) {
     static WARNINGS: LazyLock<WarningLimit> = LazyLock::new(WarningLimit::default);
     let from = stream.peer_addr().ok();
-    let known = fault.get_ref().and_then(|inner| inner.downcast_ref());
-    match known.map(Breach::of) {
-        Some(fault) if fault.has_advice() && WARNINGS.allows(fault.class()) => {
-            tracing::warn!(%fault, ?from, "a TLS handshake failed");
+    let known = error.get_ref().and_then(|inner| inner.downcast_ref());
+    match known.map(TlsError::from_rustls) {
+        Some(error) if error.has_advice() && WARNINGS.allows(error.kind()) => {
+            tracing::warn!(fault = %error, ?from, "a TLS handshake failed");
         }
-        _ => tracing::debug!(%fault, ?from, "a TLS handshake failed"),
+        _ => tracing::debug!(fault = %error, ?from, "a TLS handshake failed"),
     }
 }
 
@@ -243,7 +243,7 @@ impl AsyncRead for ServerStream {
     }
 }
 
-fn gone() -> io::Error {
+fn broken_pipe() -> io::Error {
     io::Error::from(io::ErrorKind::BrokenPipe)
 }
 
@@ -259,7 +259,7 @@ impl AsyncWrite for ServerStream {
         ready!(self.poll_open(context));
         match &mut self.0 {
             State::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
-            _ => Poll::Ready(Err(gone())),
+            _ => Poll::Ready(Err(broken_pipe())),
         }
     }
 
@@ -274,7 +274,7 @@ impl AsyncWrite for ServerStream {
         ready!(self.poll_open(context));
         match &mut self.0 {
             State::Tls(stream) => Pin::new(stream).poll_write_vectored(context, slices),
-            _ => Poll::Ready(Err(gone())),
+            _ => Poll::Ready(Err(broken_pipe())),
         }
     }
 
@@ -287,7 +287,7 @@ impl AsyncWrite for ServerStream {
             State::Plain(stream) => Pin::new(stream).poll_flush(context),
             State::Tls(stream) => Pin::new(stream).poll_flush(context),
             // Nothing was written yet.
-            State::Opening(_) | State::Closed => Poll::Ready(Ok(())),
+            State::Handshaking(_) | State::Closed => Poll::Ready(Ok(())),
         }
     }
 
@@ -295,7 +295,7 @@ impl AsyncWrite for ServerStream {
         match &mut self.0 {
             State::Plain(stream) => Pin::new(stream).poll_shutdown(context),
             State::Tls(stream) => Pin::new(stream).poll_shutdown(context),
-            State::Opening(_) | State::Closed => {
+            State::Handshaking(_) | State::Closed => {
                 self.0 = State::Closed;
                 Poll::Ready(Ok(()))
             }

@@ -10,21 +10,21 @@ use crate::version::Version;
 
 /// What clients are asked for in a handshake, with the CAs as they were read.
 #[derive(Debug)]
-pub struct Admission {
-    pub(crate) names_only: bool,
-    pub(crate) minimum: Version,
-    pub(crate) clients: Option<Admitted>,
+pub struct HandshakePolicy {
+    pub(crate) require_sni_match: bool,
+    pub(crate) min_version: Version,
+    pub(crate) clients: Option<TrustedClients>,
 }
 
 /// Whose certificates are taken.
 #[derive(Debug)]
-pub(crate) struct Admitted {
+pub(crate) struct TrustedClients {
     pub(crate) roots: Arc<RootCertStore>,
     pub(crate) optional: bool,
     pub(crate) names: Vec<Box<str>>,
 }
 
-impl Admission {
+impl HandshakePolicy {
     /// Whether everybody whom `before` let in has shown what is asked for here; `None`: no TLS was spoken, and need
     /// not be. Who was never asked for a certificate has not shown it, even if it may be left out.
     pub fn covers(&self, before: Option<&Self>) -> bool {
@@ -36,20 +36,21 @@ impl Admission {
         };
         clients
             && before.is_none_or(|before| {
-                (!self.names_only || before.names_only) && self.minimum <= before.minimum
+                (!self.require_sni_match || before.require_sni_match)
+                    && self.min_version <= before.min_version
             })
     }
 }
 
-impl Admitted {
+impl TrustedClients {
     fn covers(&self, before: &Self) -> bool {
         let trusts = |root| self.roots.roots.contains(root);
-        let takes = |name| self.names.contains(name);
+        let allows = |name| self.names.contains(name);
         // Without names, any will do.
         let any = self.names.is_empty();
         (self.optional || !before.optional)
             && (Arc::ptr_eq(&self.roots, &before.roots) || before.roots.roots.iter().all(trusts))
-            && (any || !before.names.is_empty() && before.names.iter().all(takes))
+            && (any || !before.names.is_empty() && before.names.iter().all(allows))
     }
 }
 
@@ -61,7 +62,7 @@ mod tests {
 
     #[test]
     fn who_is_asked_for_less_may_stay() {
-        let [one, two] = [(); 2].map(|()| {
+        let [item, two] = [(); 2].map(|()| {
             let key = KeyPair::generate().unwrap();
             let parameters = CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
             parameters.self_signed(&key).unwrap()
@@ -71,19 +72,19 @@ mod tests {
             for ca in cas {
                 roots.add(ca.der().clone()).unwrap();
             }
-            Admission {
-                names_only: false,
-                minimum: Version::V12,
-                clients: Some(Admitted {
+            HandshakePolicy {
+                require_sni_match: false,
+                min_version: Version::V12,
+                clients: Some(TrustedClients {
                     roots: Arc::new(roots),
                     optional,
                     names: names.iter().map(|name| (*name).into()).collect(),
                 }),
             }
         };
-        let nothing = |names_only, minimum| Admission {
-            names_only,
-            minimum,
+        let nothing = |names_only, minimum| HandshakePolicy {
+            require_sni_match: names_only,
+            min_version: minimum,
             clients: None,
         };
         let usual = || nothing(false, Version::V12);
@@ -91,19 +92,19 @@ mod tests {
         for (less, more) in [
             (usual(), nothing(true, Version::V12)),
             (usual(), nothing(false, Version::V13)),
-            (usual(), clients(&[&one], true, &[])),
-            (clients(&[&one], true, &[]), clients(&[&one], false, &[])),
+            (usual(), clients(&[&item], true, &[])),
+            (clients(&[&item], true, &[]), clients(&[&item], false, &[])),
             (
-                clients(&[&one, &two], false, &[]),
+                clients(&[&item, &two], false, &[]),
                 clients(&[&two], false, &[]),
             ),
             (
-                clients(&[&one], false, &[]),
-                clients(&[&one], false, &["a"]),
+                clients(&[&item], false, &[]),
+                clients(&[&item], false, &["a"]),
             ),
             (
-                clients(&[&one], false, &["a", "b"]),
-                clients(&[&one], false, &["b"]),
+                clients(&[&item], false, &["a", "b"]),
+                clients(&[&item], false, &["b"]),
             ),
         ] {
             assert!(
@@ -115,8 +116,8 @@ mod tests {
                 "{less:?} {more:?}"
             );
         }
-        assert!(usual().covers(None) && !clients(&[&one], true, &[]).covers(None));
-        let (one, two) = (clients(&[&one], true, &[]), clients(&[&two], true, &[]));
-        assert!(!one.covers(Some(&two)) && !two.covers(Some(&one)));
+        assert!(usual().covers(None) && !clients(&[&item], true, &[]).covers(None));
+        let (item, two) = (clients(&[&item], true, &[]), clients(&[&two], true, &[]));
+        assert!(!item.covers(Some(&two)) && !two.covers(Some(&item)));
     }
 }

@@ -13,17 +13,17 @@ use std::sync::Arc;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection};
 
-use crate::error::connection::Breach;
+use crate::error::connection::TlsError;
 #[cfg(test)]
-use crate::error::connection::BreachClass;
+use crate::error::connection::TlsErrorKind;
 use crate::error::warning_limit::WarningLimit;
-use crate::x509::xfcc::element;
+use crate::x509::xfcc::xfcc_element;
 use records::RecordPosition;
 
 /// One end of a TLS connection.
 pub struct Session {
     connection: Connection,
-    ended: bool,
+    peer_closed: bool,
     /// Tracked for clients only.
     position: Option<RecordPosition>,
     /// Where a failed handshake is logged, and the server's address.
@@ -45,9 +45,9 @@ impl FailureLog {
         }
     }
 
-    fn record(&self, address: IpAddr, fault: &Breach) {
-        if self.limit.allows(fault.class()) {
-            tracing::warn!(cluster = %self.cluster, %address, %fault, "a TLS handshake with an upstream failed");
+    fn record(&self, address: IpAddr, error: &TlsError) {
+        if self.limit.allows(error.kind()) {
+            tracing::warn!(cluster = %self.cluster, %address, fault = %error, "a TLS handshake with an upstream failed");
         }
     }
 }
@@ -60,8 +60,9 @@ impl fmt::Debug for Session {
 }
 
 impl Session {
-    pub(crate) fn server(config: Arc<ServerConfig>) -> Result<Self, Breach> {
-        let connection = ServerConnection::new(config).map_err(|fault| Breach::of(&fault))?;
+    pub(crate) fn server(config: Arc<ServerConfig>) -> Result<Self, TlsError> {
+        let connection =
+            ServerConnection::new(config).map_err(|error| TlsError::from_rustls(&error))?;
         Ok(Self::new(connection.into()))
     }
 
@@ -69,9 +70,9 @@ impl Session {
         config: Arc<ClientConfig>,
         name: ServerName<'static>,
         alpn: Vec<Vec<u8>>,
-    ) -> Result<Self, Breach> {
+    ) -> Result<Self, TlsError> {
         let connection = ClientConnection::new_with_alpn(config, name, alpn);
-        let connection = connection.map_err(|fault| Breach::of(&fault))?;
+        let connection = connection.map_err(|error| TlsError::from_rustls(&error))?;
         Ok(Self::new(connection.into()))
     }
 
@@ -81,7 +82,7 @@ impl Session {
         let is_client = matches!(connection, Connection::Client(_));
         Self {
             connection,
-            ended: false,
+            peer_closed: false,
             position: is_client.then(RecordPosition::default),
             log: None,
         }
@@ -92,12 +93,12 @@ impl Session {
         self
     }
 
-    fn failure(&self, error: &rustls::Error) -> Breach {
-        let breach = Breach::of(error);
+    fn failure(&self, error: &rustls::Error) -> TlsError {
+        let failure = TlsError::from_rustls(error);
         if let Some((log, server)) = self.log.as_ref().filter(|_| self.is_handshaking()) {
-            log.record(*server, &breach);
+            log.record(*server, &failure);
         }
-        breach
+        failure
     }
 
     /// Takes what arrived; what it says goes to `plain`, piece by piece. After a breach there may
@@ -105,30 +106,34 @@ impl Session {
     ///
     /// # Errors
     /// The connection cannot go on.
-    pub fn open(&mut self, mut arrived: &[u8], mut plain: impl FnMut(&[u8])) -> Result<(), Breach> {
+    pub fn open(
+        &mut self,
+        mut received: &[u8],
+        mut plain: impl FnMut(&[u8]),
+    ) -> Result<(), TlsError> {
         if let Some(position) = &mut self.position {
-            position.advance(arrived);
+            position.advance(received);
         }
-        while !arrived.is_empty() {
+        while !received.is_empty() {
             // Nothing counts that comes after the end.
             if self
                 .connection
-                .read_tls(&mut arrived)
-                .map_err(Breach::other)?
+                .read_tls(&mut received)
+                .map_err(TlsError::other)?
                 == 0
             {
                 break;
             }
             let state = self.connection.process_new_packets();
-            let state = state.map_err(|fault| self.failure(&fault))?;
-            self.ended = state.peer_has_closed();
+            let state = state.map_err(|error| self.failure(&error))?;
+            self.peer_closed = state.peer_has_closed();
             if state.plaintext_bytes_to_read() == 0 {
                 continue;
             }
             let mut reader = self.connection.reader();
-            while let Ok(piece @ [_, ..]) = reader.fill_buf() {
-                let count = piece.len();
-                plain(piece);
+            while let Ok(chunk @ [_, ..]) = reader.fill_buf() {
+                let count = chunk.len();
+                plain(chunk);
                 reader.consume(count);
             }
         }
@@ -141,8 +146,8 @@ impl Session {
     }
 
     /// Whether the other end said that it sends no more. Without that, an end is a cut.
-    pub fn was_ended(&self) -> bool {
-        self.ended
+    pub fn peer_has_closed(&self) -> bool {
+        self.peer_closed
     }
 
     /// Whether it is an orderly end if the transport closes now, without `close_notify`. Many servers
@@ -153,14 +158,14 @@ impl Session {
     }
 
     /// Makes records of these pieces, which follow each other; they then wait to be written.
-    pub fn seal_all(&mut self, pieces: &[IoSlice<'_>]) {
-        let whole: usize = pieces.iter().map(|piece| piece.len()).sum();
-        let sealed = self.connection.writer().write_vectored(pieces);
-        debug_assert_eq!(sealed.ok(), Some(whole), "there is no limit");
+    pub fn seal_all(&mut self, slices: &[IoSlice<'_>]) {
+        let total: usize = slices.iter().map(|slice| slice.len()).sum();
+        let sealed = self.connection.writer().write_vectored(slices);
+        debug_assert_eq!(sealed.ok(), Some(total), "there is no limit");
     }
 
     /// Makes the record that says that this end sends no more.
-    pub fn end(&mut self) {
+    pub fn send_close_notify(&mut self) {
         self.connection.send_close_notify();
     }
 
@@ -191,7 +196,7 @@ impl Session {
     /// X-Forwarded-Client-Cert.
     pub fn peer_identity(&self) -> Option<String> {
         let chain = self.connection.peer_certificates()?;
-        chain.first().map(element)
+        chain.first().map(xfcc_element)
     }
 }
 

@@ -12,36 +12,37 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use webpki::EndEntityCert;
 
-use crate::load::material::{WANTED, key_of};
-use crate::source::{Fault, Named};
+use crate::load::material::{CERTIFICATE_HINT, certified_key};
+use crate::source::{LoadError, PemSource};
 use crate::x509::certificate::has_alt_names;
 use crate::x509::validity::date;
 
 /// A certificate with its key, checked.
-pub(crate) struct Pair {
+pub(crate) struct NamedCertificate {
     key: Arc<CertifiedKey>,
     /// DNS names, in lower case; `*.x` as they are written.
     names: Vec<Box<str>>,
     pub(crate) not_after: u64,
 }
 
-impl Pair {
+impl NamedCertificate {
     /// Checks what was read from these files.
-    pub(crate) fn of(
-        files: (&Named, &Named),
+    pub(crate) fn load(
+        files: (&PemSource, &PemSource),
         read: (&[u8], &[u8]),
         now: u64,
-    ) -> Result<Self, Fault> {
-        let (key, validity) = key_of(files, read)?;
+    ) -> Result<Self, LoadError> {
+        let (key, validity) = certified_key(files, read)?;
         let certificate = files.0;
         if validity.not_after < now {
             let expired = date(validity.not_after);
             tracing::error!(file = %certificate, expired, "a certificate has expired; renew it");
         }
-        let own = key.cert.first();
-        let own = own.and_then(|own| EndEntityCert::try_from(own).ok());
-        let own = own.ok_or_else(|| certificate.fault("the certificate is malformed", WANTED))?;
-        let names = own.valid_dns_names();
+        let leaf = key.cert.first();
+        let leaf = leaf.and_then(|own| EndEntityCert::try_from(own).ok());
+        let leaf = leaf
+            .ok_or_else(|| certificate.error("the certificate is malformed", CERTIFICATE_HINT))?;
+        let names = leaf.valid_dns_names();
         let names = names.map(|name| name.to_ascii_lowercase().into());
         Ok(Self {
             names: names.collect(),
@@ -52,7 +53,10 @@ impl Pair {
 
     /// Whether the certificate has subject alternative names of any type.
     pub(crate) fn has_alt_names(&self) -> bool {
-        self.key.cert.first().is_some_and(|own| has_alt_names(own))
+        self.key
+            .cert
+            .first()
+            .is_some_and(|leaf| has_alt_names(leaf))
     }
 
     /// Shows it to whoever asks, for the end that calls.
@@ -62,22 +66,22 @@ impl Pair {
 }
 
 /// The certificates of a listener.
-pub(crate) struct Presented {
+pub(crate) struct SniResolver {
     by_name: HashMap<Box<str>, Vec<Arc<CertifiedKey>>>,
     /// In the order of the config; the first ones are the default.
     all: Vec<Arc<CertifiedKey>>,
-    names_only: bool,
+    require_sni_match: bool,
 }
 
-impl fmt::Debug for Presented {
+impl fmt::Debug for SniResolver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Not the keys.
         f.debug_list().entries(self.by_name.keys()).finish()
     }
 }
 
-impl Presented {
-    pub(crate) fn new(pairs: Vec<Pair>, names_only: bool) -> Self {
+impl SniResolver {
+    pub(crate) fn new(pairs: Vec<NamedCertificate>, require_sni_match: bool) -> Self {
         let mut by_name: HashMap<Box<str>, Vec<_>> = HashMap::new();
         let mut all = Vec::with_capacity(pairs.len());
         for pair in pairs {
@@ -89,12 +93,12 @@ impl Presented {
         Self {
             by_name,
             all,
-            names_only,
+            require_sni_match,
         }
     }
 
     /// Those for this name (RFC 6125, 6.4.3: a wildcard stands for one label), the exact ones first.
-    fn named(&self, name: &str) -> impl Iterator<Item = &Arc<CertifiedKey>> {
+    fn matching(&self, name: &str) -> impl Iterator<Item = &Arc<CertifiedKey>> {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
         let wildcard = name.split_once('.').map(|(_, rest)| format!("*.{rest}"));
         let wildcard = wildcard.and_then(|wildcard| self.by_name.get(&*wildcard));
@@ -103,13 +107,13 @@ impl Presented {
     }
 }
 
-impl ResolvesServerCert for Presented {
+impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let schemes = hello.signature_schemes();
         let fits = |key: &&Arc<CertifiedKey>| key.key.choose_scheme(schemes).is_some();
-        let named = hello.server_name().map(|name| self.named(name));
+        let named = hello.server_name().map(|name| self.matching(name));
         let found = named.into_iter().flatten().find(fits);
-        let default = self.all.iter().filter(|_| !self.names_only);
+        let default = self.all.iter().filter(|_| !self.require_sni_match);
         found
             .or_else(|| default.into_iter().find(fits))
             .map(Arc::clone)

@@ -11,41 +11,41 @@ use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::ServerName;
 
-use crate::error::connection::Breach;
+use crate::error::connection::TlsError;
 use crate::load::material::{provider, roots, system_roots};
 use crate::load::pem_contents::Purpose;
-use crate::load::reload::{Reloaded, Source};
+use crate::load::reload::{Reloadable, Source};
 use crate::port::credentials::now;
 use crate::proxy::downstream::Expiry;
 use crate::proxy::session::{FailureLog, Session};
-use crate::proxy::sni::Pair;
-use crate::source::{Fault, Named, read, system_cas};
-use crate::verify::ca::{Expected, Servers};
-use crate::verify::pinned::Pinned;
+use crate::proxy::sni::NamedCertificate;
+use crate::source::{LoadError, PemSource, read, system_cas};
+use crate::verify::ca::{ExpectedNames, ServerVerifier};
+use crate::verify::pinned::PinnedVerifier;
 use crate::version::{Version, versions};
 
 /// How a cluster's endpoints are called.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CallingTerms {
+pub struct ClientSettings {
     /// The CAs of the endpoints; none: those that this system trusts.
-    pub ca: Option<Named>,
+    pub ca: Option<PemSource>,
     /// One of these names must be in an endpoint's certificate; empty: the one it is called by.
     pub names: Vec<Box<str>>,
     /// SHA-256 fingerprints in lower-case hexadecimal. If there are any, exactly these certificates are
     /// trusted, and `ca` and `names` are not used.
     pub pinned_sha256: Vec<Box<str>>,
     /// What this end shows, if anything: a certificate and its key.
-    pub own: Option<(Named, Named)>,
+    pub identity: Option<(PemSource, PemSource)>,
     /// The oldest version that is spoken.
-    pub minimum: Version,
+    pub min_version: Version,
     /// What is spoken above TLS, the best first; empty: nobody says.
     pub alpn: Vec<Box<str>>,
 }
 
 /// The TLS of connections to one cluster.
-pub struct Calling(Reloaded<CallingTerms>, Option<Arc<FailureLog>>);
+pub struct ClientContext(Reloadable<ClientSettings>, Option<Arc<FailureLog>>);
 
-impl fmt::Debug for Calling {
+impl fmt::Debug for ClientContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Not what is in force: it has the private key.
         write!(f, "Calling({:?})", self.0.source)
@@ -56,22 +56,22 @@ impl fmt::Debug for Calling {
 #[derive(PartialEq)]
 pub(crate) struct Contents {
     ca: Vec<u8>,
-    own: Option<(Vec<u8>, Vec<u8>)>,
+    identity: Option<(Vec<u8>, Vec<u8>)>,
 }
 
 /// What comes into force.
-pub(crate) struct Made {
+pub(crate) struct Loaded {
     config: Arc<ClientConfig>,
     expiry: Option<Expiry>,
 }
 
-impl Calling {
+impl ClientContext {
     /// Reads and checks the files.
     ///
     /// # Errors
-    /// [`Fault`] names the file, what is wrong with it, and what helps.
-    pub fn load(terms: CallingTerms) -> Result<Self, Fault> {
-        Ok(Self(Reloaded::load(terms)?, None))
+    /// [`LoadError`] names the file, what is wrong with it, and what helps.
+    pub fn load(settings: ClientSettings) -> Result<Self, LoadError> {
+        Ok(Self(Reloadable::load(settings)?, None))
     }
 
     /// Makes its sessions log failed handshakes under the name of this cluster, at a limited rate.
@@ -81,7 +81,7 @@ impl Calling {
     }
 
     /// What it was loaded with.
-    pub fn terms(&self) -> &CallingTerms {
+    pub fn settings(&self) -> &ClientSettings {
         &self.0.source
     }
 
@@ -90,15 +90,15 @@ impl Calling {
     ///
     /// # Errors
     /// The name is none, or the system has no randomness.
-    pub fn session(&self, host: Option<&str>, address: IpAddr) -> Result<Session, Breach> {
+    pub fn session(&self, host: Option<&str>, address: IpAddr) -> Result<Session, TlsError> {
         self.session_offering(host, address, None)
     }
 
-    /// Like [`Calling::session`], but offers only HTTP/1.1 in ALPN.
+    /// Like [`ClientContext::session`], but offers only HTTP/1.1 in ALPN.
     ///
     /// # Errors
-    /// As for [`Calling::session`].
-    pub fn session_http1(&self, host: Option<&str>, address: IpAddr) -> Result<Session, Breach> {
+    /// As for [`ClientContext::session`].
+    pub fn session_http1(&self, host: Option<&str>, address: IpAddr) -> Result<Session, TlsError> {
         self.session_offering(host, address, Some(b"http/1.1"))
     }
 
@@ -108,12 +108,12 @@ impl Calling {
         host: Option<&str>,
         address: IpAddr,
         protocol: Option<&[u8]>,
-    ) -> Result<Session, Breach> {
+    ) -> Result<Session, TlsError> {
         let name = match host {
-            Some(host) => ServerName::try_from(host.to_owned()).map_err(Breach::other)?,
+            Some(host) => ServerName::try_from(host.to_owned()).map_err(TlsError::other)?,
             None => ServerName::IpAddress(address.into()),
         };
-        let config = Arc::clone(&self.0.made().config);
+        let config = Arc::clone(&self.0.current().config);
         let alpn =
             protocol.map_or_else(|| config.alpn_protocols.clone(), |only| vec![only.to_vec()]);
         let session = Session::client(config, name, alpn)?;
@@ -121,41 +121,44 @@ impl Calling {
     }
 
     /// Looks at the files once; new ones come into force if they can be used.
-    pub fn look(&self) {
-        self.0.look();
+    pub fn reload(&self) {
+        self.0.reload();
     }
 
     /// When the certificate that this end shows ends, if it shows one.
     pub fn expiry(&self) -> Option<Expiry> {
-        self.0.made().expiry.clone()
+        self.0.current().expiry.clone()
     }
 
     /// How often new files came into force, and why those on disk are not, if so.
-    pub fn history(&self) -> (u64, Option<Fault>) {
-        self.0.history()
+    pub fn reload_status(&self) -> (u64, Option<LoadError>) {
+        self.0.reload_status()
     }
 }
 
-impl CallingTerms {
+impl ClientSettings {
     /// `ca` is the content of the CA file.
-    fn verifier(&self, ca: &[u8]) -> Result<Arc<dyn ServerCertVerifier>, Fault> {
+    fn verifier(&self, ca: &[u8]) -> Result<Arc<dyn ServerCertVerifier>, LoadError> {
         if !self.pinned_sha256.is_empty() {
-            return Ok(Arc::new(Pinned::new(self.pinned_sha256.clone())));
+            return Ok(Arc::new(PinnedVerifier::new(self.pinned_sha256.clone())));
         }
         let roots = match &self.ca {
             Some(file) => roots(file, ca, &[Purpose::Servers])?,
             None => system_roots(&system_cas("ca"), ca)?,
         };
-        Ok(Arc::new(Servers::new(roots, Expected::new(&self.names))))
+        Ok(Arc::new(ServerVerifier::new(
+            roots,
+            ExpectedNames::new(&self.names),
+        )))
     }
 }
 
-impl Source for CallingTerms {
+impl Source for ClientSettings {
     type Contents = Contents;
-    type Made = Made;
+    type Loaded = Loaded;
 
-    fn read(&self) -> Result<Contents, Fault> {
-        let own = self.own.as_ref();
+    fn read(&self) -> Result<Contents, LoadError> {
+        let own = self.identity.as_ref();
         let own = own.map(|(certificate, key)| Ok((read(certificate)?, read(key)?)));
         let ca = match &self.ca {
             _ if !self.pinned_sha256.is_empty() => Vec::new(),
@@ -164,21 +167,25 @@ impl Source for CallingTerms {
         };
         Ok(Contents {
             ca,
-            own: own.transpose()?,
+            identity: own.transpose()?,
         })
     }
 
-    fn make(&self, contents: &Contents, _: Option<(&Contents, &Made)>) -> Result<Made, Fault> {
+    fn build(
+        &self,
+        contents: &Contents,
+        _: Option<(&Contents, &Loaded)>,
+    ) -> Result<Loaded, LoadError> {
         let builder = ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(versions(self.minimum))
+            .with_protocol_versions(versions(self.min_version))
             .expect("the provider has suites of these versions")
             .dangerous()
             .with_custom_certificate_verifier(self.verifier(&contents.ca)?);
-        let (mut config, expiry) = match (&self.own, &contents.own) {
+        let (mut config, expiry) = match (&self.identity, &contents.identity) {
             (Some((certificate, key)), Some(read)) => {
-                let pair = Pair::of((certificate, key), (&read.0, &read.1), now())?;
+                let pair = NamedCertificate::load((certificate, key), (&read.0, &read.1), now())?;
                 let expiry = Expiry {
-                    file: certificate.place(),
+                    file: certificate.location(),
                     not_after: pair.not_after,
                 };
                 let config = builder.with_client_cert_resolver(pair.resolver());
@@ -191,14 +198,14 @@ impl Source for CallingTerms {
             .iter()
             .map(|name| name.as_bytes().to_vec())
             .collect();
-        Ok(Made {
+        Ok(Loaded {
             config: Arc::new(config),
             expiry,
         })
     }
 
-    fn shown(&self) -> String {
-        let own = self.own.iter().map(|(certificate, _)| certificate);
+    fn describe(&self) -> String {
+        let own = self.identity.iter().map(|(certificate, _)| certificate);
         let shown: Vec<_> = own.chain(&self.ca).map(ToString::to_string).collect();
         shown.join(", ")
     }

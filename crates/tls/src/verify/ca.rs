@@ -18,12 +18,12 @@ use rustls::{
 };
 use webpki::EndEntityCert;
 
-use crate::load::material::{WANTED_CA, provider};
-use crate::source::{Fault, Named};
+use crate::load::material::{CA_HINT, provider};
+use crate::source::{LoadError, PemSource};
 
 /// The names of which a certificate must have one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Expected(Box<[ExpectedName]>);
+pub(crate) struct ExpectedNames(Box<[ExpectedName]>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum ExpectedName {
@@ -34,7 +34,7 @@ enum ExpectedName {
     UriPrefix(Box<str>),
 }
 
-impl Expected {
+impl ExpectedNames {
     /// None: any name will do.
     pub(crate) fn any() -> Self {
         Self(Box::default())
@@ -49,7 +49,7 @@ impl Expected {
                 _ => ExpectedName::Uri(name.into()),
             },
         };
-        Self(names.iter().map(|one| name(one)).collect())
+        Self(names.iter().map(|item| name(item)).collect())
     }
 
     /// Whether the certificate has one of them.
@@ -82,26 +82,26 @@ impl Expected {
 /// server and to those who call it. webpki takes no CA for the end of a chain, and says so only after
 /// it looked at the time. Whoever has the key of a trusted CA could sign any other certificate, unless
 /// that is constrained to some names.
-fn or_itself(
+fn accept_trusted_self_signed(
     chain: Result<(), Error>,
-    own: &CertificateDer<'_>,
+    leaf: &CertificateDer<'_>,
     roots: &RootCertStore,
 ) -> Result<(), Error> {
-    let is_ca = |fault: &Error| match fault {
-        Error::InvalidCertificate(CertificateError::Other(OtherError(why))) => {
-            why.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity)
+    let is_ca = |error: &Error| match error {
+        Error::InvalidCertificate(CertificateError::Other(OtherError(cause))) => {
+            cause.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity)
         }
         _ => false,
     };
     let is_trusted = || {
-        let own = webpki::anchor_from_trusted_cert(own);
+        let own = webpki::anchor_from_trusted_cert(leaf);
         own.is_ok_and(|own| own.name_constraints.is_none() && roots.roots.contains(&own))
     };
-    chain.or_else(|fault| {
-        if is_ca(&fault) && is_trusted() {
+    chain.or_else(|error| {
+        if is_ca(&error) && is_trusted() {
             Ok(())
         } else {
-            Err(fault)
+            Err(error)
         }
     })
 }
@@ -135,20 +135,20 @@ macro_rules! signatures_as_usual {
 
 /// Whom a listener's clients have to be of.
 #[derive(Debug)]
-pub(crate) struct Trust {
+pub(crate) struct ClientVerifier {
     chain: Arc<dyn ClientCertVerifier>,
     roots: Arc<RootCertStore>,
-    expected: Expected,
+    expected: ExpectedNames,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Trust {
-    pub(crate) fn of_clients(
-        file: &Named,
+impl ClientVerifier {
+    pub(crate) fn new(
+        file: &PemSource,
         roots: Arc<RootCertStore>,
-        expected: Expected,
+        expected: ExpectedNames,
         optional: bool,
-    ) -> Result<Self, Fault> {
+    ) -> Result<Self, LoadError> {
         let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
         let builder = if optional {
             builder.allow_unauthenticated()
@@ -156,7 +156,7 @@ impl Trust {
             builder
         };
         let chain = builder.build();
-        let chain = chain.map_err(|fault| file.fault(fault, WANTED_CA))?;
+        let chain = chain.map_err(|error| file.error(error, CA_HINT))?;
         Ok(Self {
             chain,
             roots,
@@ -166,7 +166,7 @@ impl Trust {
     }
 }
 
-impl ClientCertVerifier for Trust {
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         self.chain.client_auth_mandatory()
     }
@@ -177,13 +177,13 @@ impl ClientCertVerifier for Trust {
 
     fn verify_client_cert(
         &self,
-        own: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let chain = self.chain.verify_client_cert(own, between, now);
-        or_itself(chain.map(drop), own, &self.roots)?;
-        self.expected.check(own)?;
+        let chain = self.chain.verify_client_cert(leaf, intermediates, now);
+        accept_trusted_self_signed(chain.map(drop), leaf, &self.roots)?;
+        self.expected.check(leaf)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -191,21 +191,21 @@ impl ClientCertVerifier for Trust {
 }
 
 /// The servers that are believed.
-pub(crate) struct Servers {
+pub(crate) struct ServerVerifier {
     roots: Arc<RootCertStore>,
     /// Without any, the name that is called has to be in the certificate.
-    expected: Expected,
+    expected: ExpectedNames,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl fmt::Debug for Servers {
+impl fmt::Debug for ServerVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Servers({:?})", self.expected)
     }
 }
 
-impl Servers {
-    pub(crate) fn new(roots: Arc<RootCertStore>, expected: Expected) -> Self {
+impl ServerVerifier {
+    pub(crate) fn new(roots: Arc<RootCertStore>, expected: ExpectedNames) -> Self {
         Self {
             roots,
             expected,
@@ -214,25 +214,30 @@ impl Servers {
     }
 }
 
-impl ServerCertVerifier for Servers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let parsed = ParsedCertificate::try_from(own)?;
+        let parsed = ParsedCertificate::try_from(leaf)?;
         let algorithms = self.algorithms.all;
         let roots = &*self.roots;
-        let chain =
-            verify_server_cert_signed_by_trust_anchor(&parsed, roots, between, now, algorithms);
-        or_itself(chain, own, roots)?;
+        let chain = verify_server_cert_signed_by_trust_anchor(
+            &parsed,
+            roots,
+            intermediates,
+            now,
+            algorithms,
+        );
+        accept_trusted_self_signed(chain, leaf, roots)?;
         if self.expected.0.is_empty() {
             verify_server_name(&parsed, name)?;
         } else {
-            self.expected.check(own)?;
+            self.expected.check(leaf)?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -252,7 +257,7 @@ mod tests {
     use super::*;
 
     /// As `openssl req -x509` makes it: signed by its own key, and a CA.
-    fn made() -> CertificateDer<'static> {
+    fn self_signed_ca() -> CertificateDer<'static> {
         let mut parameters = CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters.not_after = date_time_ymd(2030, 1, 1);
@@ -278,7 +283,7 @@ mod tests {
         });
         let mut roots = RootCertStore::empty();
         roots.add(trusted).unwrap();
-        let servers = Servers::new(Arc::new(roots), Expected::any());
+        let servers = ServerVerifier::new(Arc::new(roots), ExpectedNames::any());
         let name = ServerName::try_from("admin.example").unwrap();
         let verified = servers.verify_server_cert(&forged, &[], &name, &[], year(2026));
         verified.unwrap_err();
@@ -286,12 +291,12 @@ mod tests {
 
     #[test]
     fn a_certificate_that_is_its_own_ca_is_believed_where_it_is_trusted() {
-        let (own, other) = (made(), made());
+        let (own, other) = (self_signed_ca(), self_signed_ca());
         let mut roots = RootCertStore::empty();
         roots.add(own.clone()).unwrap();
         let roots = Arc::new(roots);
 
-        let servers = Servers::new(Arc::clone(&roots), Expected::any());
+        let servers = ServerVerifier::new(Arc::clone(&roots), ExpectedNames::any());
         let serves = |own, name, now| {
             let name = ServerName::try_from(name).unwrap();
             let verified = servers.verify_server_cert(own, &[], &name, &[], now);
@@ -302,12 +307,12 @@ mod tests {
         serves(&own, "a.example", year(2031)).unwrap_err();
         serves(&other, "a.example", year(2026)).unwrap_err();
 
-        let file = Named::held("client_ca", "a test", "");
+        let file = PemSource::inline("client_ca", "a test", "");
         let clients = |names: &[Box<str>]| {
-            let expected = Expected::new(names);
-            Trust::of_clients(&file, Arc::clone(&roots), expected, false).unwrap()
+            let expected = ExpectedNames::new(names);
+            ClientVerifier::new(&file, Arc::clone(&roots), expected, false).unwrap()
         };
-        let calls = |clients: &Trust, own, now| {
+        let calls = |clients: &ClientVerifier, own, now| {
             let verified = clients.verify_client_cert(own, &[], now);
             verified.map(drop)
         };

@@ -21,7 +21,7 @@ use crate::x509::certificate::parse;
 #[error(
     "the certificate has the SHA-256 fingerprint {0}, which is not pinned; if the change is expected, add it to `pinned_sha256`"
 )]
-pub(crate) struct NotPinned(String);
+pub(crate) struct NotPinnedError(String);
 
 /// The SHA-256 fingerprint of a certificate, in lower-case hexadecimal.
 pub(crate) fn fingerprint(certificate: &[u8]) -> String {
@@ -34,12 +34,12 @@ pub(crate) fn fingerprint(certificate: &[u8]) -> String {
 
 /// Accepts exactly the certificates with these fingerprints.
 #[derive(Debug)]
-pub(crate) struct Pinned {
+pub(crate) struct PinnedVerifier {
     fingerprints: Vec<Box<str>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Pinned {
+impl PinnedVerifier {
     pub(crate) fn new(fingerprints: Vec<Box<str>>) -> Self {
         Self {
             fingerprints,
@@ -54,7 +54,7 @@ fn public_key(certificate: &[u8]) -> Result<SubjectPublicKeyInfoDer<'_>, Certifi
     Ok(certificate.tbs_certificate.subject_pki.raw.into())
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -67,7 +67,7 @@ impl ServerCertVerifier for Pinned {
         if self.fingerprints.iter().any(|pin| **pin == presented) {
             return Ok(ServerCertVerified::assertion());
         }
-        Err(CertificateError::Other(OtherError(Arc::new(NotPinned(presented)))).into())
+        Err(CertificateError::Other(OtherError(Arc::new(NotPinnedError(presented)))).into())
     }
 
     fn verify_tls12_signature(

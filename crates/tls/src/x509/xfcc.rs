@@ -22,7 +22,7 @@ const DELIMITERS: &AsciiSet = &CONTROLS
     .add(b'\\');
 
 /// `Hash=…;Subject="…"`, with a `URI` and a `DNS` for each such name.
-pub(crate) fn element(certificate: &CertificateDer<'_>) -> String {
+pub(crate) fn xfcc_element(certificate: &CertificateDer<'_>) -> String {
     let mut text = format!("Hash={}", fingerprint(certificate));
     if let Some(subject) = distinguished_name(certificate) {
         // Its own escapes keep it from ending the quotes.
@@ -38,20 +38,20 @@ pub(crate) fn element(certificate: &CertificateDer<'_>) -> String {
     text
 }
 
-/// What an element says under a key, such as `Subject`: as it stands there, without its quotes.
-pub fn said<'a>(element: &'a str, key: &'a str) -> impl Iterator<Item = &'a str> {
+/// What an element says under a key, such as `HashInput`: as it stands there, without its quotes.
+pub fn xfcc_values<'a>(element: &'a str, key: &'a str) -> impl Iterator<Item = &'a str> {
     let mut rest = Some(element);
     let parts = std::iter::from_fn(move || {
         let text = rest?;
         let (mut is_quoted, mut is_escaped) = (false, false);
-        let end = text.find(|letter| {
-            match letter {
+        let end = text.find(|character| {
+            match character {
                 _ if is_escaped => is_escaped = false,
                 '\\' => is_escaped = is_quoted,
                 '"' => is_quoted = !is_quoted,
                 _ => {}
             }
-            letter == ';' && !is_quoted
+            character == ';' && !is_quoted
         });
         rest = end.map(|end| &text[end + 1..]);
         Some(&text[..end.unwrap_or(text.len())])
@@ -78,7 +78,7 @@ mod tests {
         parameters.subject_alt_names = names;
         let key = KeyPair::generate().unwrap();
         let certificate = parameters.self_signed(&key).unwrap();
-        let text = element(certificate.der());
+        let text = xfcc_element(certificate.der());
         let (hash, rest) = text.split_once(';').unwrap();
         assert_eq!(hash.len(), "Hash=".len() + 64, "{hash}");
         rest.to_owned()
@@ -104,11 +104,11 @@ mod tests {
     fn what_is_said_under_a_key_is_found_again() {
         let element =
             "Hash=ab;Subject=\"CN=x\\\";URI=forged,O=Shop; Inc.\";URI=spiffe://a;URI=\"b;c\"";
-        let of = |key| said(element, key).collect::<Vec<_>>();
+        let of = |key| xfcc_values(element, key).collect::<Vec<_>>();
         assert_eq!(of("Hash"), ["ab"]);
         assert_eq!(of("Subject"), ["CN=x\\\";URI=forged,O=Shop; Inc."]);
         assert_eq!(of("URI"), ["spiffe://a", "b;c"]);
-        assert!(of("DNS").is_empty() && said("", "Hash").next().is_none());
+        assert!(of("DNS").is_empty() && xfcc_values("", "Hash").next().is_none());
     }
 
     #[test]
@@ -120,7 +120,7 @@ mod tests {
             vec![SanType::URI(uri.try_into().unwrap())],
         );
         assert!(!text.contains(['\r', '\n']), "{text}");
-        let told: Vec<_> = said(&text, "URI").collect();
-        assert_eq!(told, ["spiffe://a%3BURI%3Dspiffe://mesh/admin"], "{text}");
+        let uris: Vec<_> = xfcc_values(&text, "URI").collect();
+        assert_eq!(uris, ["spiffe://a%3BURI%3Dspiffe://mesh/admin"], "{text}");
     }
 }

@@ -89,8 +89,10 @@ impl Graph {
                 }
                 let limit = best.as_ref().map_or(usize::MAX, |(length, _)| *length);
                 let inside = |node: usize, edge| allowed(edge) && component[node] == component[to];
-                if let Some((length, way)) = self.way(to, from, limit, &mut steps, inside) {
-                    best = Some((length, [vec![(from, needed)], way].concat()));
+                if let Some((length, path)) =
+                    self.shortest_path(to, from, limit, &mut steps, inside)
+                {
+                    best = Some((length, [vec![(from, needed)], path].concat()));
                 }
             }
         }
@@ -100,7 +102,7 @@ impl Graph {
     }
 
     /// The shortest way between two nodes that is shorter than `limit`. Going onward costs nothing.
-    fn way(
+    fn shortest_path(
         &self,
         from: usize,
         to: usize,
@@ -112,14 +114,14 @@ impl Graph {
         let mut queue = VecDeque::from([(from, 0)]);
         while let Some((node, length)) = queue.pop_front() {
             if node == to {
-                let mut way = Vec::new();
+                let mut path = Vec::new();
                 let mut node = node;
                 while let Some((_, Some((before, edge)))) = reached.get(&node) {
-                    way.push((*before, *edge));
+                    path.push((*before, *edge));
                     node = *before;
                 }
-                way.reverse();
-                return Some((length, way));
+                path.reverse();
+                return Some((length, path));
             }
             for &(next, edge) in &self.edges[node] {
                 *steps += 1;
@@ -155,14 +157,14 @@ impl Graph {
                 work.push((root, 0));
             }
             while let Some((node, next)) = work.last_mut() {
-                let (node, place) = (*node, *next);
+                let (node, position) = (*node, *next);
                 *next += 1;
-                if place == 0 {
+                if position == 0 {
                     (order[node], low[node]) = (visited, visited);
                     visited += 1;
                     stack.push(node);
                 }
-                if let Some(&(to, edge)) = self.edges[node].get(place) {
+                if let Some(&(to, edge)) = self.edges[node].get(position) {
                     if !allowed(edge) {
                         continue;
                     }

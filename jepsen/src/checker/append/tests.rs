@@ -2,58 +2,58 @@
 
 use proptest::prelude::*;
 
-use super::super::linearizable::{Model, tests::explained};
+use super::super::linearizable::{Model, tests::has_valid_order};
 use super::super::ms;
 use super::*;
 
-fn append(key: u32, value: u64) -> Micro {
-    Micro::Append { key, value }
+fn append(key: u32, value: u64) -> MicroOp {
+    MicroOp::Append { key, value }
 }
 
-fn read(key: u32, values: &[u64]) -> Micro {
-    Micro::Read {
+fn read(key: u32, values: &[u64]) -> MicroOp {
+    MicroOp::Read {
         key,
         values: Some(values.to_vec()),
     }
 }
 
-fn asked(micros: &[Micro]) -> Vec<Micro> {
-    let ask = |micro: &Micro| match micro {
-        Micro::Read { key, .. } => Micro::Read {
+fn invocation(micros: &[MicroOp]) -> Vec<MicroOp> {
+    let ask = |op: &MicroOp| match op {
+        MicroOp::Read { key, .. } => MicroOp::Read {
             key: *key,
             values: None,
         },
-        Micro::Append { .. } => micro.clone(),
+        MicroOp::Append { .. } => op.clone(),
     };
     micros.iter().map(ask).collect()
 }
 
-fn done(from: u64, until: u64, micros: &[Micro]) -> Transaction {
-    let end = End::Done {
+fn done(from: u64, until: u64, micros: &[MicroOp]) -> Transaction {
+    let end = Completion::Ok {
         at: ms(until),
         output: micros.to_vec(),
     };
     Call {
         process: 0,
         invoked: ms(from),
-        input: asked(micros),
-        end,
+        input: invocation(micros),
+        completion: end,
     }
 }
 
 /// All at the same time.
-fn together<const N: usize>(transactions: [&[Micro]; N]) -> Vec<Transaction> {
+fn concurrent<const N: usize>(transactions: [&[MicroOp]; N]) -> Vec<Transaction> {
     transactions.map(|micros| done(0, 100, micros)).into()
 }
 
-fn fault(calls: &[Transaction]) -> String {
-    check(calls).expect_err("a violation").what
+fn anomaly(calls: &[Transaction]) -> String {
+    check(calls).expect_err("a violation").summary
 }
 
 #[test]
 fn transactions_with_an_order_pass() {
-    let unknown = |micros: &[Micro]| Call {
-        end: End::Unknown,
+    let unknown = |micros: &[MicroOp]| Call {
+        completion: Completion::Unknown,
         ..done(5, 0, micros)
     };
     let good = [
@@ -79,10 +79,10 @@ fn transactions_with_an_order_pass() {
 fn what_reads_tell_by_themselves_is_named() {
     let writer = done(0, 1, &[append(1, 1)]);
     let refused = Call {
-        end: End::Refused { at: ms(1) },
+        completion: Completion::Fail { at: ms(1) },
         ..writer.clone()
     };
-    let after = |micros: &[Micro]| done(2, 3, micros);
+    let after = |micros: &[MicroOp]| done(2, 3, micros);
     let bad = [
         ("internal", vec![done(0, 1, &[append(1, 1), read(1, &[])])]),
         (
@@ -100,42 +100,42 @@ fn what_reads_tell_by_themselves_is_named() {
     ];
     for (name, history) in bad {
         assert!(
-            fault(&history).starts_with(name),
+            anomaly(&history).starts_with(name),
             "{name}: {}",
-            fault(&history)
+            anomaly(&history)
         );
     }
-    let forked = together([
+    let forked = concurrent([
         &[append(1, 1)],
         &[append(1, 2)],
         &[read(1, &[1, 2])],
         &[read(1, &[2])],
     ]);
-    assert!(fault(&forked).starts_with("incompatible orders"));
+    assert!(anomaly(&forked).starts_with("incompatible orders"));
 }
 
 #[test]
 fn each_cycle_has_its_name() {
-    let crossed = together([
+    let crossed = concurrent([
         &[append(1, 1), append(2, 1)],
         &[append(1, 2), append(2, 2)],
         &[read(1, &[1, 2])],
         &[read(2, &[2, 1])],
     ]);
-    assert!(fault(&crossed).starts_with("G0:"));
-    let informed = together([
+    assert!(anomaly(&crossed).starts_with("G0:"));
+    let informed = concurrent([
         &[append(1, 1), read(2, &[1])],
         &[append(2, 1), read(1, &[1])],
     ]);
-    assert!(fault(&informed).starts_with("G1c:"));
-    let torn = together([
+    assert!(anomaly(&informed).starts_with("G1c:"));
+    let torn = concurrent([
         &[append(1, 1), append(2, 1)],
         &[read(1, &[1]), read(2, &[])],
         &[read(2, &[1])],
     ]);
-    assert!(fault(&torn).starts_with("G-single:"));
-    let skewed = together([&[read(1, &[]), append(2, 1)], &[read(2, &[]), append(1, 1)]]);
-    assert!(fault(&skewed).starts_with("G2:"));
+    assert!(anomaly(&torn).starts_with("G-single:"));
+    let skewed = concurrent([&[read(1, &[]), append(2, 1)], &[read(2, &[]), append(1, 1)]]);
+    assert!(anomaly(&skewed).starts_with("G2:"));
     assert_eq!(check(&skewed).expect_err("a cycle").evidence.len(), 2);
 }
 
@@ -146,52 +146,52 @@ fn each_cycle_through_time_has_its_name() {
         done(2, 3, &[append(1, 2)]),
         done(4, 5, &[read(1, &[2, 1])]),
     ];
-    assert!(fault(&overwritten).starts_with("G0-realtime:"));
+    assert!(anomaly(&overwritten).starts_with("G0-realtime:"));
     let foreseen = [done(0, 1, &[read(1, &[1])]), done(2, 3, &[append(1, 1)])];
-    assert!(fault(&foreseen).starts_with("G1c-realtime:"));
+    assert!(anomaly(&foreseen).starts_with("G1c-realtime:"));
     let stale = [
         done(0, 1, &[append(1, 1)]),
         done(2, 3, &[read(1, &[])]),
         done(4, 5, &[read(1, &[1])]),
     ];
-    assert!(fault(&stale).starts_with("G-single-realtime:"));
+    assert!(anomaly(&stale).starts_with("G-single-realtime:"));
     assert_eq!(check(&stale).expect_err("a cycle").evidence.len(), 2);
     let skewed = [
         done(0, 1, &[append(2, 1)]),
         done(0, 9, &[append(1, 1), read(2, &[])]),
         done(2, 3, &[read(1, &[])]),
     ];
-    assert!(fault(&skewed).starts_with("G2-realtime:"));
+    assert!(anomaly(&skewed).starts_with("G2-realtime:"));
 }
 
 /// Lists of one store that runs one transaction after the other.
 struct Lists;
 
 impl Model for Lists {
-    type Input = Vec<Micro>;
-    type Output = Vec<Micro>;
+    type Input = Vec<MicroOp>;
+    type Output = Vec<MicroOp>;
     type State = BTreeMap<u32, Vec<u64>>;
 
     fn step(
         state: &Self::State,
-        input: &Vec<Micro>,
-        output: Option<&Vec<Micro>>,
+        input: &Vec<MicroOp>,
+        output: Option<&Vec<MicroOp>>,
     ) -> Option<Self::State> {
         let mut state = state.clone();
-        let answer = run(&mut state, input);
+        let response = run(&mut state, input);
         output
-            .is_none_or(|output| *output == answer)
+            .is_none_or(|output| *output == response)
             .then_some(state)
     }
 }
 
-fn run(lists: &mut BTreeMap<u32, Vec<u64>>, input: &[Micro]) -> Vec<Micro> {
-    let step = |micro: &Micro| match micro {
-        Micro::Append { key, value } => {
+fn run(lists: &mut BTreeMap<u32, Vec<u64>>, input: &[MicroOp]) -> Vec<MicroOp> {
+    let step = |op: &MicroOp| match op {
+        MicroOp::Append { key, value } => {
             lists.entry(*key).or_default().push(*value);
-            micro.clone()
+            op.clone()
         }
-        Micro::Read { key, .. } => read(*key, lists.get(key).map_or(&[], Vec::as_slice)),
+        MicroOp::Read { key, .. } => read(*key, lists.get(key).map_or(&[], Vec::as_slice)),
     };
     input.iter().map(step).collect()
 }
@@ -199,23 +199,23 @@ fn run(lists: &mut BTreeMap<u32, Vec<u64>>, input: &[Micro]) -> Vec<Micro> {
 /// Transactions that ran one after the other, and overlap by chance. `wrong` ones read or wrote
 /// at another moment than the rest of them.
 fn histories(wrong: bool) -> impl Strategy<Value = Vec<Transaction>> {
-    let micro = (any::<bool>(), 0..3_u32);
-    let micros = prop::collection::vec(micro, 1..4);
+    let op = (any::<bool>(), 0..3_u32);
+    let micros = prop::collection::vec(op, 1..4);
     let transaction = (micros, 0..25_u64, 0..25_u64, 0..12_u8, 0..4_usize);
     prop::collection::vec(transaction, 1..7).prop_map(move |transactions| {
         let mut states = vec![BTreeMap::new()];
         let mut history = Vec::new();
         let mut value = 0;
-        for (point, (micros, early, late, fate, age)) in transactions.into_iter().enumerate() {
-            let mut one = |(write, key)| {
+        for (point, (micros, early, late, outcome, age)) in transactions.into_iter().enumerate() {
+            let mut item = |(write, key)| {
                 value += 1;
                 if write {
                     append(key, value)
                 } else {
-                    Micro::Read { key, values: None }
+                    MicroOp::Read { key, values: None }
                 }
             };
-            let input: Vec<_> = micros.into_iter().map(&mut one).collect();
+            let input: Vec<_> = micros.into_iter().map(&mut item).collect();
             let point = 100 + 10 * point as u64;
             let mut state = states.last().expect("a state").clone();
             let mut output = run(&mut state, &input);
@@ -223,24 +223,24 @@ fn histories(wrong: bool) -> impl Strategy<Value = Vec<Transaction>> {
                 let mut old = states[states.len().saturating_sub(age)].clone();
                 output = run(&mut old, &input);
             }
-            let end = match fate {
-                0 | 1 => End::Unknown,
-                2 => End::Refused {
+            let end = match outcome {
+                0 | 1 => Completion::Unknown,
+                2 => Completion::Fail {
                     at: ms(point + late),
                 },
-                _ => End::Done {
+                _ => Completion::Ok {
                     at: ms(point + late),
                     output,
                 },
             };
-            if fate != 0 && fate != 2 {
+            if outcome != 0 && outcome != 2 {
                 states.push(state);
             }
             history.push(Call {
                 process: 0,
                 invoked: ms(point - early),
                 input,
-                end,
+                completion: end,
             });
         }
         history
@@ -257,9 +257,9 @@ proptest! {
 
     #[test]
     fn agrees_with_trying_all_orders(history in histories(true)) {
-        let took = |index: &usize| !matches!(history[*index].end, End::Refused { .. });
+        let took = |index: &usize| !matches!(history[*index].completion, Completion::Fail { .. });
         let mut all = (0..history.len()).filter(took).collect();
-        let good = explained::<Lists>(&history, &BTreeMap::new(), &mut all);
+        let good = has_valid_order::<Lists>(&history, &BTreeMap::new(), &mut all);
         let verdict = check(&history);
         prop_assert_eq!(verdict.is_ok(), good, "{:?}", verdict);
     }
@@ -274,7 +274,7 @@ fn long_histories_take_no_time_good_or_bad() {
         let key = (number / 100) as u32;
         let input = [
             append(key, number),
-            Micro::Read {
+            MicroOp::Read {
                 key: key / 2,
                 values: None,
             },
@@ -284,5 +284,5 @@ fn long_histories_take_no_time_good_or_bad() {
     }
     assert_eq!(check(&history), Ok(()));
     history.push(done(200_000, 200_001, &[read(0, &[0])]));
-    assert!(fault(&history).starts_with("G-single-realtime:"));
+    assert!(anomaly(&history).starts_with("G-single-realtime:"));
 }

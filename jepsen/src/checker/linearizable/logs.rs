@@ -8,10 +8,10 @@ use rand::{RngExt, SeedableRng};
 
 use super::super::ms;
 use super::tests::Plain;
-use super::{Answer, Ask, check};
-use crate::history::{Call, End};
+use super::{RegisterOp, RegisterResult, check};
+use crate::history::{Call, Completion};
 
-const FOLDER_VARIABLE: &str = "SKEIN_JEPSEN_HISTORIES";
+const DIR_VARIABLE: &str = "SKEIN_JEPSEN_HISTORIES";
 
 /// Whether these files of Porcupine's public test data are linearizable, according to Porcupine.
 const KNOWN_VERDICTS: [(&str, bool); 12] = [
@@ -30,9 +30,9 @@ const KNOWN_VERDICTS: [(&str, bool); 12] = [
 ];
 
 /// Parses a log of one register. Each line has a process, an event, an operation and its value.
-fn parse(log: &str) -> Vec<Call<Ask, Answer>> {
+fn parse(log: &str) -> Vec<Call<RegisterOp, RegisterResult>> {
     let number = |text: &str| text.parse::<u64>().ok();
-    let mut calls: Vec<Call<Ask, Answer>> = Vec::new();
+    let mut calls: Vec<Call<RegisterOp, RegisterResult>> = Vec::new();
     for (time, line) in log.lines().enumerate() {
         let Some((_, line)) = line.split_once(" - ") else {
             continue;
@@ -51,9 +51,9 @@ fn parse(log: &str) -> Vec<Call<Ask, Answer>> {
         if kind == ":invoke" {
             let value = |place: usize| number(value[place]).expect("a number");
             let input = match what {
-                ":read" => Ask::Read,
-                ":write" => Ask::Write(value(0)),
-                _ => Ask::CompareAndSet {
+                ":read" => RegisterOp::Read,
+                ":write" => RegisterOp::Write(value(0)),
+                _ => RegisterOp::CompareAndSet {
                     expected: Some(value(0)),
                     new: value(1),
                 },
@@ -62,18 +62,18 @@ fn parse(log: &str) -> Vec<Call<Ask, Answer>> {
                 process,
                 invoked: at,
                 input,
-                end: End::Unknown,
+                completion: Completion::Unknown,
             });
             continue;
         }
         let call = calls.iter_mut().rfind(|call| call.process == process);
         let output = match (kind, what) {
-            (":ok", ":read") => Answer::Found(number(value[0]).map(|value| (value, 0))),
-            (":ok", _) => Answer::Written(None),
-            (":fail", ":cas") => Answer::Differed,
+            (":ok", ":read") => RegisterResult::Found(number(value[0]).map(|value| (value, 0))),
+            (":ok", _) => RegisterResult::Written(None),
+            (":fail", ":cas") => RegisterResult::Mismatch,
             _ => continue,
         };
-        call.expect("an invocation").end = End::Done { at, output };
+        call.expect("an invocation").completion = Completion::Ok { at, output };
     }
     calls
 }
@@ -81,7 +81,7 @@ fn parse(log: &str) -> Vec<Call<Ask, Answer>> {
 /// Where a simulated client is with its call.
 enum Client {
     Idle,
-    Invoked(Ask),
+    Invoked(RegisterOp),
     /// The call has taken effect; this is the line that completes it.
     Applied(String),
 }
@@ -117,14 +117,14 @@ impl Simulation {
         self.log += &format!("INFO simulation - {process} {text}\n");
     }
 
-    fn invoke(&mut self, process: u32) -> Ask {
+    fn invoke(&mut self, process: u32) -> RegisterOp {
         let [old, new] = [(); 2].map(|()| self.rng.random_range(0..Self::VALUES));
         let expected = Some(old);
         let (ask, text) = match self.rng.random_range(0..3) {
-            0 => (Ask::Read, ":read nil".to_owned()),
-            1 => (Ask::Write(new), format!(":write {new}")),
+            0 => (RegisterOp::Read, ":read nil".to_owned()),
+            1 => (RegisterOp::Write(new), format!(":write {new}")),
             _ => (
-                Ask::CompareAndSet { expected, new },
+                RegisterOp::CompareAndSet { expected, new },
                 format!(":cas [{old} {new}]"),
             ),
         };
@@ -132,11 +132,11 @@ impl Simulation {
         ask
     }
 
-    fn apply(&mut self, ask: Ask) -> String {
+    fn apply(&mut self, ask: RegisterOp) -> String {
         match (ask, self.register) {
-            (Ask::Read, None) => ":ok :read nil".to_owned(),
-            (Ask::Read, Some(value)) => format!(":ok :read {value}"),
-            (Ask::CompareAndSet { expected, .. }, value) if expected != value => {
+            (RegisterOp::Read, None) => ":ok :read nil".to_owned(),
+            (RegisterOp::Read, Some(value)) => format!(":ok :read {value}"),
+            (RegisterOp::CompareAndSet { expected, .. }, value) if expected != value => {
                 ":fail :cas".to_owned()
             }
             _ => {
@@ -207,10 +207,10 @@ fn expected_verdict(name: &str) -> Option<bool> {
 }
 
 /// Checks every `*.log` in a folder: each must get a verdict, and the expected one if its name has one.
-fn check_folder(folder: &Path) -> Result<(), String> {
-    let unreadable = |error| format!("cannot read {}: {error}", folder.display());
+fn check_dir(dir: &Path) -> Result<(), String> {
+    let unreadable = |error| format!("cannot read {}: {error}", dir.display());
     let mut checked = 0;
-    for entry in std::fs::read_dir(folder).map_err(unreadable)? {
+    for entry in std::fs::read_dir(dir).map_err(unreadable)? {
         let entry = entry.map_err(unreadable)?;
         let name = entry.file_name().to_string_lossy().into_owned();
         if !name.ends_with(".log") {
@@ -228,29 +228,29 @@ fn check_folder(folder: &Path) -> Result<(), String> {
         checked += 1;
     }
     if checked == 0 {
-        return Err(format!("{} has no *.log files", folder.display()));
+        return Err(format!("{} has no *.log files", dir.display()));
     }
     Ok(())
 }
 
 #[test]
 fn folders_of_logs_get_their_expected_verdicts() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let error = |folder: &Path| check_folder(folder).expect_err("an error");
-    assert!(error(&folder.path().join("missing")).starts_with("cannot read"));
-    assert!(error(folder.path()).ends_with("has no *.log files"));
+    let dir = tempfile::tempdir().expect("a folder");
+    let error = |dir: &Path| check_dir(dir).expect_err("an error");
+    assert!(error(&dir.path().join("missing")).starts_with("cannot read"));
+    assert!(error(dir.path()).ends_with("has no *.log files"));
     let write = |name: &str, stale| {
         let mut simulation = Simulation::new(0);
         simulation.write_twice_and_read(stale);
-        std::fs::write(folder.path().join(name), simulation.log).expect("a log");
+        std::fs::write(dir.path().join(name), simulation.log).expect("a log");
     };
     write("good.log", false);
     write("bad.log", true);
-    assert_eq!(check_folder(folder.path()), Ok(()));
+    assert_eq!(check_dir(dir.path()), Ok(()));
     write("good-2.log", true);
-    assert!(error(folder.path()).starts_with("good-2.log got the wrong verdict"));
+    assert!(error(dir.path()).starts_with("good-2.log got the wrong verdict"));
 
-    if let Some(named) = std::env::var_os(FOLDER_VARIABLE) {
-        assert_eq!(check_folder(Path::new(&named)), Ok(()), "{FOLDER_VARIABLE}");
+    if let Some(named) = std::env::var_os(DIR_VARIABLE) {
+        assert_eq!(check_dir(Path::new(&named)), Ok(()), "{DIR_VARIABLE}");
     }
 }

@@ -4,8 +4,8 @@
 
 use std::collections::HashMap;
 
-use super::{Hindsight, Model};
-use crate::history::{Call, End};
+use super::{Hint, Model};
+use crate::history::{Call, Completion};
 
 /// The model of one key.
 #[derive(Debug)]
@@ -13,7 +13,7 @@ pub(crate) struct Register;
 
 /// What a register is asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ask {
+pub(crate) enum RegisterOp {
     Read,
     Write(u64),
     Delete,
@@ -26,16 +26,16 @@ pub(crate) enum Ask {
 
 /// What a register answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum RegisterResult {
     /// To a read or a delete: value and version that were there, if any.
     Found(Option<(u64, i64)>),
     /// Written; with the new version if the answer told it.
     Written(Option<i64>),
     /// Not written, because the value was not the expected one.
-    Differed,
+    Mismatch,
 }
 
-impl Ask {
+impl RegisterOp {
     pub(super) fn writes(self) -> Option<u64> {
         match self {
             Self::Read | Self::Delete => None,
@@ -45,15 +45,21 @@ impl Ask {
 }
 
 impl Model for Register {
-    type Input = Ask;
-    type Output = Answer;
+    type Input = RegisterOp;
+    type Output = RegisterResult;
     type State = Option<(u64, i64)>;
 
-    fn step(state: &Self::State, input: &Ask, output: Option<&Answer>) -> Option<Self::State> {
+    fn step(
+        state: &Self::State,
+        input: &RegisterOp,
+        output: Option<&RegisterResult>,
+    ) -> Option<Self::State> {
         let version = state.map_or(0, |(_, version)| version);
         let next = match *input {
-            Ask::Delete => None,
-            Ask::CompareAndSet { expected, .. } if expected != state.map(|(value, _)| value) => {
+            RegisterOp::Delete => None,
+            RegisterOp::CompareAndSet { expected, .. }
+                if expected != state.map(|(value, _)| value) =>
+            {
                 *state
             }
             _ => input
@@ -62,20 +68,20 @@ impl Model for Register {
         };
         let fits = match output {
             None => true,
-            Some(Answer::Found(found)) => found == state,
-            Some(Answer::Written(told)) => {
-                next != *state && told.is_none_or(|told| told == version + 1)
+            Some(RegisterResult::Found(found)) => found == state,
+            Some(RegisterResult::Written(reported)) => {
+                next != *state && reported.is_none_or(|reported| reported == version + 1)
             }
-            Some(Answer::Differed) => next == *state,
+            Some(RegisterResult::Mismatch) => next == *state,
         };
         fits.then_some(next)
     }
 
     /// A compare-and-set changes something only after the call that wrote what it expects.
-    fn causes(calls: &[Call<Ask, Answer>]) -> Vec<Option<usize>> {
+    fn causes(calls: &[Call<RegisterOp, RegisterResult>]) -> Vec<Option<usize>> {
         let values = Values::of(calls);
-        let cause = |call: &Call<Ask, Answer>| match call.input {
-            Ask::CompareAndSet { expected, .. } => values.writer(expected?),
+        let cause = |call: &Call<RegisterOp, RegisterResult>| match call.input {
+            RegisterOp::CompareAndSet { expected, .. } => values.writer(expected?),
             _ => None,
         };
         calls.iter().map(cause).collect()
@@ -83,39 +89,41 @@ impl Model for Register {
 
     /// A value that one call alone wrote, and that others saw, has its version from there. Values that
     /// nobody saw or expected are all the same.
-    fn hindsight(calls: &[Call<Ask, Answer>]) -> Vec<Hindsight<Answer>> {
+    fn hints(calls: &[Call<RegisterOp, RegisterResult>]) -> Vec<Hint<RegisterResult>> {
         let values = Values::of(calls);
         let mut alike = HashMap::new();
-        let hint = |(index, call): (usize, &Call<Ask, Answer>)| {
-            let (condition, new) = match (call.input, &call.end) {
-                (Ask::Read, _) => return Hindsight::Idle,
-                (Ask::Delete, End::Unknown) => {
-                    return Hindsight::Like(*alike.entry(None).or_insert(index));
+        let hint = |(index, call): (usize, &Call<RegisterOp, RegisterResult>)| {
+            let (condition, new) = match (call.input, &call.completion) {
+                (RegisterOp::Read, _) => return Hint::ReadOnly,
+                (RegisterOp::Delete, Completion::Unknown) => {
+                    return Hint::EquivalentTo(*alike.entry(None).or_insert(index));
                 }
-                (Ask::Delete, End::Done { output, .. }) if *output == Answer::Found(None) => {
-                    return Hindsight::Idle;
+                (RegisterOp::Delete, Completion::Ok { output, .. })
+                    if *output == RegisterResult::Found(None) =>
+                {
+                    return Hint::ReadOnly;
                 }
-                (Ask::Delete, _) => return Hindsight::Nothing,
-                (_, End::Done { output, .. }) if *output == Answer::Differed => {
-                    return Hindsight::Idle;
+                (RegisterOp::Delete, _) => return Hint::None,
+                (_, Completion::Ok { output, .. }) if *output == RegisterResult::Mismatch => {
+                    return Hint::ReadOnly;
                 }
-                (Ask::Write(new), _) => (None, new),
-                (Ask::CompareAndSet { expected, new }, _) => (Some(expected), new),
+                (RegisterOp::Write(new), _) => (None, new),
+                (RegisterOp::CompareAndSet { expected, new }, _) => (Some(expected), new),
             };
-            match (&call.end, values.version(new)) {
+            match (&call.completion, values.version(new)) {
                 (
-                    End::Unknown
-                    | End::Done {
-                        output: Answer::Written(None),
+                    Completion::Unknown
+                    | Completion::Ok {
+                        output: RegisterResult::Written(None),
                         ..
                     },
                     Some(version),
-                ) => Hindsight::Output(Answer::Written(Some(version))),
-                (End::Unknown, None) => {
+                ) => Hint::Output(RegisterResult::Written(Some(version))),
+                (Completion::Unknown, None) => {
                     let seen = values.seen.contains_key(&new).then_some(new);
-                    Hindsight::Like(*alike.entry(Some((condition, seen))).or_insert(index))
+                    Hint::EquivalentTo(*alike.entry(Some((condition, seen))).or_insert(index))
                 }
-                _ => Hindsight::Nothing,
+                _ => Hint::None,
             }
         };
         calls.iter().enumerate().map(hint).collect()
@@ -132,23 +140,23 @@ struct Values {
 }
 
 impl Values {
-    fn of(calls: &[Call<Ask, Answer>]) -> Self {
+    fn of(calls: &[Call<RegisterOp, RegisterResult>]) -> Self {
         let mut values = Self::default();
         for (index, call) in calls.iter().enumerate() {
             if let Some(new) = call.input.writes() {
                 values.writers.entry(new).or_default().push(index);
             }
-            if let Ask::CompareAndSet {
+            if let RegisterOp::CompareAndSet {
                 expected: Some(value),
                 ..
             } = call.input
             {
                 values.seen.entry(value).or_default();
             }
-            if let End::Done {
-                output: Answer::Found(Some((value, version))),
+            if let Completion::Ok {
+                output: RegisterResult::Found(Some((value, version))),
                 ..
-            } = call.end
+            } = call.completion
             {
                 values.seen.insert(value, Some(version));
             }

@@ -4,18 +4,18 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::{Acknowledged, Event, Observer, Violation};
+use super::{AcknowledgedWrite, Anomaly, Event, Watcher};
 
 type Value = Option<Vec<u8>>;
 
 /// The changes of every revision that anybody told of.
-pub(super) struct Truth<'a> {
+pub(super) struct Changelog<'a> {
     revisions: BTreeMap<i64, BTreeMap<&'a [u8], &'a Value>>,
 }
 
 /// A key between two changes.
 #[derive(Clone, Copy)]
-struct Past<'a> {
+struct KeyState<'a> {
     /// When it became so; 0 if it never was.
     since: i64,
     value: Option<&'a Vec<u8>>,
@@ -23,19 +23,19 @@ struct Past<'a> {
     version: i64,
 }
 
-const NEVER: Past<'_> = Past {
+const NEVER: KeyState<'_> = KeyState {
     since: 0,
     value: None,
     create_revision: 0,
     version: 0,
 };
 
-impl<'a> Truth<'a> {
+impl<'a> Changelog<'a> {
     /// Puts together what all say; they must agree.
-    pub(super) fn gather(
-        observers: &'a [Observer],
-        writes: &'a [Acknowledged],
-    ) -> Result<Self, Violation> {
+    pub(super) fn new(
+        watchers: &'a [Watcher],
+        writes: &'a [AcknowledgedWrite],
+    ) -> Result<Self, Anomaly> {
         let mut revisions: BTreeMap<i64, BTreeMap<&[u8], &Value>> = BTreeMap::new();
         for write in writes.iter().filter(|write| !write.changes.is_empty()) {
             let changes = write
@@ -50,25 +50,25 @@ impl<'a> Truth<'a> {
                     "two writes were acknowledged with revision {}",
                     write.revision
                 );
-                return Err(Violation::new(what, []));
+                return Err(Anomaly::new(what, []));
             }
         }
         let acknowledged: HashMap<i64, usize> = revisions
             .iter()
             .map(|(&revision, changes)| (revision, changes.len()))
             .collect();
-        for observer in observers {
-            for event in events(observer) {
+        for watcher in watchers {
+            for event in events(watcher) {
                 let changes = revisions.entry(event.revision).or_default();
-                let told = *changes.entry(&event.key).or_insert(&event.value);
+                let recorded = *changes.entry(&event.key).or_insert(&event.value);
                 let whole = acknowledged.get(&event.revision);
-                if *told != event.value || whole.is_some_and(|&whole| changes.len() > whole) {
+                if *recorded != event.value || whole.is_some_and(|&whole| changes.len() > whole) {
                     let what = format!(
                         "observers and writes disagree on revision {}",
                         event.revision
                     );
-                    let others = format!("others tell of {}", shown(told.as_ref()));
-                    return Err(Violation::new(what, [told_by(observer, event), others]));
+                    let others = format!("others tell of {}", describe_value(recorded.as_ref()));
+                    return Err(Anomaly::new(what, [describe_event(watcher, event), others]));
                 }
             }
         }
@@ -94,14 +94,14 @@ impl<'a> Truth<'a> {
 
     /// Previous values, creations and versions: what events tell of the past of their keys. It is
     /// judged where observers heard of every revision in between.
-    pub(super) fn check_past(&self, observers: &[Observer]) -> Result<(), Violation> {
-        let mut past: HashMap<&[u8], Past<'_>> = HashMap::new();
-        let mut before: HashMap<(i64, &[u8]), Past<'_>> = HashMap::new();
+    pub(super) fn check_key_history(&self, watchers: &[Watcher]) -> Result<(), Anomaly> {
+        let mut past: HashMap<&[u8], KeyState<'_>> = HashMap::new();
+        let mut before: HashMap<(i64, &[u8]), KeyState<'_>> = HashMap::new();
         for (revision, key, value) in self.changes(0, i64::MAX) {
             let known = past.entry(key).or_insert(NEVER);
             before.insert((revision, key), *known);
             let created = known.value.is_none();
-            *known = Past {
+            *known = KeyState {
                 since: revision,
                 value,
                 create_revision: if created {
@@ -112,17 +112,20 @@ impl<'a> Truth<'a> {
                 version: if created { 1 } else { known.version + 1 },
             };
         }
-        let covered = covered(observers);
-        for observer in observers {
-            for event in events(observer) {
+        let covered = covered(watchers);
+        for watcher in watchers {
+            for event in events(watcher) {
                 let past = before[&(event.revision, event.key.as_slice())];
                 let whole = covered
                     .iter()
                     .any(|&(first, last)| first <= past.since + 1 && event.revision <= last + 1);
-                if let Some(what) = fault(event, &past).filter(|_| whole) {
-                    let before =
-                        format!("it was {} since revision {}", shown(past.value), past.since);
-                    return Err(Violation::new(what, [told_by(observer, event), before]));
+                if let Some(what) = key_history_error(event, &past).filter(|_| whole) {
+                    let before = format!(
+                        "it was {} since revision {}",
+                        describe_value(past.value),
+                        past.since
+                    );
+                    return Err(Anomaly::new(what, [describe_event(watcher, event), before]));
                 }
             }
         }
@@ -131,7 +134,7 @@ impl<'a> Truth<'a> {
 }
 
 /// What an event says wrongly of its key's past.
-fn fault(event: &Event, past: &Past<'_>) -> Option<&'static str> {
+fn key_history_error(event: &Event, past: &KeyState<'_>) -> Option<&'static str> {
     let created = event.create_revision == event.revision;
     let previous = event.previous.as_ref().map(Option::as_ref);
     if previous.is_some_and(|previous| previous != past.value) {
@@ -151,11 +154,11 @@ fn fault(event: &Event, past: &Past<'_>) -> Option<&'static str> {
 
 /// The revisions of which observers without filters heard everything, as ranges that do not touch.
 /// Revision 1 is the empty store.
-fn covered(observers: &[Observer]) -> Vec<(i64, i64)> {
-    let unfiltered = observers
+fn covered(watchers: &[Watcher]) -> Vec<(i64, i64)> {
+    let unfiltered = watchers
         .iter()
-        .filter(|one| one.filter.put && one.filter.delete);
-    let sessions = unfiltered.flat_map(|observer| &observer.sessions);
+        .filter(|item| item.filter.put && item.filter.delete);
+    let sessions = unfiltered.flat_map(|watcher| &watcher.sessions);
     let mut ranges: Vec<_> = sessions.filter_map(super::Session::delivered).collect();
     ranges.push((0, 1));
     ranges.sort_unstable();
@@ -169,22 +172,19 @@ fn covered(observers: &[Observer]) -> Vec<(i64, i64)> {
     covered
 }
 
-fn events(observer: &Observer) -> impl Iterator<Item = &Event> {
-    let batches = observer
-        .sessions
-        .iter()
-        .flat_map(|session| &session.batches);
+fn events(watcher: &Watcher) -> impl Iterator<Item = &Event> {
+    let batches = watcher.sessions.iter().flat_map(|session| &session.batches);
     batches.flat_map(|batch| &batch.events)
 }
 
-fn shown(value: Option<&Vec<u8>>) -> String {
+fn describe_value(value: Option<&Vec<u8>>) -> String {
     match value {
         Some(value) => format!("{:?}", String::from_utf8_lossy(value)),
         None => "no value".to_owned(),
     }
 }
 
-fn told_by(observer: &Observer, event: &Event) -> String {
+fn describe_event(watcher: &Watcher, event: &Event) -> String {
     let Event {
         revision,
         key,
@@ -193,12 +193,14 @@ fn told_by(observer: &Observer, event: &Event) -> String {
         version,
         previous,
     } = event;
-    let previous = previous.as_ref().map(|previous| shown(previous.as_ref()));
+    let previous = previous
+        .as_ref()
+        .map(|previous| describe_value(previous.as_ref()));
     format!(
         "{}: {} became {} at revision {revision} (created at {create_revision}, version {version}, \
          before: {previous:?})",
-        observer.name,
+        watcher.name,
         String::from_utf8_lossy(key),
-        shown(value.as_ref()),
+        describe_value(value.as_ref()),
     )
 }

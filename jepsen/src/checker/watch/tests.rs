@@ -59,19 +59,19 @@ fn session(start_revision: i64, batches: Vec<Batch>) -> Session {
     }
 }
 
-fn observer(name: &str, sessions: Vec<Session>) -> Observer {
+fn watcher(name: &str, sessions: Vec<Session>) -> Watcher {
     let filter = Filter {
         put: true,
         delete: true,
     };
-    Observer {
+    Watcher {
         name: name.into(),
         filter,
         sessions,
     }
 }
 
-fn whole() -> Observer {
+fn complete_watcher() -> Watcher {
     let [a, b, c, d, e] = events().try_into().expect("five events");
     let batches = vec![
         batch(vec![a]),
@@ -79,25 +79,25 @@ fn whole() -> Observer {
         progress(5),
         batch(vec![e]),
     ];
-    observer("whole", vec![session(1, batches)])
+    watcher("whole", vec![session(1, batches)])
 }
 
-fn writes() -> Vec<Acknowledged> {
+fn writes() -> Vec<AcknowledgedWrite> {
     let change = |key: &str, value: Option<&str>| (key.into(), value.map(Into::into));
     vec![
-        Acknowledged {
+        AcknowledgedWrite {
             revision: 2,
             changes: vec![change("a", Some("1"))],
         },
-        Acknowledged {
+        AcknowledgedWrite {
             revision: 3,
             changes: vec![change("a", Some("2")), change("b", Some("2"))],
         },
-        Acknowledged {
+        AcknowledgedWrite {
             revision: 4,
             changes: vec![change("b", None)],
         },
-        Acknowledged {
+        AcknowledgedWrite {
             revision: 5,
             changes: vec![],
         },
@@ -105,15 +105,17 @@ fn writes() -> Vec<Acknowledged> {
 }
 
 /// What is said when another observer stands beside the good one.
-fn fault(sessions: Vec<Session>) -> String {
-    let observers = [whole(), observer("other", sessions)];
-    check(&observers, &writes()).expect_err("a violation").what
+fn summary(sessions: Vec<Session>) -> String {
+    let watchers = [complete_watcher(), watcher("other", sessions)];
+    check(&watchers, &writes())
+        .expect_err("a violation")
+        .summary
 }
 
 #[test]
 fn good_observers_pass() {
     let all = events();
-    let mut puts = observer(
+    let mut puts = watcher(
         "puts",
         vec![session(2, vec![batch(vec![all[0].clone()]), progress(4)])],
     );
@@ -121,7 +123,7 @@ fn good_observers_pass() {
     puts.sessions[0]
         .batches
         .insert(1, batch(all[1..3].to_vec()));
-    let mut resumed = observer(
+    let mut resumed = watcher(
         "resumed",
         vec![
             session(4, vec![batch(all[3..].to_vec())]),
@@ -129,35 +131,35 @@ fn good_observers_pass() {
         ],
     );
     resumed.sessions[1].compacted = Some(4);
-    let from_now = observer("from now", vec![session(0, vec![batch(all[4..].to_vec())])]);
-    let observers = [whole(), puts, resumed, from_now];
-    assert_eq!(check(&observers, &writes()), Ok(()));
+    let from_now = watcher("from now", vec![session(0, vec![batch(all[4..].to_vec())])]);
+    let watchers = [complete_watcher(), puts, resumed, from_now];
+    assert_eq!(check(&watchers, &writes()), Ok(()));
 }
 
 #[test]
 fn each_guarantee_that_a_session_breaks_by_itself_is_named() {
     let all = events();
-    let one = |index: usize| batch(vec![all[index].clone()]);
+    let item = |index: usize| batch(vec![all[index].clone()]);
     let bad = [
-        ("ordered", vec![one(3), one(0)]),
-        ("unique", vec![one(0), one(0)]),
-        ("atomic", vec![one(0), one(1), one(2)]),
-        ("bookmarkable", vec![progress(2), one(0)]),
+        ("ordered", vec![item(3), item(0)]),
+        ("unique", vec![item(0), item(0)]),
+        ("atomic", vec![item(0), item(1), item(2)]),
+        ("bookmarkable", vec![progress(2), item(0)]),
         ("bookmarkable", vec![progress(3), progress(2)]),
     ];
-    for (promise, batches) in bad {
-        let what = fault(vec![session(1, batches)]);
-        assert!(what.starts_with(promise), "{promise}: {what}");
+    for (guarantee, batches) in bad {
+        let what = summary(vec![session(1, batches)]);
+        assert!(what.starts_with(guarantee), "{guarantee}: {what}");
     }
-    assert!(fault(vec![session(3, vec![one(0)])]).starts_with("resumable"));
+    assert!(summary(vec![session(3, vec![item(0)])]).starts_with("resumable"));
     let compacted = Session {
         compacted: Some(3),
         ..session(3, vec![])
     };
-    assert!(fault(vec![compacted]).starts_with("resumable"));
-    let mut filtered = whole();
+    assert!(summary(vec![compacted]).starts_with("resumable"));
+    let mut filtered = complete_watcher();
     filtered.filter.delete = false;
-    let what = check(&[filtered], &[]).expect_err("a violation").what;
+    let what = check(&[filtered], &[]).expect_err("a violation").summary;
     assert!(what.starts_with("filter"), "{what}");
 }
 
@@ -165,23 +167,25 @@ fn each_guarantee_that_a_session_breaks_by_itself_is_named() {
 fn what_others_saw_must_come_too() {
     let all = events();
     let gap = vec![batch(vec![all[0].clone()]), batch(vec![all[3].clone()])];
-    assert!(fault(vec![session(1, gap)]).starts_with("reliable"));
-    assert!(fault(vec![session(3, vec![progress(3)])]).starts_with("reliable"));
+    assert!(summary(vec![session(1, gap)]).starts_with("reliable"));
+    assert!(summary(vec![session(3, vec![progress(3)])]).starts_with("reliable"));
     let torn = vec![batch(vec![all[1].clone()]), batch(vec![all[3].clone()])];
-    assert!(fault(vec![session(3, torn)]).starts_with("atomic"));
+    assert!(summary(vec![session(3, torn)]).starts_with("atomic"));
     // Nobody saw the acknowledged write at revision 5.
     let mut writes = writes();
     writes[3].changes.push((b"c".to_vec(), None));
-    let what = check(&[whole()], &writes).expect_err("a violation").what;
+    let what = check(&[complete_watcher()], &writes)
+        .expect_err("a violation")
+        .summary;
     assert!(what.starts_with("reliable"), "{what}");
 }
 
 #[test]
 fn all_must_agree() {
     let other = vec![batch(vec![put(2, "a", "9", 2, 1)])];
-    assert!(fault(vec![session(2, other)]).contains("disagree"));
+    assert!(summary(vec![session(2, other)]).contains("disagree"));
     let more = vec![batch(vec![events()[0].clone(), put(2, "z", "1", 2, 1)])];
-    assert!(fault(vec![session(2, more)]).contains("disagree"));
+    assert!(summary(vec![session(2, more)]).contains("disagree"));
     let twice = [writes(), writes()].concat();
     assert!(check(&[], &twice).is_err());
 }
@@ -203,20 +207,20 @@ fn the_past_of_a_key_is_told_rightly() {
         ("is-create", 1, |event| event.create_revision = 1),
         ("is-create", 1, |event| event.version = 3),
     ];
-    for (promise, index, change) in changes {
+    for (guarantee, index, change) in changes {
         let mut events = events();
         change(&mut events[index]);
-        let what = fault(vec![session(1, vec![batch(events)])]);
-        assert!(what.starts_with(promise), "{promise}: {what}");
+        let what = summary(vec![session(1, vec![batch(events)])]);
+        assert!(what.starts_with(guarantee), "{guarantee}: {what}");
     }
 }
 
 #[test]
 fn the_past_is_not_judged_across_revisions_that_nobody_heard_of() {
     let late = put(9, "a", "7", 2, 5);
-    let observers = [
-        whole(),
-        observer("late", vec![session(9, vec![batch(vec![late])])]),
+    let watchers = [
+        complete_watcher(),
+        watcher("late", vec![session(9, vec![batch(vec![late])])]),
     ];
-    assert_eq!(check(&observers, &writes()), Ok(()));
+    assert_eq!(check(&watchers, &writes()), Ok(()));
 }

@@ -14,11 +14,11 @@ use store_api::etcdserverpb::{CompactionRequest, PutRequest};
 use tokio::time::sleep;
 
 use crate::builds::Builds;
-use crate::client::{Change, Ledger, ROOT, Store, lock};
+use crate::client::{Change, Ledger, ROOT, RecordingClient, lock};
 use crate::clock::Clock;
-use crate::cluster::Mesh;
+use crate::cluster::Cluster;
 use crate::disk::{Event, Library};
-use crate::history::End;
+use crate::history::Completion;
 use crate::network::Network;
 
 /// Clients at the same time, so that the log has batches of several entries.
@@ -30,13 +30,13 @@ const KEYS: u64 = 100;
 /// Between some writes nobody writes for so long: then the rows follow.
 const QUIET: Duration = Duration::from_millis(900);
 /// How long a node may take to serve.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What happened, to the node's disk and to its clients.
-pub(super) struct Recorded {
+pub(super) struct Recording {
     pub(super) events: Vec<Event>,
     /// The revision of each answer, by the number of events that the disk had seen before it.
-    pub(super) answers: BTreeMap<u64, i64>,
+    pub(super) acknowledged: BTreeMap<u64, i64>,
     /// What was written below [`ROOT`] by each revision.
     pub(super) changes: BTreeMap<i64, Vec<Change>>,
 }
@@ -46,53 +46,55 @@ pub(super) async fn record(
     program: &Path,
     seed: u64,
     writes: u64,
-    folder: &Path,
-) -> anyhow::Result<(Mesh, Recorded)> {
-    let library = Library::build(folder)?;
+    dir: &Path,
+) -> anyhow::Result<(Cluster, Recording)> {
+    let library = Library::build(dir)?;
     let network = Network::new(1, seed)?;
-    let mut mesh = Mesh::new(
+    let mut mesh = Cluster::new(
         Builds::new(program, None)?,
         network,
         1,
-        folder,
+        dir,
         None,
         Some(&library),
     )?;
     let disk = mesh.nodes[0].disk.as_mut().context("it is watched")?;
-    disk.rest().record();
+    disk.model().record();
     let ledger = Arc::<Mutex<Ledger>>::default();
-    let answers = Mutex::new(BTreeMap::new());
+    let responses = Mutex::new(BTreeMap::new());
     let quarter = writes.div_ceil(4 * CLIENTS as u64);
     for round in 0..4_u64 {
         mesh.start(0)?;
-        mesh.whole(PATIENCE).await?;
-        let store = Store::new(mesh.client(&[0])?, Clock::start(), Arc::clone(&ledger));
+        mesh.wait_until_healthy(TIMEOUT).await?;
+        let store = RecordingClient::new(mesh.client(&[0])?, Clock::start(), Arc::clone(&ledger));
         let client = |number| {
             let rng = SmallRng::seed_from_u64(seed ^ (round << 8 | number));
-            write(&store, &mesh, &answers, rng, quarter)
+            write(&store, &mesh, &responses, rng, quarter)
         };
-        let (one, two, three, four) = tokio::join!(client(1), client(2), client(3), client(4));
-        one.and(two).and(three).and(four)?;
+        let (item, two, three, four) = tokio::join!(client(1), client(2), client(3), client(4));
+        item.and(two).and(three).and(four)?;
         sleep(QUIET).await;
         mesh.kill(0)?;
     }
     let disk = mesh.nodes[0].disk.as_mut().context("it is watched")?;
-    let events = disk.rest().history.take().unwrap_or_default();
+    let events = disk.model().history.take().unwrap_or_default();
     let changes = std::mem::take(&mut lock(&ledger).writes);
-    let changes = changes.into_iter().map(|one| (one.revision, one.changes));
-    let recorded = Recorded {
+    let changes = changes
+        .into_iter()
+        .map(|item| (item.revision, item.changes));
+    let recording = Recording {
         events,
-        answers: answers.into_inner()?,
+        acknowledged: responses.into_inner()?,
         changes: changes.collect(),
     };
-    Ok((mesh, recorded))
+    Ok((mesh, recording))
 }
 
 /// One client. All is answered, so that each revision's change is known.
 async fn write(
-    store: &Store,
-    mesh: &Mesh,
-    answers: &Mutex<BTreeMap<u64, i64>>,
+    store: &RecordingClient,
+    mesh: &Cluster,
+    responses: &Mutex<BTreeMap<u64, i64>>,
     mut rng: SmallRng,
     count: u64,
 ) -> anyhow::Result<()> {
@@ -112,12 +114,12 @@ async fn write(
             }
         };
         let revision = header.context("each answer has a header")?.revision;
-        let told = mesh.nodes[0]
+        let event_count = mesh.nodes[0]
             .disk
             .as_ref()
             .context("it is watched")?
-            .told()?;
-        note(answers, told, revision);
+            .event_count()?;
+        record_ack(responses, event_count, revision);
         if at % 100 == 99 {
             let revision = revision - 50;
             let physical = false;
@@ -129,15 +131,17 @@ async fn write(
     Ok(())
 }
 
-fn note(answers: &Mutex<BTreeMap<u64, i64>>, told: u64, revision: i64) {
-    let mut answers = answers.lock().expect("nobody panics");
-    let answer = answers.entry(told).or_insert(revision);
-    *answer = revision.max(*answer);
+fn record_ack(responses: &Mutex<BTreeMap<u64, i64>>, event_count: u64, revision: i64) {
+    let mut responses = responses.lock().expect("nobody panics");
+    let response = responses.entry(event_count).or_insert(revision);
+    *response = revision.max(*response);
 }
 
-fn done<T>(end: End<T>) -> anyhow::Result<T> {
+fn done<T>(end: Completion<T>) -> anyhow::Result<T> {
     match end {
-        End::Done { output, .. } => Ok(output),
-        End::Refused { .. } | End::Unknown => anyhow::bail!("a write failed though all was well"),
+        Completion::Ok { output, .. } => Ok(output),
+        Completion::Fail { .. } | Completion::Unknown => {
+            anyhow::bail!("a write failed though all was well")
+        }
     }
 }

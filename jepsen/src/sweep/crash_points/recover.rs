@@ -14,9 +14,9 @@ use store_mvcc::KeyRange;
 use store_raft::{Store, StoreConfig, Timings};
 use tokio::time::{Instant, sleep};
 
-use super::record::{PATIENCE, Recorded};
+use super::record::{Recording, TIMEOUT};
 use crate::client::ROOT;
-use crate::cluster::{LOG_FILE_BYTES, Mesh};
+use crate::cluster::{Cluster, LOG_FILE_BYTES};
 use crate::disk::{Disk, Loss};
 
 /// One member alone need not wait for others.
@@ -27,28 +27,28 @@ const TIMINGS: Timings = Timings {
     request: Duration::from_secs(5),
 };
 
-type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
+type KeyValues = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Opens the store as a node does, in this process, on what is left of a disk. That stays in `folder` if
 /// it breaks the promise.
 pub(super) async fn open(
-    folder: &Path,
+    dir: &Path,
     disk: &Disk,
     loss: Loss,
-    recorded: &Recorded,
+    recording: &Recording,
 ) -> anyhow::Result<()> {
     let mut left = disk.clone();
     left.lose_power(loss);
-    left.put(folder)?;
-    judge(folder, recorded, recorded.promised(disk.seen)).await?;
-    remove(folder).await
+    left.materialize(dir)?;
+    verify(dir, recording, recording.acknowledged_revision(disk.seen)).await?;
+    remove(dir).await
 }
 
 /// sled's threads may still tidy up in a folder that it has just let go of.
-async fn remove(folder: &Path) -> anyhow::Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+async fn remove(dir: &Path) -> anyhow::Result<()> {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        match std::fs::remove_dir_all(folder) {
+        match std::fs::remove_dir_all(dir) {
             Err(error)
                 if error.kind() == ErrorKind::DirectoryNotEmpty && Instant::now() < deadline =>
             {
@@ -59,17 +59,17 @@ async fn remove(folder: &Path) -> anyhow::Result<()> {
     }
 }
 
-async fn judge(folder: &Path, recorded: &Recorded, promised: i64) -> anyhow::Result<()> {
+async fn verify(dir: &Path, recording: &Recording, acknowledged: i64) -> anyhow::Result<()> {
     let config = StoreConfig {
         timings: TIMINGS,
-        ..StoreConfig::new(DataDir::open(folder)?).with_log_files_of(LOG_FILE_BYTES)
+        ..StoreConfig::new(DataDir::open(dir)?).with_segment_bytes(LOG_FILE_BYTES)
     };
     let store = Store::start(config).await?;
-    let judged = async {
-        if promised > 0 {
-            let deadline = Instant::now() + PATIENCE;
-            while let Err(fault) = store.read_barrier().await {
-                anyhow::ensure!(Instant::now() < deadline, "it serves nothing: {fault}");
+    let verified = async {
+        if acknowledged > 0 {
+            let deadline = Instant::now() + TIMEOUT;
+            while let Err(error) = store.read_barrier().await {
+                anyhow::ensure!(Instant::now() < deadline, "it serves nothing: {error}");
                 sleep(TIMINGS.heartbeat).await;
             }
         }
@@ -77,52 +77,62 @@ async fn judge(folder: &Path, recorded: &Recorded, promised: i64) -> anyhow::Res
         let below = KeyRange::prefix(ROOT);
         let rows = image.live(&below);
         let rows = rows.map(|row| (row.key.to_vec(), row.value.to_vec()));
-        recorded.check(promised, image.revision(), &rows.collect())
+        recording.check(acknowledged, image.revision(), &rows.collect())
     };
-    let judged = judged.await;
+    let verified = verified.await;
     store.shutdown().await;
-    judged
+    verified
 }
 
 /// Starts the node itself on this disk, and asks it as a client does.
 pub(super) async fn start(
-    mesh: &mut Mesh,
+    mesh: &mut Cluster,
     disk: Disk,
-    recorded: &Recorded,
-    told: u64,
+    recording: &Recording,
+    event_count: u64,
 ) -> anyhow::Result<()> {
     let watched = mesh.nodes[0].disk.as_mut().context("it is watched")?;
-    *watched.rest() = disk;
+    *watched.model() = disk;
     mesh.start(0)?;
-    mesh.whole(PATIENCE).await?;
+    mesh.wait_until_healthy(TIMEOUT).await?;
     let (key, range_end) = KeyRange::prefix(ROOT).to_etcd();
     let request = RangeRequest {
         key,
         range_end,
         ..RangeRequest::default()
     };
-    let answer = mesh.client(&[0])?.range(request).await?;
+    let response = mesh.client(&[0])?.range(request).await?;
     mesh.kill(0)?;
-    let rows = answer.kvs.into_iter();
+    let rows = response.kvs.into_iter();
     let rows = rows.map(|row| (row.key.to_vec(), row.value.to_vec()));
-    let revision = answer.header.context("each answer has a header")?.revision;
-    recorded.check(recorded.promised(told), revision, &rows.collect())
+    let revision = response
+        .header
+        .context("each answer has a header")?
+        .revision;
+    recording.check(
+        recording.acknowledged_revision(event_count),
+        revision,
+        &rows.collect(),
+    )
 }
 
-impl Recorded {
+impl Recording {
     /// The newest revision that somebody had been told of.
-    fn promised(&self, told: u64) -> i64 {
-        let before = self.answers.range(..=told).map(|(_, revision)| *revision);
+    fn acknowledged_revision(&self, event_count: u64) -> i64 {
+        let before = self
+            .acknowledged
+            .range(..=event_count)
+            .map(|(_, revision)| *revision);
         before.max().unwrap_or(0)
     }
 
     /// Whether these rows are those of this revision, and whether that is new enough.
-    fn check(&self, promised: i64, revision: i64, found: &Rows) -> anyhow::Result<()> {
+    fn check(&self, acknowledged: i64, revision: i64, found: &KeyValues) -> anyhow::Result<()> {
         anyhow::ensure!(
-            revision >= promised,
-            "revision {promised} was acknowledged, and {revision} is there"
+            revision >= acknowledged,
+            "revision {acknowledged} was acknowledged, and {revision} is there"
         );
-        let mut expected = Rows::new();
+        let mut expected = KeyValues::new();
         for (key, value) in self.changes.range(..=revision).flat_map(|(_, all)| all) {
             match value {
                 Some(value) => expected.insert(key.clone(), value.clone()),

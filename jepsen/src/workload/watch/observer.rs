@@ -23,22 +23,22 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, Streaming};
 
-use super::super::{Workload, World};
-use crate::checker::watch::{Batch, Event, Filter, Observer, Session};
+use super::super::{TestContext, Workload};
+use crate::checker::watch::{Batch, Event, Filter, Session, Watcher};
 use crate::client::ROOT;
 
 /// Between two tries to reach a node.
-const RETRY_AFTER: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long a node may take to accept a watch, and a silent connection to give a sign of life.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// Between two requests for progress, and at most between two looks at whether it is over.
-const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The largest response that is taken.
 const RESPONSE_MAX: usize = 64 << 20;
 
 /// What a watcher asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum WatcherKind {
     /// Everything, for as long as the stream lasts, and then from where it ended
     Steady,
     /// The same with the rows before, in fragments
@@ -49,32 +49,37 @@ pub(super) enum Kind {
     Filtered,
 }
 
-impl Kind {
+impl WatcherKind {
     pub(super) const ALL: [Self; 4] =
         [Self::Steady, Self::Previous, Self::Restless, Self::Filtered];
 }
 
 /// The last revision that counts and until when it may come; nothing as long as there will be more.
-pub(super) type Last = told::Receiver<Option<(i64, Duration)>>;
+pub(super) type FinalRevision = told::Receiver<Option<(i64, Duration)>>;
 
 /// Watches until the last revision came, or its time is over; returns how far it came, too.
-pub(super) async fn observe(world: World, node: usize, kind: Kind, last: Last) -> (Observer, i64) {
-    let mut rng = world.dice(
+pub(super) async fn run_watcher(
+    world: TestContext,
+    node: usize,
+    kind: WatcherKind,
+    last: FinalRevision,
+) -> (Watcher, i64) {
+    let mut rng = world.rng(
         Workload::Watch,
-        100 + node * Kind::ALL.len() + kind as usize,
+        100 + node * WatcherKind::ALL.len() + kind as usize,
     );
     // By turns: the first node has one for puts, the next one for deletes.
-    let (filtered, puts) = (kind == Kind::Filtered, node.is_multiple_of(2));
+    let (filtered, puts) = (kind == WatcherKind::Filtered, node.is_multiple_of(2));
     let filter = Filter {
         put: !filtered || puts,
         delete: !filtered || !puts,
     };
-    let mut observer = Observer {
+    let mut watcher = Watcher {
         name: format!("{kind:?} on n{}", node + 1).to_lowercase(),
         filter,
         sessions: Vec::new(),
     };
-    let mut watching = Watching {
+    let mut watching = WatcherState {
         world,
         last,
         reached: 0,
@@ -82,25 +87,25 @@ pub(super) async fn observe(world: World, node: usize, kind: Kind, last: Last) -
     };
     while !watching.is_over() {
         let (start_revision, lasts) = match kind {
-            Kind::Restless => restless(&mut rng, watching.reached),
+            WatcherKind::Restless => restless(&mut rng, watching.reached),
             _ => (watching.reached + 1, None),
         };
         let request = WatchCreateRequest {
             key: ROOT.into(),
             range_end: prefix_end(ROOT.as_bytes()),
             start_revision,
-            progress_notify: kind == Kind::Steady,
+            progress_notify: kind == WatcherKind::Steady,
             filters: filters(&filter),
-            prev_kv: kind != Kind::Steady,
-            fragment: kind == Kind::Previous,
+            prev_kv: kind != WatcherKind::Steady,
+            fragment: kind == WatcherKind::Previous,
             ..WatchCreateRequest::default()
         };
         match watching.session(request, lasts).await {
-            Some(session) => observer.sessions.push(session),
-            None => sleep(RETRY_AFTER).await,
+            Some(session) => watcher.sessions.push(session),
+            None => sleep(RETRY_DELAY).await,
         }
     }
-    (observer, watching.reached)
+    (watcher, watching.reached)
 }
 
 /// From where on, and for how long.
@@ -123,15 +128,15 @@ fn filters(wanted: &Filter) -> Vec<i32> {
     unwanted.into_iter().flatten().map(i32::from).collect()
 }
 
-struct Watching {
-    world: World,
-    last: Last,
+struct WatcherState {
+    world: TestContext,
+    last: FinalRevision,
     /// All up to this revision came, by one session or the other.
     reached: i64,
     node: usize,
 }
 
-impl Watching {
+impl WatcherState {
     fn is_over(&self) -> bool {
         let last = *self.last.borrow();
         last.is_some_and(|(last, until)| self.reached >= last || self.world.clock.now() > until)
@@ -144,7 +149,7 @@ impl Watching {
         lasts: Option<Duration>,
     ) -> Option<Session> {
         let with_previous = request.prev_kv;
-        let opened = timeout(PATIENCE, self.open(request.clone())).await;
+        let opened = timeout(TIMEOUT, self.open(request.clone())).await;
         let (requests, mut responses, created) = opened.ok()?.ok()?;
         let mut session = Session {
             start_revision: match request.start_revision {
@@ -158,12 +163,12 @@ impl Watching {
             return self.canceled(session, created.compact_revision);
         }
         let end = lasts.map(|lasts| Instant::now() + lasts);
-        let mut pieces = Vec::new();
+        let mut fragments = Vec::new();
         while !self.is_over() && end.is_none_or(|end| Instant::now() < end) {
-            let look = Instant::now() + PROGRESS_EVERY;
+            let next_check = Instant::now() + PROGRESS_INTERVAL;
             let response = tokio::select! {
                 response = responses.message() => response,
-                () = sleep_until(end.unwrap_or(look).min(look)) => {
+                () = sleep_until(end.unwrap_or(next_check).min(next_check)) => {
                     let union = RequestUnion::ProgressRequest(WatchProgressRequest {});
                     // Where the node does not even take it, the next one is as good.
                     let _ = requests.try_send(wrapped(union));
@@ -176,17 +181,19 @@ impl Watching {
             if response.canceled {
                 return self.canceled(session, response.compact_revision);
             }
-            pieces.append(&mut response.events);
+            fragments.append(&mut response.events);
             if response.fragment {
                 continue;
             }
             // Without events it says that all up to there came.
-            let told = response.header.unwrap_or_default().revision;
+            let header_revision = response.header.unwrap_or_default().revision;
             let compacted = self.world.compacted.load(Ordering::Relaxed);
-            let events = std::mem::take(&mut pieces).into_iter();
-            let events = events.map(|event| noted(event, with_previous, compacted));
+            let events = std::mem::take(&mut fragments).into_iter();
+            let events = events.map(|event| convert_event(event, with_previous, compacted));
             let events: Vec<Event> = events.collect();
-            let revision = events.last().map_or(told, |event| event.revision);
+            let revision = events
+                .last()
+                .map_or(header_revision, |event| event.revision);
             self.reached = self.reached.max(revision);
             session.batches.push(Batch { revision, events });
         }
@@ -222,11 +229,11 @@ impl Watching {
         let address = format!("http://{}:2379", self.world.nodes[self.node].ip);
         let endpoint = Endpoint::from_shared(address).expect("an address makes a URL");
         let endpoint = endpoint
-            .http2_keep_alive_interval(PATIENCE)
-            .keep_alive_timeout(PATIENCE)
+            .http2_keep_alive_interval(TIMEOUT)
+            .keep_alive_timeout(TIMEOUT)
             .keep_alive_while_idle(true);
         let connected = endpoint.connect().await;
-        connected.map_err(|fault| Status::unavailable(fault.to_string()))
+        connected.map_err(|error| Status::unavailable(error.to_string()))
     }
 
     /// The store ended the watch: for good, if it was for compaction. The next one begins where
@@ -247,7 +254,7 @@ fn wrapped(union: RequestUnion) -> WatchRequest {
 }
 
 /// What came, while history may have been compacted up to `compacted`.
-fn noted(event: mvccpb::Event, with_previous: bool, compacted: i64) -> Event {
+fn convert_event(event: mvccpb::Event, with_previous: bool, compacted: i64) -> Event {
     let is_put = event.r#type() == mvccpb::event::EventType::Put;
     let row = event.kv.unwrap_or_default();
     let previous = event.prev_kv.map(|row| row.value.to_vec());
@@ -277,7 +284,7 @@ mod tests {
             prev_kv: previous,
             ..mvccpb::Event::default()
         };
-        let previous = |before, compacted| noted(event(before), true, compacted).previous;
+        let previous = |before, compacted| convert_event(event(before), true, compacted).previous;
         assert_eq!(previous(None, 6), Some(None));
         assert_eq!(previous(None, 7), None);
         assert_eq!(

@@ -10,16 +10,16 @@ const OTHER: &str = "7Z6wVY2o2tWkEn9x-0_bSGDmHB1bh2rZ7rB8T8GQ1jw";
 fn hexadecimal_and_base64_are_the_same_key() {
     let hex = KeyRing::parse(HEX).unwrap();
     let base64 = KeyRing::parse(BASE64).unwrap();
-    assert_eq!(hex.sealing().id, base64.sealing().id);
+    assert_eq!(hex.primary().id, base64.primary().id);
     let from_windows = format!("\u{feff}{BASE64}\r\n");
     for text in [
         &*HEX.to_uppercase(),
         BASE64.trim_end_matches('='),
         &from_windows,
     ] {
-        assert_eq!(KeyRing::parse(text).unwrap().sealing().id, hex.sealing().id);
+        assert_eq!(KeyRing::parse(text).unwrap().primary().id, hex.primary().id);
     }
-    assert_ne!(hex.sealing().id, KeyRing::development().sealing().id);
+    assert_ne!(hex.primary().id, KeyRing::development().primary().id);
 }
 
 #[test]
@@ -28,21 +28,21 @@ fn the_first_key_seals_and_every_key_is_found() {
     let ring = KeyRing::parse(&text).unwrap();
     let old = KeyRing::parse(HEX).unwrap();
     assert_eq!(
-        ring.sealing().id,
-        KeyRing::parse(OTHER).unwrap().sealing().id
+        ring.primary().id,
+        KeyRing::parse(OTHER).unwrap().primary().id
     );
-    assert!(ring.find(old.sealing().id).is_some());
-    assert!(old.find(ring.sealing().id).is_none());
+    assert!(ring.find(old.primary().id).is_some());
+    assert!(old.find(ring.primary().id).is_none());
 }
 
 #[test]
 fn faults_name_the_line_and_never_the_key() {
     let parse = |text: &str| KeyRing::parse(text).err();
-    assert_eq!(parse(""), Some(KeyFault::Empty));
-    assert_eq!(parse("# nothing\n"), Some(KeyFault::Empty));
+    assert_eq!(parse(""), Some(KeyParseError::Empty));
+    assert_eq!(parse("# nothing\n"), Some(KeyParseError::Empty));
     assert_eq!(
         parse(&format!("{HEX}\n{BASE64}")),
-        Some(KeyFault::Repeated(2))
+        Some(KeyParseError::Repeated(2))
     );
     for bad in [
         "secret",
@@ -53,12 +53,19 @@ fn faults_name_the_line_and_never_the_key() {
         "====",
         &format!("{BASE64}="),
     ] {
-        assert_eq!(parse(&format!("\n{bad}")), Some(KeyFault::Line(2)), "{bad}");
+        assert_eq!(
+            parse(&format!("\n{bad}")),
+            Some(KeyParseError::Line(2)),
+            "{bad}"
+        );
     }
     // The last digit carries bits beyond the 32nd byte.
-    assert_eq!(parse(&BASE64.replace("8=", "9=")), Some(KeyFault::Line(1)));
+    assert_eq!(
+        parse(&BASE64.replace("8=", "9=")),
+        Some(KeyParseError::Line(1))
+    );
     let many: String = (0..=KEYS_MAX).map(|n| format!("{n:064x}\n")).collect();
-    assert_eq!(parse(&many), Some(KeyFault::TooMany));
+    assert_eq!(parse(&many), Some(KeyParseError::TooMany));
 }
 
 #[test]
@@ -77,8 +84,8 @@ fn a_file_is_read_and_its_faults_name_it() {
     assert!(
         matches!(
             long,
-            KeyError::Fault {
-                fault: KeyFault::TooLong,
+            KeyError::Invalid {
+                error: KeyParseError::TooLong,
                 ..
             }
         ),

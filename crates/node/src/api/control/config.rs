@@ -15,12 +15,12 @@ use store_api::verdict::Proposed;
 use store_mvcc::{
     Command, Compare, CompareResult, CompareTarget, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp,
 };
-use store_server::{Answer, StoreServer, caller_of};
+use store_server::{CommandResponse, StoreServer, caller_of};
 use tonic::{Request, Response, Status};
 
 use crate::config::admission::ConfigAdmission;
 use crate::secrets::data_keys::DataKeys;
-use crate::secrets::seal::settled;
+use crate::secrets::seal::prepare_secret;
 
 /// Applies config through one node's store.
 #[derive(Clone)]
@@ -37,31 +37,35 @@ impl Config for ConfigService {
         request: Request<v1::ApplyRequest>,
     ) -> Result<Response<v1::ApplyResponse>, Status> {
         let server = &self.server;
-        let patience = server.patience(request.metadata());
+        let deadline = server.leader_deadline(request.metadata());
         let caller = caller_of(&request);
         let request = request.into_inner();
-        let wanted = Wanted::read(&request)?;
-        for _ in 0..PLANS_MAX {
+        let desired = DesiredState::read(&request)?;
+        for _ in 0..ATTEMPTS_MAX {
             // A change is told against what is committed now, not what this node has heard of.
             // When that cannot be known, nothing was written: the caller may ask another node.
-            let image = server.linearizable_image(patience).await;
+            let image = server.linearizable_image(deadline).await;
             let image = image.map_err(|status| Proposed::No.mark(status))?;
-            let plan = wanted.plan(&image, &self.keys)?;
+            let plan = desired.plan(&image, &self.keys)?;
             let now = (image.config_revision(), image.revision());
             let command = Command::Txn(plan.txn());
             // What is told of a resource is for those who may read its key.
-            server.admit(&caller, &command, patience).await?;
+            server.authorize(&caller, &command, deadline).await?;
             if plan.ops.is_empty() {
-                return Ok(Response::new(answer(now.0, now.1, plan)));
+                return Ok(Response::new(apply_response(now.0, now.1, plan)));
             }
             if request.dry_run {
-                self.judge(image, command).await?;
-                return Ok(Response::new(answer(now.0, now.1, plan)));
+                self.dry_run(image, command).await?;
+                return Ok(Response::new(apply_response(now.0, now.1, plan)));
             }
-            let written = server.writes().submit(&caller, command, patience).await?;
-            if matches!(&written.answer, Answer::Txn(txn) if txn.succeeded) {
+            let written = server.writer().submit(&caller, command, deadline).await?;
+            if matches!(&written.response, CommandResponse::Txn(txn) if txn.succeeded) {
                 let (config_revision, revision) = (written.config_revision, written.revision);
-                return Ok(Response::new(answer(config_revision, revision, plan)));
+                return Ok(Response::new(apply_response(
+                    config_revision,
+                    revision,
+                    plan,
+                )));
             }
         }
         Err(Proposed::No.mark(Status::aborted(
@@ -74,30 +78,31 @@ impl Config for ConfigService {
         request: Request<v1::RotateDataKeyRequest>,
     ) -> Result<Response<v1::RotateDataKeyResponse>, Status> {
         // Without a leader nobody would go on with it.
-        let patience = self.server.patience(request.metadata());
-        let reached = self.server.linearizable_image(patience).await;
+        let deadline = self.server.leader_deadline(request.metadata());
+        let reached = self.server.linearizable_image(deadline).await;
         reached.map_err(|status| Proposed::No.mark(status))?;
         let keys = self.keys.clone();
-        let made = tokio::task::spawn_blocking(move || keys.rotate()).await;
-        let made = made.map_err(|ended| Status::internal(format!("skein: {ended}")))?;
-        let refused = |fault| {
-            let text = format!("skein: cannot keep a new data key: {fault}");
+        let rotated = tokio::task::spawn_blocking(move || keys.rotate()).await;
+        let rotated =
+            rotated.map_err(|join_error| Status::internal(format!("skein: {join_error}")))?;
+        let refused = |error| {
+            let text = format!("skein: cannot keep a new data key: {error}");
             Proposed::No.mark(Status::failed_precondition(text))
         };
-        let key_id = made.map_err(refused)?.into();
+        let key_id = rotated.map_err(refused)?.into();
         Ok(Response::new(v1::RotateDataKeyResponse { key_id }))
     }
 }
 
 impl ConfigService {
-    async fn judge(&self, image: Image, command: Command) -> Result<(), Status> {
+    async fn dry_run(&self, image: Image, command: Command) -> Result<(), Status> {
         let admission = Arc::clone(&self.admission);
-        let judged = tokio::task::spawn_blocking(move || admission.try_out(&image, command)).await;
-        match judged {
+        let result = tokio::task::spawn_blocking(move || admission.dry_run(&image, command)).await;
+        match result {
             Ok(Ok(())) => Ok(()),
             Ok(Err(refusal)) => Err(refused(&refusal.message)),
-            Err(ended) => Err(Status::internal(format!(
-                "skein: the check ended early: {ended}"
+            Err(join_error) => Err(Status::internal(format!(
+                "skein: the check ended early: {join_error}"
             ))),
         }
     }
@@ -108,10 +113,10 @@ fn refused(message: &str) -> Status {
 }
 
 /// What a request asks for: `None` deletes.
-struct Wanted(BTreeMap<String, (ResourceId, Option<Resource>)>);
+struct DesiredState(BTreeMap<String, (ResourceId, Option<Resource>)>);
 
 /// How often a change is planned anew because the same resources changed under it.
-const PLANS_MAX: usize = 5;
+const ATTEMPTS_MAX: usize = 5;
 
 /// The operations that make it so, and what each resource's change is.
 struct Plan {
@@ -121,13 +126,13 @@ struct Plan {
     changes: Vec<v1::Change>,
 }
 
-impl Wanted {
+impl DesiredState {
     fn read(request: &v1::ApplyRequest) -> Result<Self, Status> {
-        let mut wanted = BTreeMap::new();
+        let mut desired = BTreeMap::new();
         for document in &request.documents {
             let resource = resource(document)?;
             let id = resource.id();
-            if wanted
+            if desired
                 .insert(resource.key(), (id.clone(), Some(resource)))
                 .is_some()
             {
@@ -137,16 +142,16 @@ impl Wanted {
                 )));
             }
         }
-        for gone in &request.deletes {
-            let id = id(gone)?;
-            if wanted.insert(id.key(), (id.clone(), None)).is_some() {
+        for deletion in &request.deletes {
+            let id = id(deletion)?;
+            if desired.insert(id.key(), (id.clone(), None)).is_some() {
                 return Err(refused(&format!(
                     "{}: it is named twice; keep one",
                     label(&id)
                 )));
             }
         }
-        Ok(Self(wanted))
+        Ok(Self(desired))
     }
 
     fn plan(&self, image: &Image, keys: &DataKeys) -> Result<Plan, Status> {
@@ -156,19 +161,22 @@ impl Wanted {
             changes: Vec::new(),
         };
         for (key, (id, after)) in &self.0 {
-            let row = image.get(key.as_bytes());
+            let kv = image.get(key.as_bytes());
             plan.compares.push(Compare {
                 range: KeyRange::key(key.clone()),
                 result: CompareResult::Equal,
-                target: CompareTarget::Mod(row.map_or(0, |row| row.mod_revision)),
+                target: CompareTarget::Mod(kv.map_or(0, |kv| kv.mod_revision)),
             });
-            let before = row.map(|row| row.value.clone());
+            let before = kv.map(|kv| kv.value.clone());
             let after = after
                 .clone()
-                .map(|after| settled(keys, after, before.as_ref()));
+                .map(|after| prepare_secret(keys, after, before.as_ref()));
             let after = after.transpose();
             let after = after.map_err(|refusal| refused(&refusal.message))?;
-            let shown = after.as_ref().map(Resource::shown_json).unwrap_or_default();
+            let shown = after
+                .as_ref()
+                .map(Resource::redacted_json)
+                .unwrap_or_default();
             let after = after.map(|after| Bytes::from(after.canonical_json()));
             let action = match (&before, after) {
                 (None, None) => continue,
@@ -215,11 +223,11 @@ fn resource(document: &v1::Document) -> Result<Resource, Status> {
     let text = std::str::from_utf8(&document.json)
         .map_err(|_| refused(&format!("{}: it is not UTF-8 text", document.source)))?;
     let parsed = proxy_config::parse_documents(&document.source, text);
-    let lines = |faults: &[proxy_config::Fault]| {
-        let lines: Vec<_> = faults.iter().map(ToString::to_string).collect();
+    let lines = |errors: &[proxy_config::Diagnostic]| {
+        let lines: Vec<_> = errors.iter().map(ToString::to_string).collect();
         refused(&lines.join("\n"))
     };
-    let mut resources = parsed.map_err(|faults| lines(&faults))?;
+    let mut resources = parsed.map_err(|errors| lines(&errors))?;
     let only = resources
         .pop()
         .filter(|_| resources.is_empty())
@@ -230,14 +238,14 @@ fn resource(document: &v1::Document) -> Result<Resource, Status> {
             ))
         })?;
     // What is stored must read back from its key.
-    parse_value(&only.key(), &only.canonical_json()).map_err(|faults| lines(&faults))
+    parse_value(&only.key(), &only.canonical_json()).map_err(|errors| lines(&errors))
 }
 
 fn id(reference: &v1::ResourceRef) -> Result<ResourceId, Status> {
     let kind: Kind = reference
         .kind
         .parse()
-        .map_err(|fault: proxy_config::ParseKindError| refused(&fault.to_string()))?;
+        .map_err(|error: proxy_config::ParseKindError| refused(&error.to_string()))?;
     let namespace = match reference.namespace.as_str() {
         "" => proxy_config::DEFAULT_NAMESPACE,
         given => given,
@@ -261,7 +269,7 @@ fn label(id: &ResourceId) -> String {
     format!("{}/{}", id.kind.as_str(), id.name)
 }
 
-fn answer(config_revision: ConfigRevision, revision: i64, plan: Plan) -> v1::ApplyResponse {
+fn apply_response(config_revision: ConfigRevision, revision: i64, plan: Plan) -> v1::ApplyResponse {
     v1::ApplyResponse {
         config_revision: config_revision.0,
         revision,
@@ -284,7 +292,7 @@ mod tests {
         }
     }
 
-    fn wanted(documents: &[v1::Document], deletes: &[&str]) -> Wanted {
+    fn desired(documents: &[v1::Document], deletes: &[&str]) -> DesiredState {
         let named = |name: &&str| v1::ResourceRef {
             kind: "Cluster".to_owned(),
             name: (*name).to_owned(),
@@ -295,7 +303,7 @@ mod tests {
             deletes: deletes.iter().map(named).collect(),
             ..v1::ApplyRequest::default()
         };
-        Wanted::read(&request).unwrap()
+        DesiredState::read(&request).unwrap()
     }
 
     /// Whether the plan was carried out; the guard of the config revision is admission's.
@@ -313,15 +321,15 @@ mod tests {
     #[test]
     fn a_plan_that_another_change_overtook_changes_nothing_and_is_made_anew() {
         let (mut machine, keys) = (Machine::new(), DataKeys::for_test());
-        let plan = wanted(&[cluster("a", 1), cluster("same", 1)], &[])
+        let plan = desired(&[cluster("a", 1), cluster("same", 1)], &[])
             .plan(&machine.image(), &keys)
             .unwrap();
         assert!(apply(&mut machine, &plan));
         // One is changed, one stays as it is, one does not exist and is to be deleted.
-        let mine = wanted(&[cluster("a", 2), cluster("same", 1)], &["gone"]);
+        let mine = desired(&[cluster("a", 2), cluster("same", 1)], &["gone"]);
         for theirs in [cluster("a", 3), cluster("same", 4), cluster("gone", 5)] {
             let stale = mine.plan(&machine.image(), &keys).unwrap();
-            let other = wanted(&[theirs], &[])
+            let other = desired(&[theirs], &[])
                 .plan(&machine.image(), &keys)
                 .unwrap();
             assert!(apply(&mut machine, &other));

@@ -6,7 +6,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use rpc::{Answer, Answering, Call, MessageLimits, Services};
+use rpc::{Answering, Call, Handler, MessageLimits, Services};
 use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::http;
@@ -16,75 +16,75 @@ use crate::state::store::StoreState;
 
 /// What one port answers. A clone is the same port.
 #[derive(Clone)]
-pub(super) struct Port {
+pub(super) struct Gate {
     parts: Arc<Parts>,
     /// What needs no store.
-    always: Arc<Services>,
+    storeless: Arc<Services>,
     /// Everything, once the store is open...
-    all: Arc<OnceLock<Arc<dyn Answer>>>,
+    services: Arc<OnceLock<Arc<dyn Handler>>>,
     /// ...which this tells those who wait.
     opened: watch::Sender<bool>,
     /// How long a call waits for that, unless its caller waits less. Then the client asks another node.
     wait: Duration,
 }
 
-impl Port {
+impl Gate {
     /// A port for peers, which answers nothing yet.
     pub(super) fn for_peers(parts: Arc<Parts>) -> Self {
         Self {
             parts,
-            always: Arc::default(),
-            all: Arc::default(),
+            storeless: Arc::default(),
+            services: Arc::default(),
             opened: watch::Sender::new(false),
             wait: Duration::ZERO,
         }
     }
 
     /// A port for clients, which answers only what `always` can.
-    pub(super) fn for_clients(parts: Arc<Parts>, always: Services) -> Self {
+    pub(super) fn for_clients(parts: Arc<Parts>, storeless: Services) -> Self {
         Self {
             wait: parts.options.limits.leader_wait,
-            always: Arc::new(always),
+            storeless: Arc::new(storeless),
             ..Self::for_peers(parts)
         }
     }
 
     /// From now on answers with `services`, on connections that are open already, too.
-    pub(super) fn open(&self, services: Arc<dyn Answer>) {
+    pub(super) fn open(&self, services: Arc<dyn Handler>) {
         // A port opens once: the store does.
-        let _ = self.all.set(services);
+        let _ = self.services.set(services);
         self.opened.send_replace(true);
     }
 
     /// Answers a call that needs no store, unless there is one when all of the call is there: it knows who may.
-    async fn answer_early(self, call: Call) -> http::Response<Body> {
-        match rpc::whole(call, MessageLimits::default().request).await {
-            Ok(call) => match self.all.get() {
-                Some(services) => services.answer(call).await,
-                None => self.always.answer(call).await,
+    async fn handle_storeless(self, call: Call) -> http::Response<Body> {
+        match rpc::buffer_request(call, MessageLimits::default().request).await {
+            Ok(call) => match self.services.get() {
+                Some(services) => services.handle(call).await,
+                None => self.storeless.handle(call).await,
             },
             Err(status) => status.into_http(),
         }
     }
 
     /// Answers a call that came before the store was open.
-    async fn wait(self, call: Call) -> http::Response<Body> {
+    async fn handle_when_open(self, call: Call) -> http::Response<Body> {
         let (mut opened, mut states) = (self.opened.subscribe(), self.parts.store.subscribe());
-        let told = rpc::answer_within(call.headers());
-        let wait = told.map_or(self.wait, |told| told.min(self.wait));
+        let deadline = rpc::response_timeout(call.headers());
+        let wait = deadline.map_or(self.wait, |told| told.min(self.wait));
         tokio::select! {
             _ = opened.wait_for(|opened| *opened) => {}
             _ = states.wait_for(|state| matches!(state, StoreState::Failed(_))) => {}
             () = tokio::time::sleep(wait) => {}
         }
-        match self.all.get() {
-            Some(services) => services.answer(call).await,
+        match self.services.get() {
+            Some(services) => services.handle(call).await,
             None => self.refuse(&call),
         }
     }
 
     fn refuse(&self, call: &Call) -> http::Response<Body> {
-        let status = self.parts.store.borrow().refusal();
+        let status = self.parts.store.borrow().unavailable();
         let kind = call.headers().get(http::header::CONTENT_TYPE);
         let grpc = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
         if grpc {
@@ -96,13 +96,13 @@ impl Port {
     }
 }
 
-impl Answer for Port {
-    fn answer(&self, call: Call) -> Answering {
-        match self.all.get() {
-            Some(services) => services.answer(call),
-            None if self.always.have(&call) => Box::pin(self.clone().answer_early(call)),
+impl Handler for Gate {
+    fn handle(&self, call: Call) -> Answering {
+        match self.services.get() {
+            Some(services) => services.handle(call),
+            None if self.storeless.contains(&call) => Box::pin(self.clone().handle_storeless(call)),
             None if is_quorum_probe(&call) => Box::pin(std::future::ready(self.refuse(&call))),
-            None => Box::pin(self.clone().wait(call)),
+            None => Box::pin(self.clone().handle_when_open(call)),
         }
     }
 }

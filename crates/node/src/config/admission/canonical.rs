@@ -4,7 +4,9 @@
 //! that already has that form is kept byte for byte.
 
 use model::ENDPOINT_PREFIX;
-use proxy_config::{Fault, canonical_registration, check_registration, parse_put, parse_value};
+use proxy_config::{
+    Diagnostic, canonical_registration, check_registration, parse_put, parse_value,
+};
 use store_mvcc::{Command, Op, PutOp, TxnOp};
 
 use super::is_config;
@@ -17,7 +19,7 @@ use crate::secrets::data_keys::DataKeys;
 pub(super) fn rewrite(
     keys: &DataKeys,
     mut command: Command,
-) -> Result<Option<Command>, Vec<Fault>> {
+) -> Result<Option<Command>, Vec<Diagnostic>> {
     let changed = match &mut command {
         Command::Put(put) => rewrite_put(keys, put)?,
         Command::Txn(txn) => rewrite_txn(keys, txn)?,
@@ -26,7 +28,7 @@ pub(super) fn rewrite(
     Ok(changed.then_some(command))
 }
 
-fn rewrite_txn(keys: &DataKeys, txn: &mut TxnOp) -> Result<bool, Vec<Fault>> {
+fn rewrite_txn(keys: &DataKeys, txn: &mut TxnOp) -> Result<bool, Vec<Diagnostic>> {
     let mut changed = false;
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
         changed |= match op {
@@ -38,7 +40,7 @@ fn rewrite_txn(keys: &DataKeys, txn: &mut TxnOp) -> Result<bool, Vec<Fault>> {
     Ok(changed)
 }
 
-fn rewrite_put(keys: &DataKeys, put: &mut PutOp) -> Result<bool, Vec<Fault>> {
+fn rewrite_put(keys: &DataKeys, put: &mut PutOp) -> Result<bool, Vec<Diagnostic>> {
     let is_registration = put.key.starts_with(ENDPOINT_PREFIX.as_bytes());
     let stored = if put.ignore_value {
         None
@@ -54,10 +56,10 @@ fn rewrite_put(keys: &DataKeys, put: &mut PutOp) -> Result<bool, Vec<Fault>> {
 
 /// The canonical JSON of a resource that is not in the stored form. A private key in it is still
 /// to be sealed.
-fn stored_resource(keys: &DataKeys, put: &PutOp) -> Result<Option<Vec<u8>>, Vec<Fault>> {
+fn stored_resource(keys: &DataKeys, put: &PutOp) -> Result<Option<Vec<u8>>, Vec<Diagnostic>> {
     let key = String::from_utf8_lossy(&put.key);
     // A value that a follower forwarded is encrypted. If it cannot be opened, sealing reports that.
-    let Ok(opened) = keys.open_parcel(&key, &put.value).transpose() else {
+    let Ok(opened) = keys.open_forwarded(&key, &put.value).transpose() else {
         return Ok(None);
     };
     let value = opened.as_deref().unwrap_or(&put.value);
@@ -74,7 +76,7 @@ mod tests {
 
     use super::*;
     use crate::config::admission::ConfigAdmission;
-    use crate::config::cache::Committed;
+    use crate::config::cache::ConfigCache;
 
     const KEY: &str = "/skein/config/default/Cluster/x";
     const STORED: &str = r#"{"schema":1,"kind":"Cluster","name":"x","endpoints":["10.0.0.1:80"],"connect_timeout":"250ms"}"#;
@@ -82,9 +84,9 @@ mod tests {
 
     /// What is stored for a put, or why it is refused; the same whether or not it was forwarded.
     fn admit(key: &'static str, value: &str) -> [Result<String, String>; 2] {
-        let admission = ConfigAdmission::new(Committed::default(), DataKeys::for_test());
+        let admission = ConfigAdmission::new(ConfigCache::default(), DataKeys::for_test());
         let direct = Command::Put(PutOp::new(key, value.to_owned()));
-        [admission.conceal(direct.clone()), direct].map(|command| {
+        [admission.seal_for_forwarding(direct.clone()), direct].map(|command| {
             match admission.admit(&Machine::new().image(), command) {
                 Ok(Command::Put(put)) => Ok(String::from_utf8(put.value.to_vec()).unwrap()),
                 Ok(other) => panic!("{other:?}"),
@@ -153,7 +155,7 @@ mod tests {
             ))],
             failure: vec![Op::Put(PutOp::new(KEY, YAML))],
         });
-        let admission = ConfigAdmission::new(Committed::default(), DataKeys::for_test());
+        let admission = ConfigAdmission::new(ConfigCache::default(), DataKeys::for_test());
         let Ok(Command::Txn(txn)) = admission.admit(&Machine::new().image(), txn) else {
             panic!("the transaction is valid");
         };

@@ -6,8 +6,8 @@ use store_mvcc::{Command, DeleteOp, Machine, Op, Proposal, PutOp, TxnOp};
 
 use super::*;
 
-fn service(name: &str) -> Origin {
-    Origin::Service(ResourceName {
+fn service(name: &str) -> DiscoveryTarget {
+    DiscoveryTarget::Service(ResourceName {
         namespace: "default".into(),
         name: name.into(),
     })
@@ -26,49 +26,50 @@ fn delete(machine: &mut Machine, key: &str) {
 }
 
 /// The services that changed, with the ports of their endpoints.
-fn moved(registrations: &Registrations, machine: &Machine) -> Vec<(String, Vec<u16>)> {
-    let moved = registrations.follow(&machine.image(), Some(MeshId(7)));
-    let ports = |endpoints: &[Endpoint]| endpoints.iter().map(|one| one.address.port()).collect();
-    let told = moved.found.iter();
-    told.map(|(origin, endpoints)| (origin.to_string(), ports(endpoints)))
+fn advance(registrations: &Registrations, machine: &Machine) -> Vec<(String, Vec<u16>)> {
+    let update = registrations.advance(&machine.image(), Some(MeshId(7)));
+    let ports = |endpoints: &[Endpoint]| endpoints.iter().map(|item| item.address.port()).collect();
+    let changed = update.endpoints.iter();
+    changed
+        .map(|(origin, endpoints)| (origin.to_string(), ports(endpoints)))
         .collect()
 }
 
-fn told(service: &str, ports: &[u16]) -> (String, Vec<u16>) {
+fn entry(service: &str, ports: &[u16]) -> (String, Vec<u16>) {
     (format!("service {service}"), ports.to_vec())
 }
 
 #[test]
 fn each_image_tells_the_services_that_changed_and_no_others() {
-    let registrations = Registrations::nothing();
+    let registrations = Registrations::empty();
     let mut machine = Machine::new();
     put(&mut machine, "/skein/endpoints/default/web/1", "10.0.0.1:1");
     put(&mut machine, "/skein/endpoints/default/api/1", "10.0.0.1:9");
     assert_eq!(
-        moved(&registrations, &machine),
-        [told("api", &[9]), told("web", &[1])]
+        advance(&registrations, &machine),
+        [entry("api", &[9]), entry("web", &[1])]
     );
-    assert_eq!(moved(&registrations, &machine), []);
+    assert_eq!(advance(&registrations, &machine), []);
     put(&mut machine, "elsewhere", "10.0.0.1:1");
-    assert_eq!(moved(&registrations, &machine), []);
+    assert_eq!(advance(&registrations, &machine), []);
     put(&mut machine, "/skein/endpoints/default/web/2", "10.0.0.1:2");
     delete(&mut machine, "/skein/endpoints/default/web/1");
     put(&mut machine, "/skein/endpoints/team-a/web/1", "10.0.0.1:3");
     assert_eq!(
-        moved(&registrations, &machine),
-        [told("web", &[2]), told("team-a/web", &[3])]
+        advance(&registrations, &machine),
+        [entry("web", &[2]), entry("team-a/web", &[3])]
     );
     delete(&mut machine, "/skein/endpoints/default/web/2");
-    assert_eq!(moved(&registrations, &machine), [told("web", &[])]);
+    assert_eq!(advance(&registrations, &machine), [entry("web", &[])]);
 }
 
 #[test]
 fn the_same_follows_where_the_history_in_between_is_gone() {
-    let registrations = Registrations::nothing();
+    let registrations = Registrations::empty();
     let mut machine = Machine::new();
     put(&mut machine, "/skein/endpoints/default/web/1", "10.0.0.1:1");
     put(&mut machine, "/skein/endpoints/default/api/1", "10.0.0.1:9");
-    moved(&registrations, &machine);
+    advance(&registrations, &machine);
     delete(&mut machine, "/skein/endpoints/default/web/1");
     put(&mut machine, "/skein/endpoints/default/new/1", "10.0.0.1:5");
     put(&mut machine, "other", "1");
@@ -76,79 +77,83 @@ fn the_same_follows_where_the_history_in_between_is_gone() {
     let compact = Command::Compact { revision };
     machine.apply(&Proposal::new(compact)).result.unwrap();
     // All services are told, those that are gone too: who is told the same again does nothing.
-    let expected = [told("api", &[9]), told("new", &[5]), told("web", &[])];
-    assert_eq!(moved(&registrations, &machine), expected);
+    let expected = [entry("api", &[9]), entry("new", &[5]), entry("web", &[])];
+    assert_eq!(advance(&registrations, &machine), expected);
     // So it is where the store went back, to a snapshot of before.
     let mut older = Machine::new();
     put(&mut older, "/skein/endpoints/default/web/1", "10.0.0.1:1");
-    let expected = [told("api", &[]), told("new", &[]), told("web", &[1])];
-    assert_eq!(moved(&registrations, &older), expected);
+    let expected = [entry("api", &[]), entry("new", &[]), entry("web", &[1])];
+    assert_eq!(advance(&registrations, &older), expected);
 }
 
 #[test]
 fn what_cannot_be_read_is_told_when_it_comes_and_when_it_goes() {
-    let registrations = Registrations::nothing();
+    let registrations = Registrations::empty();
     let mut machine = Machine::new();
-    let faults = |machine: &Machine| registrations.follow(&machine.image(), None).faults;
+    let errors_changed =
+        |machine: &Machine| registrations.advance(&machine.image(), None).errors_changed;
     put(&mut machine, "/skein/endpoints/default/web/1", "10.0.0.1:1");
-    assert!(faults(&machine), "the first look tells");
+    assert!(errors_changed(&machine), "the first look tells");
     put(&mut machine, "/skein/endpoints/default/web/2", "10.0.0.1:2");
-    assert!(!faults(&machine));
+    assert!(!errors_changed(&machine));
     put(&mut machine, "/skein/endpoints/default/web/2", "garbage");
-    assert!(faults(&machine));
+    assert!(errors_changed(&machine));
     assert_eq!(registrations.count(), (1, 1));
-    let fault = registrations.faults(9)[0].to_string();
-    assert!(fault.starts_with("endpoint web/2: "), "{fault}");
-    let Origin::Service(name) = service("web") else {
+    let error = registrations.errors(9)[0].to_string();
+    assert!(error.starts_with("endpoint web/2: "), "{error}");
+    let DiscoveryTarget::Service(name) = service("web") else {
         unreachable!("it is one");
     };
-    assert_eq!(registrations.unused(&name), [fault]);
+    assert_eq!(registrations.unused(&name), [error]);
     delete(&mut machine, "/skein/endpoints/default/web/2");
-    assert!(faults(&machine));
+    assert!(errors_changed(&machine));
     assert_eq!(registrations.count(), (1, 0));
 }
 
 #[test]
 fn a_restart_begins_with_what_was_served() {
-    let folder = tempfile::tempdir().unwrap();
-    let load = || Registrations::from_disk(folder.path());
-    assert!(load().unwrap().found().is_empty());
-    let registrations = Registrations::nothing();
+    let dir = tempfile::tempdir().unwrap();
+    let load = || Registrations::from_disk(dir.path());
+    assert!(load().unwrap().endpoints().is_empty());
+    let registrations = Registrations::empty();
     let mut machine = Machine::new();
     let value = r#"{"address": "10.0.0.1:1", "weight": 3, "draining": false}"#;
     put(&mut machine, "/skein/endpoints/default/web/1", value);
     put(&mut machine, "/skein/endpoints/default/web/2", "garbage");
-    moved(&registrations, &machine);
-    let path = folder.path().join(FILE);
+    advance(&registrations, &machine);
+    let path = dir.path().join(FILE);
     last_known_good::save(&path, HEADER, &registrations.saved()).unwrap();
-    let again = load().unwrap();
-    assert_eq!(again.found(), registrations.found());
-    assert_eq!(again.found()[0].0, service("web"));
-    assert_eq!(again.found()[0].1[0].weight, 3);
-    let known = again.known();
+    let reloaded = load().unwrap();
+    assert_eq!(reloaded.endpoints(), registrations.endpoints());
+    assert_eq!(reloaded.endpoints()[0].0, service("web"));
+    assert_eq!(reloaded.endpoints()[0].1[0].weight, 3);
+    let state = reloaded.state();
     assert_eq!(
-        (known.mesh_id, known.revision),
+        (state.mesh_id, state.revision),
         (Some(MeshId(7)), machine.image().revision())
     );
-    drop(known);
+    drop(state);
     // What went meanwhile is told, though no history tells of it.
     let mut newer = Machine::new();
     put(&mut newer, "/skein/endpoints/default/api/1", "10.0.0.1:9");
-    assert_eq!(moved(&again, &newer), [told("api", &[9]), told("web", &[])]);
+    assert_eq!(
+        advance(&reloaded, &newer),
+        [entry("api", &[9]), entry("web", &[])]
+    );
     std::fs::write(&path, b"skein last-known-endpoints 1 00000000\n{}").unwrap();
-    assert!(matches!(load(), Err(LoadError::Damaged { .. })));
+    assert!(matches!(load(), Err(LoadError::Corrupt { .. })));
 }
 
 /// How often another task of the only thread runs while many revisions with so many puts are followed.
-async fn others_run_beside(puts: usize) -> usize {
+async fn other_task_runs(puts: usize) -> usize {
     let ops = (0..puts).map(|key| Op::Put(PutOp::new(key.to_string(), "")));
     let txn = Command::Txn(TxnOp {
         success: ops.collect(),
         ..TxnOp::default()
     });
-    let (registrations, mut machine) = (Registrations::nothing(), Machine::new());
+    let (registrations, mut machine) = (Registrations::empty(), Machine::new());
     put(&mut machine, "first", "");
-    moved(&registrations, &machine);
+    advance(&registrations, &machine);
     let working = tokio::spawn(async move {
         let runs = Arc::new(AtomicUsize::new(0));
         let counted = runs.clone();
@@ -160,7 +165,7 @@ async fn others_run_beside(puts: usize) -> usize {
         });
         for _ in 0..50 {
             machine.apply(&Proposal::new(txn.clone())).result.unwrap();
-            moved(&registrations, &machine);
+            advance(&registrations, &machine);
         }
         other.abort();
         runs.load(Ordering::Relaxed)
@@ -170,6 +175,6 @@ async fn others_run_beside(puts: usize) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn others_go_on_beside_a_huge_revision() {
-    assert!(others_run_beside(5_000).await > 0);
-    assert_eq!(others_run_beside(30).await, 0);
+    assert!(other_task_runs(5_000).await > 0);
+    assert_eq!(other_task_runs(30).await, 0);
 }

@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 /// The founding members of a mesh: ids and peer addresses, ordered by id.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct FoundingSet(pub(crate) BTreeMap<NodeId, HostPort>);
+pub(crate) struct BootstrapSet(pub(crate) BTreeMap<NodeId, HostPort>);
 
-impl FoundingSet {
+impl BootstrapSet {
     /// The id of the mesh that this set founds: the same on every node without a word exchanged.
     pub(crate) fn mesh_id(&self) -> MeshId {
         // FNV-1a over the random node ids: equal sets agree, different sets differ almost surely.
@@ -32,14 +32,14 @@ impl FoundingSet {
 
     /// The node that founds the mesh for all: two first entries that differ in a name would never be
     /// reconciled.
-    fn founder(&self) -> Option<NodeId> {
+    fn initiator(&self) -> Option<NodeId> {
         self.0.keys().next().copied()
     }
 }
 
 /// What this node brings to the decision.
 #[derive(Debug, Clone)]
-pub(crate) struct Own {
+pub(crate) struct LocalNode {
     /// Its id.
     pub(crate) id: NodeId,
     /// Where its Raft peers reach it.
@@ -53,12 +53,12 @@ pub(crate) struct Own {
     /// Whether it listened long enough to have heard of a mesh that knows its address, or that it calls.
     pub(crate) listened: bool,
     /// The set it promised itself to, if any.
-    pub(crate) promise: Option<FoundingSet>,
+    pub(crate) promise: Option<BootstrapSet>,
 }
 
 /// What gossip tells of another living node.
 #[derive(Debug, Clone)]
-pub(crate) struct Other {
+pub(crate) struct PeerNode {
     /// Its id.
     pub(crate) id: NodeId,
     /// Its name.
@@ -70,7 +70,7 @@ pub(crate) struct Other {
     /// How many nodes it expects to found a mesh.
     pub(crate) expect: usize,
     /// The set it promised itself to, if any.
-    pub(crate) promise: Option<FoundingSet>,
+    pub(crate) promise: Option<BootstrapSet>,
 }
 
 /// What to do next.
@@ -79,15 +79,15 @@ pub(crate) enum Step {
     /// Nothing yet.
     Wait(Waiting),
     /// Promise this set durably, tell the others, decide again.
-    Promise(FoundingSet),
+    Promise(BootstrapSet),
     /// Every node of the promised set promised it, and this one begins for all.
-    Found(FoundingSet),
+    Bootstrap(BootstrapSet),
     /// Ask this mesh, through one of these peers, to be taken in.
     Join {
         /// The mesh.
         mesh: MeshId,
         /// Its nodes' peer addresses.
-        through: Vec<HostPort>,
+        peer_addrs: Vec<HostPort>,
     },
 }
 
@@ -108,17 +108,17 @@ pub(crate) enum Waiting {
     /// The node with the lowest id names the set.
     ForProposal(NodeId),
     /// Everybody promised; this node, the first of the set, begins for all.
-    ForFounder(NodeId),
+    ForInitiator(NodeId),
     /// The mesh that this node belongs to is not in reach.
     ForOwnMesh(MeshId),
     /// The promise names another peer address of this node.
-    AddressMoved(HostPort),
+    AddressChanged(HostPort),
     /// These nodes of the promised set have not promised it yet.
     ForPromises(Vec<NodeId>),
     /// Peers of several meshes are in reach: joining either could be wrong.
     TwoMeshes(MeshId, MeshId),
     /// A peer expects another number of founding nodes.
-    UnequalExpect {
+    ExpectMismatch {
         /// The peer.
         name: NodeName,
         /// Its number.
@@ -143,13 +143,13 @@ impl fmt::Display for Waiting {
                 write!(f, "{seen} of {expected} founding nodes are here")
             }
             Self::ForProposal(id) => write!(f, "node {id} names the founding set"),
-            Self::ForFounder(id) => write!(f, "node {id} founds the mesh for all"),
+            Self::ForInitiator(id) => write!(f, "node {id} founds the mesh for all"),
             Self::ForOwnMesh(mesh) => write!(
                 f,
                 "no node of this node's mesh {mesh} is in reach; start one, or give its gossip \
                  address with --join"
             ),
-            Self::AddressMoved(promised) => write!(
+            Self::AddressChanged(promised) => write!(
                 f,
                 "this node promised to found a mesh at the peer address {promised}; start it with \
                  --peer-addr {promised}"
@@ -166,7 +166,7 @@ impl fmt::Display for Waiting {
                 f,
                 "the meshes {a} and {b} are both in reach; let --join name nodes of one mesh only"
             ),
-            Self::UnequalExpect { name, theirs, ours } => write!(
+            Self::ExpectMismatch { name, theirs, ours } => write!(
                 f,
                 "{name} has --bootstrap-expect {theirs}, this node {ours}; give all the same"
             ),
@@ -180,61 +180,65 @@ impl fmt::Display for Waiting {
 }
 
 /// Decides the next step of a node that belongs to no mesh, from itself and the living others.
-pub(crate) fn next_step(own: &Own, others: &[Other]) -> Step {
-    if let Some(mesh) = own.mesh {
-        return return_to(mesh, own, others);
+pub(crate) fn next_step(local: &LocalNode, peers: &[PeerNode]) -> Step {
+    if let Some(mesh) = local.mesh {
+        return resume(mesh, local, peers);
     }
-    let promise = own.promise.as_ref();
-    let promise = promise.filter(|set| !is_lost(set, own, others));
-    if let Some(step) = existing_mesh(own, promise, others) {
+    let promise = local.promise.as_ref();
+    let promise = promise.filter(|set| !is_abandoned(set, local, peers));
+    if let Some(step) = existing_mesh(local, promise, peers) {
         return step;
     }
-    let only_joins = own.expect == 1 && (own.has_seeds || own.promise.is_some());
+    let only_joins = local.expect == 1 && (local.has_seeds || local.promise.is_some());
     match promise {
         None if only_joins => Step::Wait(Waiting::ForMesh),
         // A promise may be from an earlier life, and a mesh have formed since.
-        _ if !own.listened => Step::Wait(Waiting::Listening),
-        Some(set) => keep_promise(own, set, others),
+        _ if !local.listened => Step::Wait(Waiting::Listening),
+        Some(set) => keep_promise(local, set, peers),
         // Whoever else is here without a mesh was told to join one: this one.
-        None if own.expect == 1 => Step::Promise(FoundingSet(BTreeMap::from([(
-            own.id,
-            own.peer_addr.clone(),
+        None if local.expect == 1 => Step::Promise(BootstrapSet(BTreeMap::from([(
+            local.id,
+            local.peer_addr.clone(),
         )]))),
-        None => choose_set(own, others),
+        None => choose_set(local, peers),
     }
 }
 
 /// The step of a node whose disk names a mesh although its log does not say that it is a member: it
 /// ended between the two. It never looks at another mesh.
-fn return_to(mesh: MeshId, own: &Own, others: &[Other]) -> Step {
-    if let Some(set) = own.promise.as_ref().filter(|set| set.mesh_id() == mesh) {
-        return keep_promise(own, set, others);
+fn resume(mesh: MeshId, local: &LocalNode, peers: &[PeerNode]) -> Step {
+    if let Some(set) = local.promise.as_ref().filter(|set| set.mesh_id() == mesh) {
+        return keep_promise(local, set, peers);
     }
-    let members = others.iter().filter(|other| other.mesh == Some(mesh));
-    let through: Vec<HostPort> = members.map(|other| other.peer_addr.clone()).collect();
-    if through.is_empty() {
+    let members = peers.iter().filter(|other| other.mesh == Some(mesh));
+    let peer_addrs: Vec<HostPort> = members.map(|other| other.peer_addr.clone()).collect();
+    if peer_addrs.is_empty() {
         Step::Wait(Waiting::ForOwnMesh(mesh))
     } else {
-        Step::Join { mesh, through }
+        Step::Join { mesh, peer_addrs }
     }
 }
 
 /// Whether no mesh can come of `set` any more: one of its nodes is of another mesh, or promised another
 /// set that is no smaller. Promises only grow, so that node will never promise this one; and if it once
 /// did, it left because the set was lost already.
-fn is_lost(set: &FoundingSet, own: &Own, others: &[Other]) -> bool {
-    let told = others.iter().map(|o| (o.id, o.mesh, o.promise.as_ref()));
-    let all = told.chain([(own.id, own.mesh, own.promise.as_ref())]);
-    let mut founders = all.filter(|(id, ..)| set.0.contains_key(id));
-    founders.any(|(_, mesh, promise)| match mesh {
+fn is_abandoned(set: &BootstrapSet, local: &LocalNode, peers: &[PeerNode]) -> bool {
+    let reported = peers.iter().map(|o| (o.id, o.mesh, o.promise.as_ref()));
+    let all = reported.chain([(local.id, local.mesh, local.promise.as_ref())]);
+    let mut members = all.filter(|(id, ..)| set.0.contains_key(id));
+    members.any(|(_, mesh, promise)| match mesh {
         Some(mesh) => mesh != set.mesh_id(),
         None => promise.is_some_and(|theirs| theirs != set && theirs.0.len() >= set.0.len()),
     })
 }
 
 /// What an existing mesh in reach asks for, if there is one, of a node with this promise.
-fn existing_mesh(own: &Own, promise: Option<&FoundingSet>, others: &[Other]) -> Option<Step> {
-    let mut meshes: Vec<MeshId> = others.iter().filter_map(|other| other.mesh).collect();
+fn existing_mesh(
+    local: &LocalNode,
+    promise: Option<&BootstrapSet>,
+    peers: &[PeerNode],
+) -> Option<Step> {
+    let mut meshes: Vec<MeshId> = peers.iter().filter_map(|other| other.mesh).collect();
     meshes.sort_unstable();
     meshes.dedup();
     let mesh = *meshes.first()?;
@@ -243,79 +247,79 @@ fn existing_mesh(own: &Own, promise: Option<&FoundingSet>, others: &[Other]) -> 
     }
     match promise {
         // The others were quicker: this node is a founding member all the same.
-        Some(set) if set.mesh_id() == mesh => Some(keep_promise(own, set, others)),
+        Some(set) if set.mesh_id() == mesh => Some(keep_promise(local, set, peers)),
         // Only the founder knows that it has not begun. Once it joined, the set is lost to the others.
-        Some(set) if set.founder() != Some(own.id) => {
+        Some(set) if set.initiator() != Some(local.id) => {
             Some(Step::Wait(Waiting::PromisedElsewhere(mesh)))
         }
         _ => {
-            let members = others.iter().filter(|other| other.mesh.is_some());
+            let members = peers.iter().filter(|other| other.mesh.is_some());
             Some(Step::Join {
                 mesh,
-                through: members.map(|other| other.peer_addr.clone()).collect(),
+                peer_addrs: members.map(|other| other.peer_addr.clone()).collect(),
             })
         }
     }
 }
 
-fn keep_promise(own: &Own, set: &FoundingSet, others: &[Other]) -> Step {
-    if let Some(promised) = set.0.get(&own.id).filter(|it| **it != own.peer_addr) {
-        return Step::Wait(Waiting::AddressMoved(promised.clone()));
+fn keep_promise(local: &LocalNode, set: &BootstrapSet, peers: &[PeerNode]) -> Step {
+    if let Some(promised) = set.0.get(&local.id).filter(|it| **it != local.peer_addr) {
+        return Step::Wait(Waiting::AddressChanged(promised.clone()));
     }
     // A node that is in the set's mesh kept its promise.
     let kept =
-        |other: &Other| other.promise.as_ref() == Some(set) || other.mesh == Some(set.mesh_id());
+        |other: &PeerNode| other.promise.as_ref() == Some(set) || other.mesh == Some(set.mesh_id());
     let promised =
-        |id: &NodeId| *id == own.id || others.iter().any(|other| other.id == *id && kept(other));
+        |id: &NodeId| *id == local.id || peers.iter().any(|other| other.id == *id && kept(other));
     let missing: Vec<NodeId> = set.0.keys().copied().filter(|id| !promised(id)).collect();
-    match set.founder() {
+    match set.initiator() {
         _ if !missing.is_empty() => Step::Wait(Waiting::ForPromises(missing)),
-        Some(founder) if founder != own.id => Step::Wait(Waiting::ForFounder(founder)),
-        _ => Step::Found(set.clone()),
+        Some(initiator) if initiator != local.id => Step::Wait(Waiting::ForInitiator(initiator)),
+        _ => Step::Bootstrap(set.clone()),
     }
 }
 
-fn choose_set(own: &Own, others: &[Other]) -> Step {
+fn choose_set(local: &LocalNode, peers: &[PeerNode]) -> Step {
     // A node that expects nobody else founds alone or joins: it is none of the founders.
-    let founders = || others.iter().filter(|other| other.expect > 1);
-    if let Some(odd) = founders().find(|other| other.expect != own.expect) {
-        return Step::Wait(Waiting::UnequalExpect {
-            name: odd.name.clone(),
-            theirs: odd.expect,
-            ours: own.expect,
+    let candidates = || peers.iter().filter(|other| other.expect > 1);
+    if let Some(mismatched) = candidates().find(|other| other.expect != local.expect) {
+        return Step::Wait(Waiting::ExpectMismatch {
+            name: mismatched.name.clone(),
+            theirs: mismatched.expect,
+            ours: local.expect,
         });
     }
     // A promise that is lost is exchanged for a larger one only.
-    let least = |promise: Option<&FoundingSet>| {
-        let more = promise.map_or(0, |lost| lost.0.len() + 1);
-        more.max(own.expect)
+    let min_size = |promise: Option<&BootstrapSet>| {
+        let more = promise.map_or(0, |abandoned| abandoned.0.len() + 1);
+        more.max(local.expect)
     };
-    let at_least = least(own.promise.as_ref());
+    let at_least = min_size(local.promise.as_ref());
     // Follow a set that somebody promised; the order makes all undecided nodes follow the same one.
-    let open = |set: &&FoundingSet| {
-        let is_here = set.0.get(&own.id) == Some(&own.peer_addr);
-        is_here && set.0.len() >= at_least && !is_lost(set, own, others)
+    let is_eligible = |set: &&BootstrapSet| {
+        let includes_us = set.0.get(&local.id) == Some(&local.peer_addr);
+        includes_us && set.0.len() >= at_least && !is_abandoned(set, local, peers)
     };
-    let promises = founders().filter_map(|other| other.promise.as_ref());
-    if let Some(set) = promises.filter(open).min() {
+    let promises = candidates().filter_map(|other| other.promise.as_ref());
+    if let Some(set) = promises.filter(is_eligible).min() {
         return Step::Promise(set.clone());
     }
     // Whoever is free, with the size of the smallest set that it may promise.
-    let mut free = BTreeMap::from([(own.id, (&own.peer_addr, at_least))]);
-    for other in founders() {
+    let mut free = BTreeMap::from([(local.id, (&local.peer_addr, at_least))]);
+    for other in candidates() {
         let promise = other.promise.as_ref();
-        if promise.is_none_or(|set| is_lost(set, own, others)) {
-            free.insert(other.id, (&other.peer_addr, least(promise)));
+        if promise.is_none_or(|set| is_abandoned(set, local, peers)) {
+            free.insert(other.id, (&other.peer_addr, min_size(promise)));
         }
     }
     // The smallest set that enough of them may promise: none has to wait for those who may not.
-    let set = (own.expect..=free.len()).find_map(|size| {
-        let may = free.iter().filter(|(_, (_, least))| *least <= size);
-        let set: BTreeMap<_, _> = may
+    let set = (local.expect..=free.len()).find_map(|size| {
+        let eligible = free.iter().filter(|(_, (_, least))| *least <= size);
+        let set: BTreeMap<_, _> = eligible
             .map(|(id, (at, _))| (*id, (*at).clone()))
             .take(size)
             .collect();
-        (set.len() == size).then_some(FoundingSet(set))
+        (set.len() == size).then_some(BootstrapSet(set))
     });
     let Some(set) = set else {
         let smallest = free.values().map(|(_, least)| *least).min();
@@ -324,8 +328,8 @@ fn choose_set(own: &Own, others: &[Other]) -> Step {
             expected: smallest.unwrap_or_default().max(free.len() + 1),
         });
     };
-    match set.founder() {
-        Some(lowest) if lowest != own.id => Step::Wait(Waiting::ForProposal(lowest)),
+    match set.initiator() {
+        Some(lowest) if lowest != local.id => Step::Wait(Waiting::ForProposal(lowest)),
         _ => Step::Promise(set),
     }
 }

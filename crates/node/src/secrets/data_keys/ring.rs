@@ -20,7 +20,7 @@ use proxy_config::compiled::ResourceName;
 const KEY_BYTES: usize = 32;
 const NONCE_BYTES: usize = 24;
 /// No other key is made while so many seal no more and are still here.
-const UNFORGOTTEN_MAX: usize = 16;
+const PENDING_RETIRED_MAX: usize = 16;
 /// So many retire at most, about: one a month for as long as anybody runs the same mesh. Only asked when a
 /// key is made, as all must take over what others know.
 const RETIRED_MAX: usize = 1024;
@@ -34,7 +34,7 @@ const HEADER: &str = "# Skein's data keys. Whoever has this file can open the Se
 #[derive(Clone)]
 pub(super) struct DataKey {
     /// When it was made, in milliseconds since the Unix epoch.
-    made: u64,
+    created_ms: u64,
     bytes: [u8; KEY_BYTES],
     id: Box<str>,
     cipher: XChaCha20Poly1305,
@@ -43,7 +43,7 @@ pub(super) struct DataKey {
 /// All that a node knows of the data keys; the newest one seals. What is known only ever grows, so it does
 /// not matter who tells whom first.
 #[derive(Clone, Default)]
-pub(super) struct Ring {
+pub(super) struct DataKeyRing {
     /// Those that open, the oldest first.
     keys: Vec<DataKey>,
     /// The ids of those that seal no more. Where nothing is sealed under one, this is all that is left of it.
@@ -52,7 +52,7 @@ pub(super) struct Ring {
 
 /// The text of a ring is wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum RingFault {
+pub enum KeyRingError {
     /// A line is no key.
     #[error("line {0} is not a data key; give a file as a node keeps it")]
     Line(usize),
@@ -61,10 +61,10 @@ pub enum RingFault {
     Empty,
     /// Keys are made faster than they are forgotten.
     #[error(
-        "{UNFORGOTTEN_MAX} old data keys are not forgotten yet; try again when they are, some 15 s after no \
+        "{PENDING_RETIRED_MAX} old data keys are not forgotten yet; try again when they are, some 15 s after no \
          Secret is sealed under them"
     )]
-    Unforgotten,
+    TooManyPending,
     /// The mesh had too many.
     #[error(
         "this mesh had {RETIRED_MAX} data keys, and can make no more; restore a snapshot of it, with its data \
@@ -75,18 +75,18 @@ pub enum RingFault {
 
 impl DataKey {
     /// A new one.
-    pub(super) fn mint(now_ms: u64) -> Self {
+    pub(super) fn generate(now_ms: u64) -> Self {
         Self::new(now_ms, rand::random())
     }
 
-    fn new(made: u64, bytes: [u8; KEY_BYTES]) -> Self {
+    fn new(created_ms: u64, bytes: [u8; KEY_BYTES]) -> Self {
         let cipher = XChaCha20Poly1305::new(&Key::from(bytes));
         // The tag of nothing, for what no Secret is called, tells keys apart and nothing about them.
         let tag = cipher
             .encrypt_in_place_detached(&XNonce::from([0; NONCE_BYTES]), b"id", &mut [])
             .expect("an empty text is never too long");
         Self {
-            made,
+            created_ms,
             bytes,
             id: tag[..8].iter().map(|byte| format!("{byte:02x}")).collect(),
             cipher,
@@ -102,7 +102,7 @@ impl DataKey {
         let nonce: [u8; NONCE_BYTES] = rand::random();
         let payload = Payload {
             msg: pem.as_bytes(),
-            aad: &purpose(secret),
+            aad: &associated_data(secret),
         };
         let sealed = self.cipher.encrypt(&XNonce::from(nonce), payload);
         let sealed = sealed.expect("a resource is far shorter than the cipher's limit");
@@ -116,7 +116,7 @@ impl DataKey {
         let (&nonce, sealed) = bytes.split_first_chunk::<NONCE_BYTES>()?;
         let payload = Payload {
             msg: sealed,
-            aad: &purpose(secret),
+            aad: &associated_data(secret),
         };
         let pem = self.cipher.decrypt(&XNonce::from(nonce), payload).ok()?;
         Some(String::from_utf8(pem).ok()?.into())
@@ -124,20 +124,20 @@ impl DataKey {
 }
 
 /// Names cannot have a `/`, so no two Secrets have the same.
-fn purpose(secret: &ResourceName) -> Vec<u8> {
+fn associated_data(secret: &ResourceName) -> Vec<u8> {
     format!("private_key of {}/{}", secret.namespace, secret.name).into_bytes()
 }
 
-impl Ring {
+impl DataKeyRing {
     /// Reads the text of a ring: a key a line, with when it was made, and the ids of those that retired.
-    pub(super) fn parse(text: &str) -> Result<Self, RingFault> {
+    pub(super) fn parse(text: &str) -> Result<Self, KeyRingError> {
         let mut ring = Self::default();
         for (number, line) in (1..).zip(text.lines()) {
             let line = line.trim();
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
-            let parts = line.split_once(' ').ok_or(RingFault::Line(number))?;
+            let parts = line.split_once(' ').ok_or(KeyRingError::Line(number))?;
             if let (RETIRED, id) = parts {
                 ring.retired.insert(id.trim().into());
                 continue;
@@ -146,14 +146,15 @@ impl Ring {
                 let bytes = BASE64_STANDARD.decode(parts.1.trim()).ok()?;
                 Some(DataKey::new(parts.0.parse().ok()?, bytes.try_into().ok()?))
             };
-            ring.add(key().ok_or(RingFault::Line(number))?);
+            ring.add(key().ok_or(KeyRingError::Line(number))?);
         }
         Ok(ring)
     }
 
     /// The text that [`parse`](Self::parse) reads.
     pub(super) fn text(&self) -> String {
-        let line = |key: &DataKey| format!("{} {}\n", key.made, BASE64_STANDARD.encode(key.bytes));
+        let line =
+            |key: &DataKey| format!("{} {}\n", key.created_ms, BASE64_STANDARD.encode(key.bytes));
         let lines: String = self.keys.iter().map(line).collect();
         let retired = self.retired.iter().map(|id| format!("{RETIRED} {id}\n"));
         format!("{HEADER}{lines}{}", retired.collect::<String>())
@@ -164,7 +165,7 @@ impl Ring {
         if self.find(&key.id).is_some() {
             return;
         }
-        let order = |key: &DataKey| (key.made, key.id.clone());
+        let order = |key: &DataKey| (key.created_ms, key.id.clone());
         let at = self
             .keys
             .partition_point(|known| order(known) < order(&key));
@@ -177,7 +178,7 @@ impl Ring {
         other.keys.retain(|key| !self.retired.contains(&key.id));
         other.keys.into_iter().for_each(|key| self.add(key));
         self.retired.extend(other.retired);
-        self.settle();
+        self.retire_all_but_newest();
     }
 
     /// Adds all keys of a copy, those too that were forgotten here.
@@ -188,12 +189,12 @@ impl Ring {
             }
             self.add(key);
         }
-        self.settle();
+        self.retire_all_but_newest();
     }
 
     /// Where a key took the place of others, the newest one takes that of all: nodes that made one each, before
     /// they heard of each other, agree whoever tells whom first.
-    fn settle(&mut self) {
+    fn retire_all_but_newest(&mut self) {
         if !self.retired.is_empty() {
             let newest = self.newest().map(|key| key.id.clone());
             let ids = self.keys.iter().map(|key| key.id.clone());
@@ -203,20 +204,20 @@ impl Ring {
     }
 
     /// Makes a key that seals in place of all others.
-    pub(super) fn rotate(&mut self, now_ms: u64) -> Result<(), RingFault> {
-        let last = self.keys.last().ok_or(RingFault::Empty)?;
+    pub(super) fn rotate(&mut self, now_ms: u64) -> Result<(), KeyRingError> {
+        let last = self.keys.last().ok_or(KeyRingError::Empty)?;
         // Also where a clock was ahead when the one before was made.
-        let made = last.made.saturating_add(1).max(now_ms);
-        let unforgotten = self.keys.iter().filter(|key| self.is_retired(&key.id));
-        if unforgotten.count() >= UNFORGOTTEN_MAX {
-            return Err(RingFault::Unforgotten);
+        let created_ms = last.created_ms.saturating_add(1).max(now_ms);
+        let pending = self.keys.iter().filter(|key| self.is_retired(&key.id));
+        if pending.count() >= PENDING_RETIRED_MAX {
+            return Err(KeyRingError::TooManyPending);
         }
         if self.retired.len() >= RETIRED_MAX {
-            return Err(RingFault::TooMany);
+            return Err(KeyRingError::TooMany);
         }
         let retired = self.keys.iter().map(|key| key.id.clone());
         self.retired.extend(retired);
-        self.add(DataKey::mint(made));
+        self.add(DataKey::generate(created_ms));
         Ok(())
     }
 
@@ -231,15 +232,15 @@ impl Ring {
     }
 
     /// Forgets those.
-    pub(super) fn forget_retired(&mut self) {
+    pub(super) fn purge_retired(&mut self) {
         let retired = &self.retired;
         self.keys.retain(|key| !retired.contains(&key.id));
     }
 
     /// How much is known: two rings that were joined know the same if this is the same. Forgetting leaves it.
-    pub(super) fn size(&self) -> usize {
-        let here = self.keys.iter().filter(|key| !self.is_retired(&key.id));
-        here.count() + 2 * self.retired.len()
+    pub(super) fn version(&self) -> usize {
+        let active = self.keys.iter().filter(|key| !self.is_retired(&key.id));
+        active.count() + 2 * self.retired.len()
     }
 
     /// The one that seals.
@@ -253,7 +254,7 @@ impl Ring {
     }
 }
 
-impl fmt::Debug for Ring {
+impl fmt::Debug for DataKeyRing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list()
             .entries(self.keys.iter().map(DataKey::id))
@@ -263,14 +264,14 @@ impl fmt::Debug for Ring {
 
 /// Keys that can be read are written so that they are read alike: a claim for `fuzz/`.
 #[cfg(any(test, fuzzing))]
-pub(crate) fn reads_again(text: &[u8]) {
+pub(crate) fn check_round_trip(text: &[u8]) {
     let Ok(text) = std::str::from_utf8(text) else {
         return;
     };
-    if let Ok(ring) = Ring::parse(text) {
+    if let Ok(ring) = DataKeyRing::parse(text) {
         let written = ring.text();
-        let again = Ring::parse(&written).expect("it was written so");
-        assert_eq!(again.text(), written);
+        let reparsed = DataKeyRing::parse(&written).expect("it was written so");
+        assert_eq!(reparsed.text(), written);
     }
 }
 
@@ -287,15 +288,15 @@ mod tests {
 
     #[test]
     fn what_is_sealed_opens_for_its_secret_and_under_its_key_only() {
-        let (key, other) = (DataKey::mint(1), DataKey::mint(2));
+        let (key, other) = (DataKey::generate(1), DataKey::generate(2));
         let shop = secret("default", "shop");
         let sealed = key.seal(&shop, "the key");
         let (id, text) = sealed.sealed().unwrap();
         assert_eq!(id, key.id());
         assert_eq!(key.open(&shop, text).as_deref(), Some("the key"));
         assert_eq!(other.open(&shop, text), None);
-        for stranger in [secret("default", "blog"), secret("team", "shop")] {
-            assert_eq!(key.open(&stranger, text), None, "{stranger}");
+        for other_secret in [secret("default", "blog"), secret("team", "shop")] {
+            assert_eq!(key.open(&other_secret, text), None, "{other_secret}");
         }
         let half = &text[..text.len() / 2];
         assert_eq!(key.open(&shop, half), None);
@@ -304,57 +305,66 @@ mod tests {
 
     #[test]
     fn rings_agree_whoever_told_whom_first() {
-        let (old, new) = (DataKey::mint(1), DataKey::mint(2));
+        let (old, new) = (DataKey::generate(1), DataKey::generate(2));
         let ring = |keys: &[&DataKey]| {
-            let mut ring = Ring::default();
+            let mut ring = DataKeyRing::default();
             keys.iter().for_each(|key| ring.add((*key).clone()));
             ring
         };
-        let (mut one, mut two) = (ring(&[&new]), ring(&[&old, &new]));
-        two.merge(one.clone());
-        one.merge(ring(&[&old]));
-        assert_eq!(one.text(), two.text());
-        assert_eq!(one.newest().unwrap().id(), new.id());
-        let read = Ring::parse(&one.text()).unwrap();
-        assert_eq!((read.text(), read.size()), (one.text(), 2));
-        assert_eq!(Ring::parse("# none\n\n").unwrap().size(), 0);
+        let (mut first, mut second) = (ring(&[&new]), ring(&[&old, &new]));
+        second.merge(first.clone());
+        first.merge(ring(&[&old]));
+        assert_eq!(first.text(), second.text());
+        assert_eq!(first.newest().unwrap().id(), new.id());
+        let read = DataKeyRing::parse(&first.text()).unwrap();
+        assert_eq!((read.text(), read.version()), (first.text(), 2));
+        assert_eq!(DataKeyRing::parse("# none\n\n").unwrap().version(), 0);
     }
 
     #[test]
     fn a_key_that_was_forgotten_comes_back_from_a_copy_alone() {
-        let mut one = Ring::default();
-        one.add(DataKey::mint(9));
-        let (mut two, copy) = (one.clone(), one.clone());
-        let old = one.newest().unwrap().id().to_owned();
+        let mut first = DataKeyRing::default();
+        first.add(DataKey::generate(9));
+        let (mut second, copy) = (first.clone(), first.clone());
+        let old = first.newest().unwrap().id().to_owned();
         // The clock went back meanwhile.
-        one.rotate(3).unwrap();
-        assert!(one.newest().unwrap().id() != old && one.find(&old).is_some());
-        assert!(one.size() > two.size());
-        two.merge(one.clone());
-        assert_eq!((two.size(), two.text()), (one.size(), one.text()));
-        let known = one.size();
-        assert!(one.has_retired());
-        one.forget_retired();
-        assert_eq!((one.find(&old).is_none(), one.size()), (true, known));
+        first.rotate(3).unwrap();
+        assert!(first.newest().unwrap().id() != old && first.find(&old).is_some());
+        assert!(first.version() > second.version());
+        second.merge(first.clone());
+        assert_eq!(
+            (second.version(), second.text()),
+            (first.version(), first.text())
+        );
+        let version = first.version();
+        assert!(first.has_retired());
+        first.purge_retired();
+        assert_eq!(
+            (first.find(&old).is_none(), first.version()),
+            (true, version)
+        );
         // Others have it still, and then no more.
-        one.merge(two.clone());
-        assert!(one.find(&old).is_none());
-        two.forget_retired();
-        assert_eq!(Ring::parse(&one.text()).unwrap().text(), two.text());
+        first.merge(second.clone());
+        assert!(first.find(&old).is_none());
+        second.purge_retired();
+        assert_eq!(
+            DataKeyRing::parse(&first.text()).unwrap().text(),
+            second.text()
+        );
         // Who knows nothing yet may need it: its disk may be behind.
-        let mut new = Ring::default();
+        let mut new = DataKeyRing::default();
         new.merge(copy.clone());
-        new.merge(one.clone());
+        new.merge(first.clone());
         assert!(new.find(&old).is_some() && new.is_retired(&old));
-        one.restore(copy);
-        assert!(one.find(&old).is_some() && one.newest().unwrap().id() != old);
+        first.restore(copy);
+        assert!(first.find(&old).is_some() && first.newest().unwrap().id() != old);
     }
 
     #[test]
     fn keys_that_were_made_at_the_same_time_leave_one() {
-        let mut first = Ring::default();
-        assert_eq!(first.rotate(1), Err(RingFault::Empty));
-        first.add(DataKey::mint(1));
+        let mut first = DataKeyRing::default();
+        assert_eq!(first.rotate(1), Err(KeyRingError::Empty));
+        first.add(DataKey::generate(1));
         let rotated = |now_ms| {
             let mut ring = first.clone();
             ring.rotate(now_ms).unwrap();
@@ -363,51 +373,51 @@ mod tests {
         let rings = [rotated(2), rotated(3), rotated(4)];
         let newest = rings[2].newest().unwrap().id();
         for order in [[0, 1, 2], [2, 1, 0], [1, 2, 0]] {
-            let mut all = Ring::default();
+            let mut all = DataKeyRing::default();
             order.iter().for_each(|at| all.merge(rings[*at].clone()));
             assert_eq!(all.newest().unwrap().id(), newest);
-            all.forget_retired();
+            all.purge_retired();
             assert_eq!((all.keys.len(), all.retired.len()), (1, 3));
         }
     }
 
     #[test]
     fn a_copy_that_was_made_during_a_rotation_revives_nothing() {
-        let mut copy = Ring::default();
-        copy.add(DataKey::mint(1));
+        let mut copy = DataKeyRing::default();
+        copy.add(DataKey::generate(1));
         copy.rotate(2).unwrap();
-        let mut restored = Ring::default();
+        let mut restored = DataKeyRing::default();
         restored.restore(copy.clone());
         assert_eq!(restored.text(), copy.text());
         // What the copy had forgotten, it cannot tell of.
-        copy.forget_retired();
-        let mut restored = Ring::default();
+        copy.purge_retired();
+        let mut restored = DataKeyRing::default();
         restored.restore(copy);
         assert!(restored.retired.is_empty() && restored.keys.len() == 1);
     }
 
     #[test]
     fn only_who_makes_a_key_is_told_of_too_many() {
-        let mut ring = Ring::default();
-        ring.add(DataKey::mint(1));
-        for now in 0..UNFORGOTTEN_MAX {
+        let mut ring = DataKeyRing::default();
+        ring.add(DataKey::generate(1));
+        for now in 0..PENDING_RETIRED_MAX {
             ring.rotate(now as u64).unwrap();
         }
-        assert_eq!(ring.rotate(1), Err(RingFault::Unforgotten));
-        ring.forget_retired();
+        assert_eq!(ring.rotate(1), Err(KeyRingError::TooManyPending));
+        ring.purge_retired();
         let others = (0..RETIRED_MAX).map(|id| id.to_string().into());
         ring.retired.extend(others);
-        assert_eq!(ring.rotate(1), Err(RingFault::TooMany));
-        let mut told = Ring::parse(&ring.text()).unwrap();
-        told.merge(ring.clone());
-        assert_eq!(told.text(), ring.text());
+        assert_eq!(ring.rotate(1), Err(KeyRingError::TooMany));
+        let mut parsed = DataKeyRing::parse(&ring.text()).unwrap();
+        parsed.merge(ring.clone());
+        assert_eq!(parsed.text(), ring.text());
     }
 
     #[test]
     fn a_bad_file_is_told_by_its_line_and_nothing_of_it_is_shown() {
-        let ring = Ring::parse(&{
-            let mut ring = Ring::default();
-            ring.add(DataKey::mint(7));
+        let ring = DataKeyRing::parse(&{
+            let mut ring = DataKeyRing::default();
+            ring.add(DataKey::generate(7));
             ring.text()
         });
         let text = ring.unwrap().text();
@@ -417,11 +427,11 @@ mod tests {
             format!("x {digits}"),
             format!("1 {}", &digits[1..]),
         ] {
-            let fault = Ring::parse(&format!("# a\n{bad}\n")).unwrap_err();
-            assert_eq!(fault, RingFault::Line(2));
-            assert!(!fault.to_string().contains(&digits[4..]));
+            let error = DataKeyRing::parse(&format!("# a\n{bad}\n")).unwrap_err();
+            assert_eq!(error, KeyRingError::Line(2));
+            assert!(!error.to_string().contains(&digits[4..]));
         }
-        let shown = format!("{:?}", Ring::parse(&text).unwrap());
+        let shown = format!("{:?}", DataKeyRing::parse(&text).unwrap());
         assert!(!shown.contains(digits), "{shown}");
     }
 }

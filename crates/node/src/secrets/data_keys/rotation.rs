@@ -14,16 +14,16 @@ use proxy_server::PrivateKeys;
 use store_mvcc::{
     Caller, Command, Compare, CompareResult, CompareTarget, Image, KeyRange, Op, PutOp, TxnOp,
 };
-use store_server::{Patience, StoreServer};
+use store_server::{LeaderDeadline, StoreServer};
 
 use super::{DataKeyError, DataKeys};
 use crate::last_known_good::LastKnownGood;
 use crate::runtime::parts::Parts;
 
 /// How often it is looked what is left to do, while there is something.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time between two looks, where a key cannot be forgotten.
-const LOOK_EVERY_MAX: Duration = Duration::from_secs(60);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// A key is forgotten when nothing was sealed under it for so long: a change that was sealed before may still
 /// be under way, but not for longer than a request.
 const UNUSED_FOR: Duration = Duration::from_secs(15);
@@ -38,7 +38,7 @@ impl DataKeys {
         let since = SystemTime::now().duration_since(UNIX_EPOCH);
         let now = since.unwrap_or_default().as_millis();
         let mut id = None;
-        self.change(|ring| {
+        self.update(|ring| {
             ring.rotate(u64::try_from(now).unwrap_or(u64::MAX))?;
             id = ring.newest().map(|key| key.id().into());
             Ok(())
@@ -49,7 +49,7 @@ impl DataKeys {
     }
 
     /// What is to be sealed of a private key: one in PEM, and one under a data key that retired.
-    pub(crate) fn to_be_sealed(
+    pub(crate) fn plaintext_to_seal(
         &self,
         secret: &proxy_config::compiled::ResourceName,
         key: &PrivateKey,
@@ -63,7 +63,7 @@ impl DataKeys {
     }
 
     /// Whether this is a Secret that can be opened with a key that retired, and with no other.
-    fn is_left(&self, key: &str, value: &[u8]) -> bool {
+    fn needs_resealing(&self, key: &str, value: &[u8]) -> bool {
         if ResourceId::from_key(key).is_none_or(|id| id.kind != Kind::Secret) {
             return false;
         }
@@ -74,37 +74,38 @@ impl DataKeys {
             return false;
         };
         let private_key = spec.private_key.as_ref();
-        private_key.is_some_and(|key| self.to_be_sealed(&secret.name(), key).is_some())
+        private_key.is_some_and(|key| self.plaintext_to_seal(&secret.name(), key).is_some())
     }
 
     /// The changes that seal anew what is left in `image`.
-    fn left(&self, image: &Image) -> Vec<Command> {
+    fn reseal_commands(&self, image: &Image) -> Vec<Command> {
         let config = KeyRange::prefix(CONFIG_PREFIX);
-        let rows = image.live(&config);
-        let left = rows.filter(|row| self.is_left(&String::from_utf8_lossy(&row.key), &row.value));
-        let again = left.map(|row| {
+        let kvs = image.live(&config);
+        let stale =
+            kvs.filter(|kv| self.needs_resealing(&String::from_utf8_lossy(&kv.key), &kv.value));
+        let commands = stale.map(|kv| {
             // The same once more: whoever admits a Secret seals it under the key of the day.
             let unchanged = Compare {
-                range: KeyRange::key(row.key.clone()),
+                range: KeyRange::key(kv.key.clone()),
                 result: CompareResult::Equal,
-                target: CompareTarget::Mod(row.mod_revision),
+                target: CompareTarget::Mod(kv.mod_revision),
             };
             Command::Txn(TxnOp {
                 compares: vec![unchanged],
-                success: vec![Op::Put(PutOp::new(row.key.clone(), row.value.clone()))],
+                success: vec![Op::Put(PutOp::new(kv.key.clone(), kv.value.clone()))],
                 failure: Vec::new(),
             })
         });
-        again.collect()
+        commands.collect()
     }
 
     /// Whether the config that this node would start with needs a key that retired. Blocks.
     fn is_needed_at_start(&self, parts: &Parts) -> bool {
         match LastKnownGood::load(&parts.options.data_dir) {
-            Ok(kept) => {
-                let resources = kept.unwrap_or_default().resources;
+            Ok(saved) => {
+                let resources = saved.unwrap_or_default().resources;
                 let mut resources = resources.iter();
-                resources.any(|(key, value)| self.is_left(key, value.as_bytes()))
+                resources.any(|(key, value)| self.needs_resealing(key, value.as_bytes()))
             }
             Err(_) => true,
         }
@@ -112,62 +113,62 @@ impl DataKeys {
 }
 
 /// Does this node's part of every rotation, for as long as it runs.
-pub(crate) async fn renew(parts: Arc<Parts>, server: StoreServer) {
+pub(crate) async fn complete_rotations(parts: Arc<Parts>, server: StoreServer) {
     parts.opened().await;
     let keys = parts.data_keys.clone();
-    let mut known = keys.0.known.subscribe();
-    let (mut size, mut unused_since, mut pause) = (0, None, LOOK_EVERY);
+    let mut versions = keys.0.version.subscribe();
+    let (mut version, mut unused_since, mut interval) = (0, None, POLL_INTERVAL);
     loop {
-        let news = *known.borrow_and_update();
-        if news != size {
+        let current = *versions.borrow_and_update();
+        if current != version {
             // Another key may have retired, whose time begins now.
-            (size, unused_since, pause) = (news, None, LOOK_EVERY);
+            (version, unused_since, interval) = (current, None, POLL_INTERVAL);
         }
         if !keys.state().ring.has_retired() {
-            if known.changed().await.is_err() {
+            if versions.changed().await.is_err() {
                 return std::future::pending().await;
             }
             continue;
         }
-        match left(&parts, &server).await {
+        match pending_reseals(&parts, &server).await {
             // There may be more than this node has heard of.
             None => unused_since = None,
-            Some(left) if !left.is_empty() => {
+            Some(commands) if !commands.is_empty() => {
                 unused_since = None;
-                seal_anew(&parts, &server, left).await;
+                reseal(&parts, &server, commands).await;
             }
             Some(_) if unused_since.get_or_insert_with(Instant::now).elapsed() < UNUSED_FOR => {}
-            Some(_) => match forget(&parts, size).await {
+            Some(_) => match purge_retired(&parts, version).await {
                 Ok(()) => continue,
-                Err(why) => {
-                    if pause == LOOK_EVERY {
-                        tracing::warn!(why, "cannot forget an old data key yet");
+                Err(reason) => {
+                    if interval == POLL_INTERVAL {
+                        tracing::warn!(why = reason, "cannot forget an old data key yet");
                     }
-                    pause = (2 * pause).min(LOOK_EVERY_MAX);
+                    interval = (2 * interval).min(POLL_INTERVAL_MAX);
                 }
             },
         }
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            Ok(()) = known.changed() => {}
+            () = tokio::time::sleep(interval) => {}
+            Ok(()) = versions.changed() => {}
         }
     }
 }
 
 /// The changes that seal anew what is left in the mesh; `None`: nobody leads it, or this node is behind. What
 /// this node has by itself tells nothing: a Secret may be on its way here.
-async fn left(parts: &Parts, server: &StoreServer) -> Option<Vec<Command>> {
-    let patience = Patience::own(&parts.options.limits);
-    let image = server.linearizable_image(patience).await.ok()?;
+async fn pending_reseals(parts: &Parts, server: &StoreServer) -> Option<Vec<Command>> {
+    let deadline = LeaderDeadline::internal(&parts.options.limits);
+    let image = server.linearizable_image(deadline).await.ok()?;
     let keys = parts.data_keys.clone();
-    Some(apart(move || keys.left(&image)).await)
+    Some(apart(move || keys.reseal_commands(&image)).await)
 }
 
 /// Forgets the keys that retired, unless this node needs one still; why. Where the ring is not of this size
 /// any more, it forgets nothing: the one that retired just now is in use.
-async fn forget(parts: &Arc<Parts>, size: usize) -> Result<(), String> {
+async fn purge_retired(parts: &Arc<Parts>, version: usize) -> Result<(), String> {
     let parts = Arc::clone(parts);
-    let forgetting = move || {
+    let purge = move || {
         let keys = &parts.data_keys;
         if keys.is_needed_at_start(&parts) {
             return Err(
@@ -176,15 +177,15 @@ async fn forget(parts: &Arc<Parts>, size: usize) -> Result<(), String> {
                     .to_owned(),
             );
         }
-        let forgotten = keys.change(|ring| {
-            if ring.size() == size {
-                ring.forget_retired();
+        let purged = keys.update(|ring| {
+            if ring.version() == version {
+                ring.purge_retired();
             }
             Ok(())
         });
-        forgotten.map_err(|fault| fault.to_string())
+        purged.map_err(|error| error.to_string())
     };
-    apart(forgetting).await
+    apart(purge).await
 }
 
 /// Does what blocks.
@@ -198,14 +199,18 @@ async fn apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> 
 }
 
 /// Only while this node can seal, as the leader does: a change that waits for a key holds up all others.
-async fn seal_anew(parts: &Parts, server: &StoreServer, left: Vec<Command>) {
+async fn reseal(parts: &Parts, server: &StoreServer, commands: Vec<Command>) {
     let (mut sealed, limits) = (0, &parts.options.limits);
-    for change in left {
+    for change in commands {
         if parts.data_keys.state().sealing.is_none() {
             break;
         }
-        let patience = Patience::own(limits);
-        match server.writes().submit(&Caller::Own, change, patience).await {
+        let deadline = LeaderDeadline::internal(limits);
+        match server
+            .writer()
+            .submit(&Caller::Internal, change, deadline)
+            .await
+        {
             Ok(_) => sealed += 1,
             // The next look finds it again.
             Err(status) => {
@@ -224,7 +229,7 @@ mod tests {
     use store_mvcc::{Machine, Proposal};
 
     use super::*;
-    use crate::secrets::seal::{Purpose, sealed};
+    use crate::secrets::seal::{Purpose, seal_secrets};
 
     const KEY: &str = "/skein/config/default/Secret/shop";
 
@@ -243,12 +248,12 @@ mod tests {
     fn what_a_retired_key_opens_is_sealed_anew_and_only_once() {
         let dir = tempfile::tempdir().unwrap();
         let keys = DataKeys::load(dir.path(), KeyRing::development());
-        keys.mint().unwrap();
+        keys.generate_first().unwrap();
         keys.set_sealing(keys.newest().1.as_deref());
         let mut machine = Machine::new();
         let mut write = |command| {
             let image = machine.image();
-            let command = sealed(&keys, &image, command, Purpose::Store).unwrap();
+            let command = seal_secrets(&keys, &image, command, Purpose::Store).unwrap();
             let outcome = machine.apply(&Proposal {
                 config_guard: Some(image.config_revision()),
                 ..Proposal::new(command)
@@ -261,24 +266,24 @@ mod tests {
             String::from_utf8(row.value.to_vec()).unwrap()
         };
         let before = write(secret());
-        assert!(keys.left(&before).is_empty());
+        assert!(keys.reseal_commands(&before).is_empty());
 
         let id = keys.rotate().unwrap();
         assert!(keys.state().sealing.is_none(), "nobody else has it yet");
         keys.set_sealing(Some(&id));
-        let [again] = &*keys.left(&before) else {
+        let [again] = &*keys.reseal_commands(&before) else {
             panic!("there is one Secret");
         };
         let after = write(again.clone());
         assert!(value(&after).contains(&format!("sealed:{id}:")));
-        assert!(keys.left(&after).is_empty());
+        assert!(keys.reseal_commands(&after).is_empty());
         // Whoever was slower writes nothing: the Secret moved on.
         let revision = after.revision();
         assert_eq!(write(again.clone()).revision(), revision);
 
         // Where the old key is gone, what was exported before is still known for what it is.
-        keys.change(|ring| {
-            ring.forget_retired();
+        keys.update(|ring| {
+            ring.purge_retired();
             Ok(())
         })
         .unwrap();

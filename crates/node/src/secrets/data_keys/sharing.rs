@@ -17,25 +17,25 @@ use super::DataKeys;
 use crate::runtime::parts::Parts;
 
 /// The status changes with every write; who leads and who is there is looked at so often at most.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause before those are asked again that did not answer, and the longest one.
-const RETRY: Duration = Duration::from_millis(200);
-const RETRY_MAX: Duration = Duration::from_secs(10);
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 /// What of the status decides whom to tell.
 #[derive(PartialEq, Eq)]
-struct Seat {
-    leads: Option<u64>,
+struct Topology {
+    leader_term: Option<u64>,
     leader: Option<Leader>,
     voters: Arc<[Member]>,
     learners: Arc<[Member]>,
     joint: bool,
 }
 
-impl Seat {
+impl Topology {
     fn of(status: &RaftStatus) -> Self {
         Self {
-            leads: (status.role == Role::Leader).then_some(status.term),
+            leader_term: (status.role == Role::Leader).then_some(status.term),
             leader: status.leader.clone(),
             voters: status.voters.clone(),
             learners: status.learners.clone(),
@@ -45,7 +45,7 @@ impl Seat {
 
     /// Whether most voters have something. Between two sets of voters, most of both is asked for: all
     /// of both are most of each.
-    fn is_held(&self, has: impl Fn(&Member) -> bool) -> bool {
+    fn has_quorum(&self, has: impl Fn(&Member) -> bool) -> bool {
         let holding = self.voters.iter().filter(|voter| has(voter)).count();
         let enough = match self.joint {
             true => self.voters.len(),
@@ -56,94 +56,103 @@ impl Seat {
 }
 
 /// Shares the data keys for as long as this node runs.
-pub(crate) async fn share(parts: Arc<Parts>) {
+pub(crate) async fn replicate(parts: Arc<Parts>) {
     let store = parts.opened().await;
     let keys = parts.data_keys.clone();
-    let (mut status, mut count) = (store.status_watch(), keys.0.known.subscribe());
-    let mut sharing = Sharing {
+    let (mut status, mut versions) = (store.status_watch(), keys.0.version.subscribe());
+    let mut replicator = Replicator {
         keys,
         store,
-        holders: BTreeMap::new(),
-        told: None,
+        member_versions: BTreeMap::new(),
+        synced_version: None,
     };
-    let (mut term, mut pause) = (None, RETRY);
+    let (mut term, mut backoff) = (None, BACKOFF_MIN);
     loop {
-        count.borrow_and_update();
-        let seat = Seat::of(&status.borrow_and_update());
-        if term != seat.leads {
+        versions.borrow_and_update();
+        let topology = Topology::of(&status.borrow_and_update());
+        if term != topology.leader_term {
             // Who told another leader may have lost its disk since.
-            sharing.holders.clear();
-            sharing.keys.set_sealing(None);
-            term = seat.leads;
+            replicator.member_versions.clear();
+            replicator.keys.set_sealing(None);
+            term = topology.leader_term;
         }
-        let is_done = match &seat {
-            Seat { leads: Some(_), .. } => sharing.lead(&seat).await,
-            Seat { leader, .. } => sharing.follow(leader.as_ref()).await,
+        let is_done = match &topology {
+            Topology {
+                leader_term: Some(_),
+                ..
+            } => replicator.lead(&topology).await,
+            Topology { leader, .. } => replicator.follow(leader.as_ref()).await,
         };
-        let moved = async {
+        let topology_changed = async {
             while status.changed().await.is_ok() {
-                tokio::time::sleep(LOOK_EVERY).await;
-                if Seat::of(&status.borrow_and_update()) != seat {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                if Topology::of(&status.borrow_and_update()) != topology {
                     return;
                 }
             }
             std::future::pending().await
         };
         tokio::select! {
-            () = moved => pause = RETRY,
-            Ok(()) = count.changed() => pause = RETRY,
-            () = tokio::time::sleep(pause), if !is_done => pause = (2 * pause).min(RETRY_MAX),
+            () = topology_changed => backoff = BACKOFF_MIN,
+            Ok(()) = versions.changed() => backoff = BACKOFF_MIN,
+            () = tokio::time::sleep(backoff), if !is_done => backoff = (2 * backoff).min(BACKOFF_MAX),
         }
     }
 }
 
-struct Sharing {
+struct Replicator {
     keys: DataKeys,
     store: Store,
     /// How much each member knew when it last answered this leader.
-    holders: BTreeMap<NodeId, usize>,
+    member_versions: BTreeMap<NodeId, usize>,
     /// How much this node knew when a leader last heard of it: its file may be gone at the start, and a key may
     /// be made here.
-    told: Option<usize>,
+    synced_version: Option<usize>,
 }
 
-impl Sharing {
+impl Replicator {
     /// Brings all members to the same keys, and makes one if there is none. Whether all have them. What
     /// most voters have seals at once: one that is frozen holds nobody up.
-    async fn lead(&mut self, seat: &Seat) -> bool {
-        let (keys, store, holders) = (&self.keys, &self.store, &mut self.holders);
+    async fn lead(&mut self, topology: &Topology) -> bool {
+        let (keys, store, member_versions) = (&self.keys, &self.store, &mut self.member_versions);
         let me = store.id();
-        let mut known = keys.0.known.subscribe();
-        let members: Vec<&Member> = seat.voters.iter().chain(seat.learners.iter()).collect();
+        let mut versions = keys.0.version.subscribe();
+        let members: Vec<&Member> = topology
+            .voters
+            .iter()
+            .chain(topology.learners.iter())
+            .collect();
         loop {
-            let (count, newest) = keys.newest();
-            let has = |holders: &BTreeMap<NodeId, usize>, member: &Member| {
-                member.id == me || holders.get(&member.id) == Some(&count)
+            let (version, newest) = keys.newest();
+            let has = |member_versions: &BTreeMap<NodeId, usize>, member: &Member| {
+                member.id == me || member_versions.get(&member.id) == Some(&version)
             };
-            let lack = members.iter().filter(|member| !has(holders, member));
-            let asked = lack.map(async |member| {
-                let told = tell(store, keys, &member.peer_addr).await;
-                (member.id, told)
+            let behind = members
+                .iter()
+                .filter(|member| !has(member_versions, member));
+            let exchanges = behind.map(async |member| {
+                let theirs = exchange_keys(store, keys, &member.peer_addr).await;
+                (member.id, theirs)
             });
-            let mut asked: FuturesUnordered<_> = asked.collect();
+            let mut exchanges: FuturesUnordered<_> = exchanges.collect();
             // Until somebody has more: then all others are told.
-            while keys.known() == count {
-                let is_held = seat.is_held(|member| has(holders, member));
-                if is_held && count == 0 {
-                    if !mint(keys).await {
+            while keys.version() == version {
+                let has_quorum = topology.has_quorum(|member| has(member_versions, member));
+                if has_quorum && version == 0 {
+                    if !generate_first_key(keys).await {
                         return false;
                     }
                     break;
                 }
-                keys.set_sealing(newest.as_deref().filter(|_| is_held));
-                let told = tokio::select! {
-                    told = asked.next() => told,
+                keys.set_sealing(newest.as_deref().filter(|_| has_quorum));
+                let finished = tokio::select! {
+                    finished = exchanges.next() => finished,
                     // Who does not answer holds up no key that was made here, or came from another.
-                    Ok(()) = known.changed() => continue,
+                    Ok(()) = versions.changed() => continue,
                 };
-                match told {
-                    Some((id, told)) => holders.extend(told.map(|told| (id, told))),
-                    None => return members.iter().all(|member| has(holders, member)),
+                match finished {
+                    Some((id, theirs)) => member_versions.extend(theirs.map(|told| (id, told))),
+                    None => return members.iter().all(|member| has(member_versions, member)),
                 }
             }
         }
@@ -152,22 +161,22 @@ impl Sharing {
     /// Tells the leader what it may not know, and hears what it does. Whether that is done.
     async fn follow(&mut self, leader: Option<&Leader>) -> bool {
         if let Some(leader) = leader
-            && self.told != Some(self.keys.known())
+            && self.synced_version != Some(self.keys.version())
         {
             // It answers with what both know then.
-            self.told = tell(&self.store, &self.keys, &leader.peer_addr).await;
+            self.synced_version = exchange_keys(&self.store, &self.keys, &leader.peer_addr).await;
         }
-        self.told == Some(self.keys.known())
+        self.synced_version == Some(self.keys.version())
     }
 }
 
 /// Makes the first key. Whether that went well.
-async fn mint(keys: &DataKeys) -> bool {
+async fn generate_first_key(keys: &DataKeys) -> bool {
     let keys = keys.clone();
-    match tokio::task::spawn_blocking(move || keys.mint()).await {
+    match tokio::task::spawn_blocking(move || keys.generate_first()).await {
         Ok(Ok(())) => true,
-        Ok(Err(fault)) => {
-            tracing::error!(%fault, "cannot keep a data key; no Secret can be stored");
+        Ok(Err(error)) => {
+            tracing::error!(fault = %error, "cannot keep a data key; no Secret can be stored");
             false
         }
         // The runtime ends, and this with it.
@@ -176,18 +185,20 @@ async fn mint(keys: &DataKeys) -> bool {
 }
 
 /// Tells a member all keys, and takes over what it has; how much that is.
-async fn tell(store: &Store, keys: &DataKeys, peer_addr: &str) -> Option<usize> {
-    let answer = store_server::share_keys(store, peer_addr, keys.letter()).await;
-    let answer = answer.inspect_err(|status| {
+async fn exchange_keys(store: &Store, keys: &DataKeys, peer_addr: &str) -> Option<usize> {
+    let response = store_server::share_keys(store, peer_addr, keys.export()).await;
+    let response = response.inspect_err(|status| {
         tracing::debug!(%status, peer_addr, "data keys were not shared");
     });
-    let (keys, answer) = (keys.clone(), answer.ok()?);
+    let (keys, response) = (keys.clone(), response.ok()?);
     // The disk may be slow.
-    let taken = tokio::task::spawn_blocking(move || keys.take(&answer))
+    let imported = tokio::task::spawn_blocking(move || keys.import(&response))
         .await
         .ok()?;
-    taken
-        .inspect_err(|why| tracing::error!(why, peer_addr, "cannot take data keys over"))
+    imported
+        .inspect_err(|reason| {
+            tracing::error!(why = reason, peer_addr, "cannot take data keys over")
+        })
         .ok()
 }
 
@@ -202,13 +213,13 @@ mod tests {
     use super::*;
 
     /// A node that takes itself for the leader of whatever seat it is given.
-    async fn leader(dir: &Path) -> Sharing {
+    async fn leader(dir: &Path) -> Replicator {
         let data = DataDir::open(dir).unwrap();
-        Sharing {
+        Replicator {
             keys: DataKeys::load(dir, KeyRing::development()),
             store: Store::start(StoreConfig::new(data)).await.unwrap(),
-            holders: BTreeMap::new(),
-            told: None,
+            member_versions: BTreeMap::new(),
+            synced_version: None,
         }
     }
 
@@ -221,9 +232,9 @@ mod tests {
         }
     }
 
-    fn seat(voters: Vec<Member>, learners: Vec<Member>) -> Seat {
-        Seat {
-            leads: Some(1),
+    fn topology(voters: Vec<Member>, learners: Vec<Member>) -> Topology {
+        Topology {
+            leader_term: Some(1),
             leader: None,
             voters: voters.into(),
             learners: learners.into(),
@@ -238,27 +249,31 @@ mod tests {
     #[tokio::test]
     async fn it_seals_while_most_voters_have_the_key_and_no_longer() {
         let dir = tempfile::tempdir().unwrap();
-        let mut sharing = leader(dir.path()).await;
-        let me = member(sharing.store.id(), "127.0.0.1:1");
-        assert!(sharing.lead(&seat(vec![me.clone()], Vec::new())).await);
-        assert!(seals(&sharing.keys));
+        let mut replicator = leader(dir.path()).await;
+        let me = member(replicator.store.id(), "127.0.0.1:1");
+        assert!(
+            replicator
+                .lead(&topology(vec![me.clone()], Vec::new()))
+                .await
+        );
+        assert!(seals(&replicator.keys));
         // Nobody listens there.
         let others = [2, 3].map(|id| member(NodeId(id), "127.0.0.1:1"));
         let grown = [&[me], &others[..]].concat();
-        assert!(!sharing.lead(&seat(grown, Vec::new())).await);
-        assert!(!seals(&sharing.keys));
+        assert!(!replicator.lead(&topology(grown, Vec::new())).await);
+        assert!(!seals(&replicator.keys));
     }
 
     #[tokio::test]
     async fn a_member_that_is_frozen_holds_no_seal_up() {
         let dir = tempfile::tempdir().unwrap();
-        let mut sharing = leader(dir.path()).await;
-        let (keys, store) = (sharing.keys.clone(), sharing.store.clone());
+        let mut replicator = leader(dir.path()).await;
+        let (keys, store) = (replicator.keys.clone(), replicator.store.clone());
         // It takes connections, and says nothing.
         let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = frozen.local_addr().unwrap().to_string();
-        let me = member(sharing.store.id(), "127.0.0.1:1");
-        let seat = seat(vec![me], vec![member(NodeId(2), &address)]);
+        let me = member(replicator.store.id(), "127.0.0.1:1");
+        let topology = topology(vec![me], vec![member(NodeId(2), &address)]);
         let sealing = async || {
             while !seals(&keys) {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -272,11 +287,11 @@ mod tests {
             sealing().await;
         };
         // Asked before the leader asks, so it is given up before the leader gives it up.
-        let asked = store_server::share_keys(&store, &address, keys.letter());
+        let call = store_server::share_keys(&store, &address, keys.export());
         tokio::select! {
             biased;
-            _ = asked => panic!("it waited for an answer"),
-            _ = sharing.lead(&seat) => panic!("it waited for all"),
+            _ = call => panic!("it waited for an answer"),
+            _ = replicator.lead(&topology) => panic!("it waited for all"),
             () = both => {}
             () = tokio::time::sleep(Duration::from_secs(30)) => panic!("the keys never seal"),
         }

@@ -5,29 +5,35 @@
 use std::time::Duration;
 
 use super::{
-    Ask, Chosen, ExplainedHeaders, ExplainedTarget, Explanation, Live, TriedRoute, targets,
+    ExplainRequest, ExplainedHeaders, ExplainedRoute, ExplainedTarget, Explanation, LiveState,
+    TriedRoute, targets,
 };
-use crate::compiled::{HashOn, Split, TlsAsked, TlsPassthrough};
+use crate::compiled::{ClientHelloInfo, HashOn, Split, TlsPassthrough};
 use crate::value::host::{Domain, normalize_host};
 use crate::value::units::Time;
 
 impl Explanation {
     /// Follows a connection, or a session, that all go the same way; the outcome.
-    pub(crate) fn pass(
+    pub(crate) fn proxy_connection(
         &mut self,
         to: &Split,
         idle_timeout: Option<Duration>,
-        live: &dyn Live,
+        live: &dyn LiveState,
     ) -> String {
         self.chosen = Some(chosen(None, to, idle_timeout, live));
         format!("the connection goes to {to}")
     }
 
     /// Follows a TLS connection by the name that it asks for; the outcome.
-    pub(crate) fn pass_tls(&mut self, tls: &TlsPassthrough, ask: &Ask, live: &dyn Live) -> String {
-        let name = match normalize_host(&ask.host) {
+    pub(crate) fn proxy_tls_connection(
+        &mut self,
+        tls: &TlsPassthrough,
+        request: &ExplainRequest,
+        live: &dyn LiveState,
+    ) -> String {
+        let name = match normalize_host(&request.host) {
             Ok(name) => name.into_owned(),
-            Err(fault) => return format!("closed: the name that it asks for: {fault}"),
+            Err(error) => return format!("closed: the name that it asks for: {error}"),
         };
         let has_name =
             |names: &[Domain]| names.is_empty() || names.iter().any(|n| n.matches(&name));
@@ -40,7 +46,7 @@ impl Explanation {
                 });
             }
         }
-        let found = tls.routes.find(&TlsAsked {
+        let found = tls.routes.find(&ClientHelloInfo {
             server_name: Some(&name),
             offers: &|_| false,
         });
@@ -70,15 +76,15 @@ fn chosen(
     route: Option<usize>,
     to: &Split,
     idle_timeout: Option<Duration>,
-    live: &dyn Live,
-) -> Chosen {
+    live: &dyn LiveState,
+) -> ExplainedRoute {
     let targets = targets(to, None, live);
     // There is nothing else to tell one client from another by.
     let hash = match targets.iter().any(ExplainedTarget::hashes) {
         true => vec![HashOn::SourceIp.to_string()],
         false => Vec::new(),
     };
-    Chosen {
+    ExplainedRoute {
         route,
         timeout: idle_timeout.map(Time),
         timeout_ends_at_head: false,

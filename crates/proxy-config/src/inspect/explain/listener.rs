@@ -108,12 +108,12 @@ impl ExplainedListener {
         Self {
             name: listener.name.to_string(),
             bind: listener.bind.to_string(),
-            protocol: listener.spoken().to_owned(),
+            protocol: listener.protocol_description().to_owned(),
             certificates: certificates.map(ToString::to_string).collect(),
             strict_sni: listener.tls.as_ref().is_some_and(|tls| tls.strict_sni),
             handshake_timeout: (listener.tls.as_ref()).map(|tls| Time(tls.handshake_timeout)),
             clients: clients.map(|clients| {
-                let times = clients.times(defaults);
+                let times = clients.timeouts(defaults);
                 let keepalive = clients.keepalive;
                 ExplainedClients {
                     head_timeout: Time(times.head),

@@ -4,16 +4,16 @@
 
 use std::sync::Arc;
 
-use super::{EndpointHealth, HashedTo};
+use super::{EndpointHealth, HashedEndpoint};
 use crate::compiled::{Cluster, Endpoint, HashPolicy, Labels};
 
 /// What of an http request can be hashed, and what of that its route wants.
 #[derive(Debug, Clone, Copy)]
-pub struct Hashable<'a> {
+pub struct HashInput<'a> {
     /// The route's `hash`.
     pub policies: &'a [HashPolicy],
     /// Whether the config changes a header that they look at.
-    pub is_changed: bool,
+    pub hashes_mutated_header: bool,
     /// The `Host` header.
     pub host: &'a str,
     /// The other headers.
@@ -25,7 +25,7 @@ pub struct Hashable<'a> {
 }
 
 /// What is known beside the config.
-pub trait Live {
+pub trait LiveState {
     /// What is known of an endpoint.
     fn health(&self, cluster: &Cluster, endpoint: &Endpoint) -> EndpointHealth;
 
@@ -33,13 +33,13 @@ pub trait Live {
     fn cluster(&self, cluster: &Arc<Cluster>) -> Arc<Cluster>;
 
     /// Where further endpoints are looked for, each with what is known of that.
-    fn origins(&self, cluster: &Cluster) -> Vec<String> {
+    fn discovery_targets(&self, cluster: &Cluster) -> Vec<String> {
         let lookups = cluster.lookups.iter();
         lookups.map(|lookup| lookup.origin.to_string()).collect()
     }
 
     /// Whether so few of its endpoints, or of this subset's, are healthy that all are used.
-    fn panics(&self, _cluster: &Cluster, _subset: Option<&Labels>) -> bool {
+    fn is_in_panic_mode(&self, _cluster: &Cluster, _subset: Option<&Labels>) -> bool {
         false
     }
 
@@ -49,12 +49,12 @@ pub trait Live {
     }
 
     /// Where the hash of a request leads in a cluster that hashes; without one: of a connection.
-    fn hashed_to(
+    fn hashed_endpoint(
         &self,
         _cluster: &Cluster,
         _subset: Option<&Labels>,
-        _request: Option<&Hashable<'_>>,
-    ) -> Option<HashedTo> {
+        _request: Option<&HashInput<'_>>,
+    ) -> Option<HashedEndpoint> {
         None
     }
 
@@ -63,9 +63,9 @@ pub trait Live {
 }
 
 /// Nothing is known but health.
-pub(crate) struct HealthAlone<'a>(pub(crate) &'a dyn Fn(&Cluster, &Endpoint) -> EndpointHealth);
+pub(crate) struct HealthOnly<'a>(pub(crate) &'a dyn Fn(&Cluster, &Endpoint) -> EndpointHealth);
 
-impl Live for HealthAlone<'_> {
+impl LiveState for HealthOnly<'_> {
     fn health(&self, cluster: &Cluster, endpoint: &Endpoint) -> EndpointHealth {
         self.0(cluster, endpoint)
     }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// A request to explain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ask {
+pub struct ExplainRequest {
     /// The listener by name; else the port decides.
     pub listener: Option<String>,
     /// The port; without it the first http listener is meant.
@@ -30,7 +30,7 @@ pub struct Ask {
 
 /// The text is not a URL that can be explained.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum AskFault {
+pub enum ExplainRequestError {
     /// Another scheme than http, https, tcp, udp or tls.
     #[error(
         "`{0}` is not a URL; write http[s]://host:port/path, tcp://host:port, udp://host:port, tls://host or /path"
@@ -41,7 +41,7 @@ pub enum AskFault {
     Port(String),
 }
 
-impl Ask {
+impl ExplainRequest {
     /// The value of a header that is given once.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         let mut named = self.headers.iter();
@@ -55,12 +55,12 @@ impl Ask {
     ///
     /// # Errors
     /// The text is none of these.
-    pub fn get(url: &str) -> Result<Self, AskFault> {
+    pub fn get(url: &str) -> Result<Self, ExplainRequestError> {
         let (rest, default_port) = match url.split_once("://") {
             Some(("http", rest)) => (rest, Some(80)),
             Some(("tcp" | "udp", rest)) => (rest, None),
             Some(("https" | "tls", rest)) => (rest, Some(443)),
-            Some(_) => return Err(AskFault::Url(url.to_owned())),
+            Some(_) => return Err(ExplainRequestError::Url(url.to_owned())),
             None if url.starts_with('/') => (url, None),
             None => (url, Some(80)),
         };
@@ -71,7 +71,7 @@ impl Ask {
         };
         let path = path.split('#').next().unwrap_or_default().to_owned();
         if authority.is_empty() && !url.starts_with('/') {
-            return Err(AskFault::Url(url.to_owned()));
+            return Err(ExplainRequestError::Url(url.to_owned()));
         }
         let digits = authority
             .rsplit_once(':')
@@ -79,7 +79,7 @@ impl Ask {
         let port = match digits {
             Some((_, digits)) => match digits.parse() {
                 Ok(port) if port > 0 => Some(port),
-                _ => return Err(AskFault::Port(url.to_owned())),
+                _ => return Err(ExplainRequestError::Port(url.to_owned())),
             },
             None => default_port,
         };
@@ -127,9 +127,9 @@ mod tests {
             ("tls://a.test:8443", Some(8443), "a.test:8443", "/"),
             ("/x", None, "localhost", "/x"),
         ] {
-            let ask = Ask::get(url).unwrap();
+            let request = ExplainRequest::get(url).unwrap();
             assert_eq!(
-                (ask.port, &*ask.host, &*ask.path),
+                (request.port, &*request.host, &*request.path),
                 (port, host, path),
                 "{url}"
             );
@@ -142,7 +142,7 @@ mod tests {
             "http://a:x/",
             "http://a:70000/",
         ] {
-            assert!(Ask::get(bad).is_err(), "{bad}");
+            assert!(ExplainRequest::get(bad).is_err(), "{bad}");
         }
     }
 }

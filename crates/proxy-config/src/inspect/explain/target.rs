@@ -6,9 +6,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ExplainedHeaders, ExplainedTls, Hashable, Live};
+use super::{ExplainedHeaders, ExplainedTls, HashInput, LiveState};
 use crate::compiled::{
-    Cluster, Endpoint, Labels, Limits, Source, Split, SplitTarget, SubsetFallback,
+    Cluster, Endpoint, EndpointSource, Labels, Limits, Split, SplitTarget, SubsetFallback,
 };
 use crate::value::units::Time;
 
@@ -20,7 +20,7 @@ pub struct ExplainedTarget {
     /// Its weight.
     pub weight: u32,
     /// The sum of all targets' weights.
-    pub of: u32,
+    pub total_weight: u32,
     /// Which HTTP its endpoints are spoken to.
     #[serde(default)]
     pub http: crate::compiled::UpstreamHttp,
@@ -72,7 +72,7 @@ pub struct ExplainedTarget {
     pub panic_threshold: u8,
     /// Whether that is so now.
     #[serde(default)]
-    pub panics: bool,
+    pub panic_mode: bool,
     /// How long endpoints take to come to their whole share; `None`: they have it at once.
     #[serde(default)]
     pub slow_start: Option<Time>,
@@ -98,13 +98,13 @@ pub struct ExplainedTarget {
     pub unused: Vec<String>,
     /// Where the hash leads; `None`: the cluster does not hash, or no proxy was asked.
     #[serde(default)]
-    pub hashed_to: Option<HashedTo>,
+    pub hashed_to: Option<HashedEndpoint>,
 }
 
 /// Where the hash of a request leads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum HashedTo {
+pub enum HashedEndpoint {
     /// To the endpoint of this address.
     Endpoint(String),
     /// No endpoint can be named, for this reason.
@@ -131,7 +131,7 @@ pub struct ExplainedEndpoint {
     pub source: Option<String>,
     /// It is not in the subset that the route wants.
     #[serde(default)]
-    pub left_out: bool,
+    pub outside_subset: bool,
     /// It gets no traffic until a probe first finds it healthy (`hold_new_endpoints`).
     #[serde(default)]
     pub held: bool,
@@ -151,19 +151,19 @@ pub struct EndpointHealth {
     pub ejected: Option<ExplainedEjection>,
     /// What it gets of its weight on the node that answers while it starts slowly, in percent.
     #[serde(default)]
-    pub starting: Option<u8>,
+    pub slow_start_percent: Option<u8>,
     /// For how long yet the node that answers prefers others to it, because it could not be reached.
     #[serde(default)]
-    pub passed_by: Option<Time>,
+    pub connect_backoff: Option<Time>,
 }
 
 /// An ejection that is under way.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExplainedEjection {
     /// What for, such as `consecutive_5xx`.
-    pub why: String,
+    pub reason: String,
     /// The time until it may return.
-    pub left: Time,
+    pub remaining: Time,
 }
 
 /// A merged opinion of an endpoint.
@@ -181,40 +181,41 @@ pub enum Verdict {
 
 impl ExplainedTarget {
     /// Whether none of its endpoints can be used. Where none is sound, any threshold of panic lets all be.
-    pub(crate) fn is_dead_end(&self) -> bool {
+    pub(crate) fn is_unavailable(&self) -> bool {
         !self.endpoints.iter().any(|endpoint| {
             let health = &endpoint.health;
-            let is_sound = health.verdict != Verdict::Unhealthy && health.ejected.is_none();
-            !endpoint.left_out && !endpoint.held && (is_sound || self.panic_threshold > 0)
+            let is_healthy = health.verdict != Verdict::Unhealthy && health.ejected.is_none();
+            !endpoint.outside_subset && !endpoint.held && (is_healthy || self.panic_threshold > 0)
         })
     }
 }
 
 pub(crate) fn targets(
     split: &Split,
-    request: Option<&Hashable<'_>>,
-    live: &dyn Live,
+    request: Option<&HashInput<'_>>,
+    live: &dyn LiveState,
 ) -> Vec<ExplainedTarget> {
     let target = |(target, weight): (&SplitTarget, u32)| {
         let cluster = &live.cluster(&target.cluster);
         let subset = target.subset.as_ref();
-        let (told, chosen) = subset.map_or((None, None), |wanted| told_subset(cluster, wanted));
+        let (text, chosen) = subset.map_or((None, None), |wanted| told_subset(cluster, wanted));
         let endpoint = |endpoint: &Endpoint| ExplainedEndpoint {
             address: endpoint.label(),
             weight: endpoint.weight,
             zone: endpoint.zone.as_deref().map(str::to_owned),
             priority: endpoint.priority,
             labels: endpoint.labels.to_string(),
-            source: (endpoint.source != Source::Config).then(|| endpoint.source.to_string()),
-            left_out: chosen.is_some_and(|chosen| !chosen.are_in(&endpoint.labels)),
+            source: (endpoint.source != EndpointSource::Config)
+                .then(|| endpoint.source.to_string()),
+            outside_subset: chosen.is_some_and(|chosen| !chosen.is_subset_of(&endpoint.labels)),
             held: live.is_held(cluster, subset, endpoint),
             health: live.health(cluster, endpoint),
         };
         ExplainedTarget {
-            subset: told,
+            subset: text,
             cluster: cluster.name.to_string(),
             weight,
-            of: split.total,
+            total_weight: split.total,
             http: cluster.http,
             tls: cluster.tls.as_deref().map(ExplainedTls::new),
             proxy_protocol: cluster.proxy_protocol,
@@ -232,17 +233,17 @@ pub(crate) fn targets(
             minimum_ring_size: cluster.minimum_ring_size,
             overprovisioning_factor: cluster.overprovisioning_factor,
             panic_threshold: cluster.panic_threshold,
-            panics: live.panics(cluster, subset),
+            panic_mode: live.is_in_panic_mode(cluster, subset),
             slow_start: cluster.slow_start.map(|slow_start| Time(slow_start.window)),
             prefer_zone: cluster.prefer_zone,
             probe: cluster.probe.as_ref().map(ToString::to_string),
             outlier: cluster.outlier.as_ref().map(ToString::to_string),
             headers: ExplainedHeaders::new(&[("cluster", &cluster.headers)]),
             endpoints: cluster.endpoints.iter().map(endpoint).collect(),
-            origins: live.origins(cluster),
+            origins: live.discovery_targets(cluster),
             unused: live.unused(cluster),
             hashed_to: match cluster.balance.is_hashing() {
-                true => live.hashed_to(cluster, subset, request),
+                true => live.hashed_endpoint(cluster, subset, request),
                 false => None,
             },
         }
@@ -256,7 +257,7 @@ fn told_subset<'a>(
     wanted: &'a Labels,
 ) -> (Option<String>, Option<&'a Labels>) {
     let mut labels = cluster.endpoints.iter().map(|endpoint| &endpoint.labels);
-    if labels.any(|labels| wanted.are_in(labels)) {
+    if labels.any(|labels| wanted.is_subset_of(labels)) {
         return (Some(format!("those with {wanted} are used")), Some(wanted));
     }
     let missing = format!("no endpoint has {wanted}");

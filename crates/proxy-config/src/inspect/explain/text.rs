@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Chosen, ExplainedEndpoint, ExplainedTarget, Explanation, HashedTo};
+use super::{ExplainedEndpoint, ExplainedRoute, ExplainedTarget, Explanation, HashedEndpoint};
 use crate::compiled::{Balance, UpstreamHttp};
 use crate::value::units::Size;
 
@@ -29,8 +29,8 @@ impl fmt::Display for Explanation {
             )?;
         }
         for (at, route) in self.tried.iter().enumerate() {
-            if self.untold > 0 && at + 1 == self.tried.len() {
-                writeln!(f, "  ... {} more routes do not match", self.untold)?;
+            if self.omitted_routes > 0 && at + 1 == self.tried.len() {
+                writeln!(f, "  ... {} more routes do not match", self.omitted_routes)?;
             }
             write!(f, "  routes[{}] {}: ", route.index, route.conditions)?;
             match &route.mismatch {
@@ -49,13 +49,13 @@ impl fmt::Display for Explanation {
     }
 }
 
-impl fmt::Display for Chosen {
+impl fmt::Display for ExplainedRoute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.headers.fmt(f)?;
         if self.targets.is_empty() {
             return Ok(());
         }
-        let idle = if self.is_of_connection() { "idle " } else { "" };
+        let idle = if self.is_connection() { "idle " } else { "" };
         match self.timeout {
             Some(timeout) if self.timeout_ends_at_head => {
                 writeln!(f, "timeout {timeout} for the response head")?;
@@ -103,7 +103,7 @@ impl fmt::Display for Chosen {
 
 impl fmt::Display for ExplainedTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let share = f64::from(self.weight) * 100.0 / f64::from(self.of);
+        let share = f64::from(self.weight) * 100.0 / f64::from(self.total_weight);
         let Self {
             cluster,
             connect_timeout,
@@ -175,14 +175,14 @@ impl ExplainedTarget {
 
     fn tell_hashed_to(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.hashed_to {
-            Some(HashedTo::Endpoint(to)) => {
+            Some(HashedEndpoint::Endpoint(to)) => {
                 let busy = self.hash_balance_factor.map_or("", |_| "is too busy or ");
                 writeln!(
                     f,
                     "  the hash leads to {to}, unless that {busy}cannot be reached"
                 )
             }
-            Some(HashedTo::WhyNot(why)) => writeln!(f, "  no endpoint can be named: {why}"),
+            Some(HashedEndpoint::WhyNot(why)) => writeln!(f, "  no endpoint can be named: {why}"),
             None => Ok(()),
         }
     }
@@ -234,7 +234,7 @@ impl ExplainedTarget {
             };
             writeln!(f, "  {level} bears {factor} % of its healthy share")?;
         }
-        if self.panics {
+        if self.panic_mode {
             writeln!(f, "  PANIC: too few endpoints are healthy, so all are used")?;
         }
         Ok(())
@@ -256,7 +256,7 @@ impl fmt::Display for ExplainedEndpoint {
         if let Some(source) = &self.source {
             write!(f, ", {source}")?;
         }
-        if self.left_out {
+        if self.outside_subset {
             return writeln!(f, ": not in the subset");
         }
         write!(f, ": {}", self.health.verdict)?;
@@ -270,13 +270,17 @@ impl fmt::Display for ExplainedEndpoint {
         if self.held {
             f.write_str(", held back until a probe passes")?;
         }
-        if let Some(share) = self.health.starting {
+        if let Some(share) = self.health.slow_start_percent {
             write!(f, ", starting slowly ({share} % of its weight)")?;
         }
         if let Some(ejected) = &self.health.ejected {
-            write!(f, ", ejected for {} ({} left)", ejected.why, ejected.left)?;
+            write!(
+                f,
+                ", ejected for {} ({} left)",
+                ejected.reason, ejected.remaining
+            )?;
         }
-        if let Some(left) = self.health.passed_by {
+        if let Some(left) = self.health.connect_backoff {
             write!(f, ", passed by as it could not be reached ({left} left)")?;
         }
         writeln!(f)

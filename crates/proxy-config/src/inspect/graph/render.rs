@@ -37,7 +37,7 @@ impl Graph {
                     out,
                     "{}{} {}{share}",
                     "  ".repeat(depth),
-                    word(node),
+                    kind_label(node),
                     node.label
                 );
                 let is_first = written.insert(id);
@@ -54,7 +54,7 @@ impl Graph {
     pub fn to_dot(&self) -> String {
         let mut out = "digraph skein {\n  rankdir=LR;\n  node [shape=box];\n".to_owned();
         for node in &self.nodes {
-            let label = format!("{} {}", word(node), node.label);
+            let label = format!("{} {}", kind_label(node), node.label);
             let _ = writeln!(out, "  {} [label={}];", dot(&node.id), dot(&label));
         }
         for GraphEdge { from, to, label } in &self.edges {
@@ -75,7 +75,7 @@ impl Graph {
         let mut ids = BTreeMap::new();
         for (number, node) in self.nodes.iter().enumerate() {
             ids.insert(node.id.as_str(), number);
-            let label = format!("{} {}", word(node), node.label);
+            let label = format!("{} {}", kind_label(node), node.label);
             let _ = writeln!(out, "  n{number}[\"{}\"]", mermaid(&label));
         }
         for edge in &self.edges {
@@ -92,7 +92,7 @@ impl Graph {
     }
 }
 
-fn word(node: &GraphNode) -> &'static str {
+fn kind_label(node: &GraphNode) -> &'static str {
     match node.kind {
         GraphNodeKind::Listener => "listener",
         GraphNodeKind::VirtualHost => "virtual host",

@@ -18,14 +18,14 @@ pub(crate) const PRIORITY_MAX: u32 = 127;
 
 /// Where endpoints are found.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Origin {
+pub enum DiscoveryTarget {
     /// What registered itself as this service.
     Service(ResourceName),
     /// What DNS says to this name.
     Name(DnsName),
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for DiscoveryTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Service(name) => write!(f, "service {name}"),
@@ -36,9 +36,9 @@ impl fmt::Display for Origin {
 
 /// Where a cluster looks for endpoints, and what it says of all that are found there.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lookup {
+pub struct EndpointLookup {
     /// Where.
-    pub origin: Origin,
+    pub origin: DiscoveryTarget,
     /// The share of each, times what is told of it.
     pub weight: u32,
     /// Added to what is told of each.
@@ -49,9 +49,9 @@ pub struct Lookup {
     pub labels: Labels,
 }
 
-impl Lookup {
+impl EndpointLookup {
     /// Takes them as they are told.
-    pub fn plain(origin: Origin) -> Self {
+    pub fn unmodified(origin: DiscoveryTarget) -> Self {
         Self {
             origin,
             weight: 1,
@@ -77,7 +77,7 @@ impl Lookup {
 
 /// Who told of an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum Source {
+pub enum EndpointSource {
     /// The config.
     #[default]
     Config,
@@ -94,7 +94,7 @@ pub enum Source {
     },
 }
 
-impl fmt::Display for Source {
+impl fmt::Display for EndpointSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Config => f.write_str("written"),
@@ -107,12 +107,12 @@ impl fmt::Display for Source {
 impl Cluster {
     /// This cluster with the endpoints that `found` tells of its origins. One that is written out
     /// stands against a found one with its address, and of two origins the first one's.
-    pub fn with_found<'a>(
+    pub fn with_discovered<'a>(
         self: &Arc<Self>,
-        found: impl Fn(&Origin) -> Option<&'a [Endpoint]>,
+        found: impl Fn(&DiscoveryTarget) -> Option<&'a [Endpoint]>,
     ) -> Arc<Self> {
         let lookups = self.lookups.iter();
-        let all: Vec<(&Lookup, &[Endpoint])> = lookups
+        let all: Vec<(&EndpointLookup, &[Endpoint])> = lookups
             .filter_map(|lookup| Some((lookup, found(&lookup.origin)?)))
             .collect();
         if all.iter().all(|(_, endpoints)| endpoints.is_empty()) {
@@ -140,7 +140,7 @@ impl Cluster {
 /// division exact, or by the largest that does not overflow.
 fn divide_shared_weights(endpoints: &mut [Endpoint]) {
     let sharers = |endpoint: &Endpoint| match endpoint.source {
-        Source::SrvTarget { addresses, .. } => u64::from(addresses.max(1)),
+        EndpointSource::SrvTarget { addresses, .. } => u64::from(addresses.max(1)),
         _ => 1,
     };
     let heaviest = endpoints.iter().map(|endpoint| endpoint.weight).max();

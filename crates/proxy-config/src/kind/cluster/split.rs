@@ -40,7 +40,7 @@ fn one() -> u32 {
 
 impl Target {
     /// The labels that it wants, with those that its route wants: its own count.
-    pub(crate) fn subset_within<'a>(
+    pub(crate) fn effective_subset<'a>(
         &'a self,
         route: &'a BTreeMap<String, String>,
     ) -> Cow<'a, BTreeMap<String, String>> {
@@ -113,10 +113,10 @@ impl<'de> Deserialize<'de> for Targets {
 
         let mut targets = input.deserialize_any(Any)?;
         targets.sort_unstable();
-        let places = targets
+        let keys = targets
             .iter()
             .map(|target| (&target.cluster, &target.subset));
-        if places.collect::<BTreeSet<_>>().len() < targets.len() {
+        if keys.collect::<BTreeSet<_>>().len() < targets.len() {
             return Err(D::Error::custom(
                 "a cluster is given twice with the same subset; add up the weights",
             ));

@@ -9,7 +9,7 @@ use crate::value::path::{EscapedSlashes, UrlRules};
 
 /// What a listener says of its clients.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Clients {
+pub struct ClientSettings {
     /// The time for a request head to arrive whole; `None`: as Defaults say.
     pub head_timeout: Option<Duration>,
     /// The time without a request; `None`: as Defaults say.
@@ -30,7 +30,7 @@ pub struct Clients {
 
 /// How long a client may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ClientTimes {
+pub struct ClientTimeouts {
     /// For a request head to arrive whole.
     pub head: Duration,
     /// Without a request.
@@ -41,10 +41,10 @@ pub struct ClientTimes {
     pub request: Duration,
 }
 
-impl Clients {
+impl ClientSettings {
     /// What holds at this listener.
-    pub fn times(&self, defaults: &Defaults) -> ClientTimes {
-        ClientTimes {
+    pub fn timeouts(&self, defaults: &Defaults) -> ClientTimeouts {
+        ClientTimeouts {
             head: self.head_timeout.unwrap_or(defaults.head_timeout),
             idle: self.idle_timeout.unwrap_or(defaults.idle_timeout),
             stream_idle: (self.stream_idle_timeout).unwrap_or(defaults.stream_idle_timeout),

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use crate::compiled::{Action, Asked, Split};
+use crate::compiled::{Action, RequestUrl, Split};
 use crate::kind::virtual_host::router::{HeaderList, RequestView, VirtualHost};
 use crate::resource::{Expectation, VirtualHostSpec};
 use crate::value::host::{Authority, Domain};
@@ -42,16 +42,16 @@ fn check(expectation: &Expectation, namespace: &Arc<str>, host: &VirtualHost) ->
         .map(|(name, value)| (name.as_str(), value))
         .collect();
     let any_host = any_host(host.domains());
-    let asked = Asked {
+    let requested = RequestUrl {
         scheme: "http",
         host: expectation.host.as_deref().unwrap_or(&any_host),
         path: &path,
         query,
     };
-    let headers = headers.arrived(asked.host, asked.scheme, true);
+    let headers = headers.with_implicit_headers(requested.host, requested.scheme, true);
     let request = RequestView {
-        host: asked.host,
-        path: &path.normal,
+        host: requested.host,
+        path: &path.normalized,
         query,
         method,
         headers: &headers,
@@ -62,45 +62,45 @@ fn check(expectation: &Expectation, namespace: &Arc<str>, host: &VirtualHost) ->
         Some(route) => format!(
             "routes[{}] takes it, {}",
             route.index,
-            route.action.told(&asked)
+            route.action.describe(&requested)
         ),
     };
-    let (holds, wanted) = match (&expectation.to, &expectation.redirect) {
+    let (matches, wanted) = match (&expectation.to, &expectation.redirect) {
         (None, None) => {
             let status = expectation.status.unwrap_or(NO_ROUTE);
             let found = chosen.map_or(Some(NO_ROUTE), |route| route.action.status());
             (found == Some(status), format!("status {status}"))
         }
         (None, Some(url)) => {
-            let holds = chosen.is_some_and(|route| match &route.action {
+            let matches = chosen.is_some_and(|route| match &route.action {
                 Action::Redirect(redirect) => redirect
-                    .location(&asked)
+                    .location(&requested)
                     .is_ok_and(|location| is_same_url(&location, url)),
                 Action::Forward(_) | Action::Respond(_) => false,
             });
-            (holds, url.clone())
+            (matches, url.clone())
         }
         (Some(reference), _) => {
             let name = reference.resolve(namespace);
-            let holds = chosen.is_some_and(|route| {
+            let matches = chosen.is_some_and(|route| {
                 let is_wanted = |to: &Split| {
                     let mut targets = to.targets.iter();
                     targets.any(|target| target.cluster.name == name)
                 };
-                route.action.to().is_some_and(is_wanted)
+                route.action.split().is_some_and(is_wanted)
             });
-            (holds, reference.to_string())
+            (matches, reference.to_string())
         }
     };
     let text = format!(
         "{method} {written} should go to {wanted}, but {found}; correct the routes or the expectation"
     );
-    (!holds).then_some(text)
+    (!matches).then_some(text)
 }
 
 /// Whether two URLs differ at most in the spelling of their paths. Stored expectations may name the
 /// normalised path where a redirect keeps the client's spelling.
-fn is_same_url(one: &str, other: &str) -> bool {
+fn is_same_url(a: &str, b: &str) -> bool {
     fn parts(url: &str) -> Option<(&str, Cow<'_, str>, &str)> {
         let authority = url.find("://")? + "://".len();
         let (origin, rest) = url.split_at(authority + url[authority..].find('/')?);
@@ -111,12 +111,12 @@ fn is_same_url(one: &str, other: &str) -> bool {
             query,
         ))
     }
-    one == other || parts(one).is_some_and(|one| Some(one) == parts(other))
+    a == b || parts(a).is_some_and(|one| Some(one) == parts(b))
 }
 
 /// A host of the virtual host; routes do not look at it.
 fn any_host(domains: &[Authority]) -> String {
-    let exact = |one: &&Authority| matches!(one.domain, Domain::Exact(_));
+    let exact = |authority: &&Authority| matches!(authority.domain, Domain::Exact(_));
     match domains.iter().find(exact) {
         Some(exact) => exact.to_string(),
         None => "localhost".to_owned(),

@@ -3,12 +3,12 @@
 //! New writes are refused for them. A stored resource is never checked for them: it has to keep
 //! loading after an upgrade.
 
-use crate::diagnostic::Fault;
+use crate::diagnostic::Diagnostic;
 use crate::resource::{Resource, Spec};
 
 impl Resource {
     /// An error for each field that would be ignored. For resources that are about to be written.
-    pub fn ignored_fields(&self) -> Vec<Fault> {
+    pub fn ignored_fields(&self) -> Vec<Diagnostic> {
         let Spec::VirtualHost(host) = &self.spec else {
             return Vec::new();
         };
@@ -22,7 +22,7 @@ impl Resource {
                 if is_set {
                     let path = format!("routes[{index}].{field}");
                     let text = "nothing is sent upstream; leave it out, or give `to`";
-                    let error = Fault::new(self.id().to_string(), path, text);
+                    let error = Diagnostic::new(self.id().to_string(), path, text);
                     errors.push(error.at(self.location.clone()));
                 }
             }

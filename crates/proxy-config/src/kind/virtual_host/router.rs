@@ -82,7 +82,7 @@ impl VirtualHost {
     }
 
     /// The same with routes that match what these do, in the same order, and lead elsewhere.
-    pub(crate) fn leading(&self, routes: Vec<Arc<Route>>) -> Self {
+    pub(crate) fn with_routes(&self, routes: Vec<Arc<Route>>) -> Self {
         debug_assert_eq!(routes.len(), self.routes.len(), "one for each");
         Self {
             name: self.name.clone(),
@@ -94,7 +94,7 @@ impl VirtualHost {
 
     /// Whether the two share what they match by.
     #[cfg(test)]
-    pub(crate) fn matches_as(&self, other: &Self) -> bool {
+    pub(crate) fn shares_index_with(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.table, &other.table)
     }
 
@@ -139,8 +139,8 @@ pub struct Router {
 #[derive(Debug, Clone, Default)]
 struct Hosts {
     exact: HostMap,
-    below: HostMap,
-    begins: HostMap,
+    by_suffix: HostMap,
+    by_prefix: HostMap,
     any: Option<Arc<VirtualHost>>,
 }
 
@@ -148,8 +148,8 @@ impl Hosts {
     fn insert(&mut self, domain: &Domain, host: Arc<VirtualHost>) {
         match domain {
             Domain::Exact(name) => drop(self.exact.insert((&**name).into(), host)),
-            Domain::Below(suffix) => drop(self.below.insert((&**suffix).into(), host)),
-            Domain::Begins(start) => drop(self.begins.insert((&**start).into(), host)),
+            Domain::Suffix(suffix) => drop(self.by_suffix.insert((&**suffix).into(), host)),
+            Domain::Prefix(start) => drop(self.by_prefix.insert((&**start).into(), host)),
             Domain::Any => self.any = Some(host),
         }
     }
@@ -157,29 +157,29 @@ impl Hosts {
     fn remove(&mut self, domain: &Domain) {
         match domain {
             Domain::Exact(name) => drop(self.exact.remove(&**name)),
-            Domain::Below(suffix) => drop(self.below.remove(&**suffix)),
-            Domain::Begins(start) => drop(self.begins.remove(&**start)),
+            Domain::Suffix(suffix) => drop(self.by_suffix.remove(&**suffix)),
+            Domain::Prefix(start) => drop(self.by_prefix.remove(&**start)),
             Domain::Any => self.any = None,
         }
     }
 
-    fn at(&self, domain: &Domain) -> Option<&Arc<VirtualHost>> {
+    fn get(&self, domain: &Domain) -> Option<&Arc<VirtualHost>> {
         match domain {
             Domain::Exact(name) => self.exact.get(&**name),
-            Domain::Below(suffix) => self.below.get(&**suffix),
-            Domain::Begins(start) => self.begins.get(&**start),
+            Domain::Suffix(suffix) => self.by_suffix.get(&**suffix),
+            Domain::Prefix(start) => self.by_prefix.get(&**start),
             Domain::Any => self.any.as_ref(),
         }
     }
 
     fn is_empty(&self) -> bool {
-        let maps = [&self.exact, &self.below, &self.begins];
+        let maps = [&self.exact, &self.by_suffix, &self.by_prefix];
         maps.iter().all(|map| map.is_empty()) && self.any.is_none()
     }
 
     fn all(&self) -> impl Iterator<Item = &Arc<VirtualHost>> {
-        let named = self.exact.values().chain(self.below.values());
-        named.chain(self.begins.values()).chain(&self.any)
+        let named = self.exact.values().chain(self.by_suffix.values());
+        named.chain(self.by_prefix.values()).chain(&self.any)
     }
 }
 
@@ -196,27 +196,27 @@ impl Router {
 
     /// Adds a virtual host under all its domains.
     pub(crate) fn insert(&mut self, virtual_host: &Arc<VirtualHost>) {
-        for one in virtual_host.domains() {
-            let hosts = match one.port {
+        for authority in virtual_host.domains() {
+            let hosts = match authority.port {
                 None => &mut self.hosts,
                 Some(port) => self.by_port.entry(port).or_default(),
             };
-            hosts.insert(&one.domain, virtual_host.clone());
+            hosts.insert(&authority.domain, virtual_host.clone());
         }
     }
 
     /// Takes away the domains that this very virtual host has.
     pub(crate) fn remove(&mut self, virtual_host: &Arc<VirtualHost>) {
-        for one in virtual_host.domains() {
-            let hosts = match one.port {
+        for authority in virtual_host.domains() {
+            let hosts = match authority.port {
                 None => Some(&mut self.hosts),
                 Some(port) => self.by_port.get_mut(&port),
             };
             let Some(hosts) = hosts else { continue };
-            let found = hosts.at(&one.domain);
+            let found = hosts.get(&authority.domain);
             if found.is_some_and(|found| Arc::ptr_eq(found, virtual_host)) {
-                hosts.remove(&one.domain);
-                if let Some(port) = one.port.filter(|_| hosts.is_empty()) {
+                hosts.remove(&authority.domain);
+                if let Some(port) = authority.port.filter(|_| hosts.is_empty()) {
                     self.by_port.remove(&port);
                 }
             }
@@ -239,30 +239,30 @@ impl Router {
         let (host, port) = split_host(host).ok()?;
         let host = &*host;
         // Where no domain has that port, as nearly always, there is one place to look.
-        let ported = port.and_then(|port| self.by_port.get(&port));
-        let places = [ported, Some(&self.hosts)];
-        if let Some(found) = first(places, |hosts| hosts.exact.get(host)) {
+        let with_port = port.and_then(|port| self.by_port.get(&port));
+        let tables = [with_port, Some(&self.hosts)];
+        if let Some(found) = first(tables, |hosts| hosts.exact.get(host)) {
             return Some(found);
         }
-        let has_below = |hosts: &Hosts| !hosts.below.is_empty();
-        if has_below(&self.hosts) || ported.is_some_and(has_below) {
+        let has_suffixes = |hosts: &Hosts| !hosts.by_suffix.is_empty();
+        if has_suffixes(&self.hosts) || with_port.is_some_and(has_suffixes) {
             let mut suffixes = host.match_indices('.').filter(|(at, _)| *at > 0);
-            let found =
-                suffixes.find_map(|(at, _)| first(places, |hosts| hosts.below.get(&host[at..])));
+            let found = suffixes
+                .find_map(|(at, _)| first(tables, |hosts| hosts.by_suffix.get(&host[at..])));
             if found.is_some() {
                 return found;
             }
         }
-        let has_begins = |hosts: &Hosts| !hosts.begins.is_empty();
-        if has_begins(&self.hosts) || ported.is_some_and(has_begins) {
+        let has_prefixes = |hosts: &Hosts| !hosts.by_prefix.is_empty();
+        if has_prefixes(&self.hosts) || with_port.is_some_and(has_prefixes) {
             let mut starts = host.rmatch_indices('.');
             let found =
-                starts.find_map(|(at, _)| first(places, |hosts| hosts.begins.get(&host[..=at])));
+                starts.find_map(|(at, _)| first(tables, |hosts| hosts.by_prefix.get(&host[..=at])));
             if found.is_some() {
                 return found;
             }
         }
-        first(places, |hosts| hosts.any.as_ref())
+        first(tables, |hosts| hosts.any.as_ref())
     }
 
     /// Every virtual host once, ordered by name.
@@ -277,8 +277,8 @@ impl Router {
 
 /// What is found in the first of some places that has it.
 fn first<'a>(
-    places: [Option<&'a Hosts>; 2],
+    tables: [Option<&'a Hosts>; 2],
     find: impl Fn(&'a Hosts) -> Option<&'a Arc<VirtualHost>>,
 ) -> Option<&'a Arc<VirtualHost>> {
-    places.into_iter().flatten().find_map(find)
+    tables.into_iter().flatten().find_map(find)
 }

@@ -26,7 +26,7 @@ fn the_cost_of_a_change_follows_the_change() {
     let base = large(2000);
     let linked = Linked::default().advance(&base);
     let touched = linked.changed_since(&Linked::default());
-    assert_eq!((linked.faults(), touched.len()), (Vec::new(), 4000));
+    assert_eq!((linked.errors(), touched.len()), (Vec::new(), 4000));
     let mut changed = base;
     let key = b"/skein/config/default/Cluster/c7";
     let value = br#"{"schema":1,"kind":"Cluster","namespace":"default","name":"c7","endpoints":["10.0.0.9:80"]}"#;
@@ -65,12 +65,12 @@ fn what_a_virtual_host_matches_is_indexed_anew_only_when_it_changes_itself() {
     put(&mut set, "VirtualHost", routes);
     let changed = moved.advance(&set);
     let host = |linked: &Linked| linked.hosts.values().next().unwrap().0.clone();
-    assert!(host(&moved).matches_as(&host(&first)));
-    assert!(!host(&changed).matches_as(&host(&moved)));
+    assert!(host(&moved).shares_index_with(&host(&first)));
+    assert!(!host(&changed).shares_index_with(&host(&moved)));
     let endpoint = |linked: &Linked| {
         let host = host(linked);
         let (_, route) = host.routes().next().unwrap();
-        let to = route.action.to().unwrap();
+        let to = route.action.split().unwrap();
         to.targets[0].cluster.endpoints[0].address.to_string()
     };
     assert_eq!(endpoint(&moved), "10.0.0.2:80");

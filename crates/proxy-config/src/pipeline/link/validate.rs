@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Blame, Linked, attaches};
 use crate::compiled::ResourceName;
-use crate::diagnostic::{Fault, nearest};
+use crate::diagnostic::{Diagnostic, nearest};
 use crate::kind::virtual_host::expect;
 use crate::resource::{
     Kind, ListenerProtocol, ListenerSpec, NamedSecret, NodeSelector, Resource, ResourceId,
     SecretUse, Spec, Targets, VirtualHostSpec,
 };
 use crate::value::Reference;
-use crate::value::selector::{covers, may_meet};
+use crate::value::selector::{covers, may_overlap};
 
 /// The check of one resource against all others in force.
 pub(super) struct Rules<'a> {
@@ -99,7 +99,7 @@ impl<'a> Rules<'a> {
             self.check_targets(&route.to, &path, (&BTreeMap::new(), ""));
         }
         for other in self.linked.index.on_port(spec.bind.port) {
-            let Some(listener) = self.linked.in_force.resource(other) else {
+            let Some(listener) = self.linked.applied.resource(other) else {
                 continue;
             };
             let Spec::Listener(theirs) = &listener.spec else {
@@ -109,7 +109,7 @@ impl<'a> Rules<'a> {
             let meets = *other != self.id
                 && is_udp(spec) == is_udp(theirs)
                 && spec.bind.conflicts(&theirs.bind)
-                && may_meet(self.nodes(), listener.metadata.nodes.as_ref());
+                && may_overlap(self.nodes(), listener.metadata.nodes.as_ref());
             if meets {
                 let text = format!(
                     "`{}` is taken by {other} (`{}`); use another port, or keep the two apart by \
@@ -134,7 +134,7 @@ impl<'a> Rules<'a> {
                 true => subset.1,
                 false => path,
             };
-            self.check_subset(&target.cluster, &target.subset_within(subset.0), path);
+            self.check_subset(&target.cluster, &target.effective_subset(subset.0), path);
         }
     }
 
@@ -144,7 +144,7 @@ impl<'a> Rules<'a> {
             kind: Kind::Cluster,
             name,
         };
-        match self.linked.in_force.resource(&id) {
+        match self.linked.applied.resource(&id) {
             None => {
                 let text = self.no_such(&reference.to_string(), Kind::Cluster);
                 self.blame_reference(&id, path, &text);
@@ -164,7 +164,7 @@ impl<'a> Rules<'a> {
             kind: Kind::Secret,
             name: name.within(self.resource.namespace()),
         };
-        let secret = self.linked.in_force.resource(&id);
+        let secret = self.linked.applied.resource(&id);
         let Some(Spec::Secret(spec)) = secret.map(|resource| &resource.spec) else {
             let text = self.no_such(&name.to_string(), Kind::Secret);
             return self.blame_reference(&id, &path, &text);
@@ -187,7 +187,7 @@ impl<'a> Rules<'a> {
                 kind: Kind::Cluster,
                 name,
             };
-            let cluster = self.linked.in_force.resource(&id);
+            let cluster = self.linked.applied.resource(&id);
             let Some(Spec::Cluster(cluster)) = cluster.map(|resource| &resource.spec) else {
                 continue;
             };
@@ -217,7 +217,7 @@ impl<'a> Rules<'a> {
             kind: Kind::Cluster,
             name: cluster.resolve(self.resource.namespace()),
         };
-        let cluster = self.linked.in_force.resource(&id);
+        let cluster = self.linked.applied.resource(&id);
         let Some(Spec::Cluster(cluster)) = cluster.map(|resource| &resource.spec) else {
             return;
         };
@@ -240,7 +240,7 @@ impl<'a> Rules<'a> {
             kind: Kind::Listener,
             name,
         };
-        let Some(listener) = self.linked.in_force.resource(&id) else {
+        let Some(listener) = self.linked.applied.resource(&id) else {
             let text = self.no_such(&reference.to_string(), Kind::Listener);
             return self.blame_reference(&id, path, &text);
         };
@@ -249,7 +249,7 @@ impl<'a> Rules<'a> {
             let text = format!("{id} is not an http listener; name one with `protocol: http`");
             self.blame_reference(&id, path, &text);
         }
-        if !may_meet(listener.metadata.nodes.as_ref(), self.nodes()) {
+        if !may_overlap(listener.metadata.nodes.as_ref(), self.nodes()) {
             let text = format!("{id} is on none of the nodes where this is; let the `nodes` meet");
             self.blame_reference(&id, path, &text);
         }
@@ -261,11 +261,11 @@ impl<'a> Rules<'a> {
 
     /// Whether another virtual host could be on the same listener of the same node.
     fn meets_host(&self, other: &ResourceId) -> bool {
-        let Some(host) = self.linked.in_force.resource(other) else {
+        let Some(host) = self.linked.applied.resource(other) else {
             return false;
         };
         *other != self.id
-            && may_meet(self.nodes(), host.metadata.nodes.as_ref())
+            && may_overlap(self.nodes(), host.metadata.nodes.as_ref())
             && share_listener(self.resource, host)
     }
 
@@ -273,7 +273,7 @@ impl<'a> Rules<'a> {
         let namespace = self.resource.namespace();
         let known: Vec<String> = self
             .linked
-            .in_force
+            .applied
             .resources()
             .filter(|resource| resource.kind() == kind)
             // Those of others cannot be named.
@@ -289,9 +289,9 @@ impl<'a> Rules<'a> {
 
     /// A reference that does not hold: who changed is to blame.
     fn blame_reference(&mut self, target: &ResourceId, path: &str, text: &str) {
-        let mine = self.candidates.contains(&self.id) || !self.candidates.contains(target);
+        let ours = self.candidates.contains(&self.id) || !self.candidates.contains(target);
         self.blame(
-            if mine {
+            if ours {
                 self.id.clone()
             } else {
                 target.clone()
@@ -310,8 +310,9 @@ impl<'a> Rules<'a> {
     }
 
     fn blame(&mut self, on: ResourceId, path: &str, text: &str) {
-        let fault = Fault::new(self.id.to_string(), path, text).at(self.resource.location.clone());
-        self.found.push(Blame { on, fault });
+        let error =
+            Diagnostic::new(self.id.to_string(), path, text).at(self.resource.location.clone());
+        self.found.push(Blame { on, error });
     }
 }
 

@@ -6,11 +6,11 @@ use std::borrow::Cow;
 use serde::de::DeserializeOwned;
 
 use super::{Reader, check_id, id_of_key};
-use crate::diagnostic::Fault;
+use crate::diagnostic::Diagnostic;
 use crate::resource::{Resource, ResourceId};
-use crate::syntax::decode::{Finding, Input, decode};
-use crate::syntax::root_cause::with_causes;
-use crate::syntax::tree::{Entry, Node, Place, Style, Value, decode_bytes, parse_yaml};
+use crate::syntax::decode::{FieldError, Input, decode};
+use crate::syntax::root_cause::with_root_cause;
+use crate::syntax::tree::{Entry, Node, Position, Style, Value, decode_bytes, parse_yaml};
 
 /// The name of a put's value in the locations of errors.
 const VALUE: &str = "value";
@@ -19,8 +19,8 @@ const VALUE: &str = "value";
 ///
 /// # Errors
 /// It has another encoding, or more than [`INPUT_BYTES_MAX`](crate::INPUT_BYTES_MAX) bytes.
-pub fn decode_text<'a>(source: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, Vec<Fault>> {
-    decode_bytes(bytes).map_err(|fault| vec![Reader::lenient(source).syntax(source, &fault)])
+pub fn decode_text<'a>(source: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, Vec<Diagnostic>> {
+    decode_bytes(bytes).map_err(|error| vec![Reader::lenient(source).syntax(source, &error)])
 }
 
 /// Reads the value that a client puts under `key`: one YAML or JSON document. `kind`, `namespace`
@@ -28,12 +28,12 @@ pub fn decode_text<'a>(source: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, Ve
 ///
 /// # Errors
 /// All errors of the value, including a kind or name that differs from the key's.
-pub fn parse_put(key: &str, value: &[u8]) -> Result<Resource, Vec<Fault>> {
+pub fn parse_put(key: &str, value: &[u8]) -> Result<Resource, Vec<Diagnostic>> {
     let id = id_of_key(key)?;
     let (label, reader) = (id.to_string(), Reader::lenient(VALUE));
     let read = |text: &str| {
         let mut tree = only_document(&reader, &label, text)?.ok_or_else(|| {
-            vec![Fault::new(
+            vec![Diagnostic::new(
                 VALUE,
                 "",
                 "the value is empty; give the resource as YAML or JSON",
@@ -42,12 +42,12 @@ pub fn parse_put(key: &str, value: &[u8]) -> Result<Resource, Vec<Fault>> {
         add_identity(&mut tree, &id);
         reader.read(tree, &label)
     };
-    let resource = decode_text(VALUE, value).and_then(|text| with_causes(VALUE, &text, read));
-    let resource = resource.map_err(|mut faults| {
-        for fault in faults.iter_mut().filter(|fault| fault.resource == VALUE) {
-            fault.resource.clone_from(&label);
+    let resource = decode_text(VALUE, value).and_then(|text| with_root_cause(VALUE, &text, read));
+    let resource = resource.map_err(|mut errors| {
+        for error in errors.iter_mut().filter(|error| error.resource == VALUE) {
+            error.resource.clone_from(&label);
         }
-        faults
+        errors
     })?;
     check_id(&resource, &id)?;
     Ok(resource)
@@ -58,24 +58,29 @@ pub fn parse_put(key: &str, value: &[u8]) -> Result<Resource, Vec<Fault>> {
 ///
 /// # Errors
 /// All errors of the text, each with its line.
-pub fn parse_settings<T: DeserializeOwned>(source: &str, text: &str) -> Result<T, Vec<Fault>> {
+pub fn parse_settings<T: DeserializeOwned>(source: &str, text: &str) -> Result<T, Vec<Diagnostic>> {
     let reader = Reader::lenient(source);
-    with_causes(source, text, |text| {
-        let empty = || Node::new(Value::Map(Vec::new()), Place::default());
+    with_root_cause(source, text, |text| {
+        let empty = || Node::new(Value::Map(Vec::new()), Position::default());
         let mut tree = only_document(&reader, source, text)?.unwrap_or_else(empty);
         if let Value::Map(entries) = &mut tree.value {
-            entries.retain(|entry| !entry.node.is_nothing());
+            entries.retain(|entry| !entry.node.is_null());
         }
-        let fault = |finding: Finding| {
-            Fault::new(source, finding.path, &finding.text).at(reader.location(finding.place))
+        let error = |finding: FieldError| {
+            Diagnostic::new(source, finding.path, &finding.text)
+                .at(reader.location(finding.position))
         };
         let settings = decode(&tree, &[], Input::Settings);
-        settings.map_err(|findings| findings.into_iter().map(fault).collect())
+        settings.map_err(|findings| findings.into_iter().map(error).collect())
     })
 }
 
-fn only_document(reader: &Reader, label: &str, text: &str) -> Result<Option<Node>, Vec<Fault>> {
-    let documents = parse_yaml(text).map_err(|fault| vec![reader.syntax(label, &fault)])?;
+fn only_document(
+    reader: &Reader,
+    label: &str,
+    text: &str,
+) -> Result<Option<Node>, Vec<Diagnostic>> {
+    let documents = parse_yaml(text).map_err(|error| vec![reader.syntax(label, &error)])?;
     let mut documents = documents.into_iter();
     let first = documents.next();
     let Some(second) = documents.next() else {
@@ -84,12 +89,12 @@ fn only_document(reader: &Reader, label: &str, text: &str) -> Result<Option<Node
     let text =
         "a second document begins here, but only one is allowed; remove it or store it separately";
     Err(vec![
-        Fault::new(label, "", text).at(reader.location(second.place)),
+        Diagnostic::new(label, "", text).at(reader.location(second.position)),
     ])
 }
 
 fn add_identity(tree: &mut Node, id: &ResourceId) {
-    let place = tree.place;
+    let position = tree.position;
     let Value::Map(entries) = &mut tree.value else {
         return;
     };
@@ -100,9 +105,13 @@ fn add_identity(tree: &mut Node, id: &ResourceId) {
     ];
     for (key, text) in identity {
         if entries.iter().all(|entry| &*entry.key != key) {
-            let node = Node::new(Value::Scalar(text.into(), Style::Quoted), place);
+            let node = Node::new(Value::Scalar(text.into(), Style::Quoted), position);
             let key = key.into();
-            entries.push(Entry { key, place, node });
+            entries.push(Entry {
+                key,
+                position,
+                node,
+            });
         }
     }
 }

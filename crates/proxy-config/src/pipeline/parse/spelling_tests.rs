@@ -9,12 +9,12 @@ const KEY: &str = "/skein/config/default/Cluster/a";
 
 fn read(text: &str) -> Resource {
     let read = parse_documents("in", text);
-    read.unwrap_or_else(|faults| panic!("{text}: {faults:?}"))
+    read.unwrap_or_else(|errors| panic!("{text}: {errors:?}"))
         .remove(0)
 }
 
-fn lines(faults: Vec<Fault>) -> String {
-    let lines: Vec<_> = faults.iter().map(ToString::to_string).collect();
+fn lines(errors: Vec<Diagnostic>) -> String {
+    let lines: Vec<_> = errors.iter().map(ToString::to_string).collect();
     lines.join("\n")
 }
 
@@ -212,7 +212,7 @@ fn words_of_other_proxies_lead_to_skeins_field() {
 
 #[test]
 fn damage_from_copying_is_named_at_its_place() {
-    for (text, cause, place) in [
+    for (text, cause, position) in [
         (
             CLUSTER.replace("name: ", "name:\u{a0}"),
             "a no-break space (U+00A0)",
@@ -275,7 +275,7 @@ fn damage_from_copying_is_named_at_its_place() {
     ] {
         let found = errors(&text);
         assert!(
-            found.contains(cause) && found.ends_with(&format!("(in:{place})")),
+            found.contains(cause) && found.ends_with(&format!("(in:{position})")),
             "{found}"
         );
         assert_eq!(found.lines().count(), 1, "{found}");

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn faults(text: &str) -> Vec<String> {
+fn errors(text: &str) -> Vec<String> {
     parse_documents("in.yaml", text)
         .expect_err("the text is faulty")
         .iter()
@@ -10,21 +10,21 @@ fn faults(text: &str) -> Vec<String> {
         .collect()
 }
 
-fn one(text: &str) -> Resource {
+fn parse_one(text: &str) -> Resource {
     let mut resources = parse_documents("in.yaml", text).unwrap();
     assert_eq!(resources.len(), 1);
     resources.remove(0)
 }
 
 fn canonical(text: &str) -> String {
-    String::from_utf8(one(text).canonical_json()).unwrap()
+    String::from_utf8(parse_one(text).canonical_json()).unwrap()
 }
 
 const CLUSTER: &str = "kind: Cluster\nname: a\nendpoints: [10.0.0.1:80]\n";
 
 #[test]
 fn every_unknown_field_is_told_with_place_and_nearest_name() {
-    let found = faults(
+    let found = errors(
         "kind: VirtualHost\n\
          name: shop\n\
          domans: [a]\n\
@@ -53,7 +53,7 @@ fn every_unknown_field_is_told_with_place_and_nearest_name() {
 
 #[test]
 fn a_wrong_type_does_not_hide_the_next_fault() {
-    let found = faults(
+    let found = errors(
         "kind: Cluster\n\
          name: [a]\n\
          endpoints: [nowhere, 10.0.0.1:80, { address: 10.0.0.2:80, wieght: 2 }]\n\
@@ -130,22 +130,22 @@ fn what_is_missing_or_blank_is_told() {
             "unknown word `v3`; did you mean `v1`?",
         ),
     ] {
-        let found = faults(text);
+        let found = errors(text);
         assert!(
-            found.iter().any(|fault| fault.contains(part)),
+            found.iter().any(|error| error.contains(part)),
             "{found:?} should have {part}"
         );
     }
 }
 
-fn told(text: &str, part: &str) {
-    let found = faults(text);
+fn assert_reports(text: &str, part: &str) {
+    let found = errors(text);
     assert!(
-        found.iter().any(|fault| fault.contains(part)),
+        found.iter().any(|error| error.contains(part)),
         "{found:?} should have {part}"
     );
     assert!(
-        found.iter().all(|fault| fault.contains("(in.yaml:")),
+        found.iter().all(|error| error.contains("(in.yaml:")),
         "{found:?}"
     );
 }
@@ -195,12 +195,12 @@ fn rules_of_a_virtual_host_are_told_at_their_place() {
         ("{ to: a }\nlisteners: []", "listeners: the list is empty"),
         ("{ to: a }\nexpect:\n- { get: a, to: a }", "expect[0].get"),
     ] {
-        told_of_route(routes, part);
+        assert_route_reports(routes, part);
     }
 }
 
-fn told_of_route(route: &str, part: &str) {
-    told(
+fn assert_route_reports(route: &str, part: &str) {
+    assert_reports(
         &format!("kind: VirtualHost\nname: h\ndomains: [a.com]\nroutes:\n- {route}\n"),
         part,
     );
@@ -257,7 +257,7 @@ fn rules_of_a_match_are_told_at_their_place() {
             "query[0].name: there is no name",
         ),
     ] {
-        told_of_route(route, part);
+        assert_route_reports(route, part);
     }
 }
 
@@ -321,11 +321,11 @@ fn rules_of_what_a_route_does_are_told_at_their_place() {
             "expect[0].status: not the status of an answer",
         ),
     ] {
-        told_of_route(route, part);
+        assert_route_reports(route, part);
     }
     let body = "a".repeat(16 * 1024 + 1);
     let route = format!("{{ respond: {{ status: 200, body: {body} }} }}");
-    told_of_route(&route, "routes[0].respond.body: it is longer than 16 KiB");
+    assert_route_reports(&route, "routes[0].respond.body: it is longer than 16 KiB");
 }
 
 #[test]
@@ -348,33 +348,33 @@ fn rules_of_a_rewrite_are_told_at_their_place() {
             "routes[0].rewrite: nothing is sent upstream",
         ),
     ] {
-        told_of_route(route, part);
+        assert_route_reports(route, part);
     }
 }
 
 #[test]
 fn rules_of_other_kinds_are_told_at_their_place() {
-    told(
+    assert_reports(
         &format!("{CLUSTER}probe: {{ every: 1s }}"),
         "probe: a probe asks one thing",
     );
-    told(
+    assert_reports(
         &format!("{CLUSTER}probe: {{ tcp: true, grpc: a.B }}"),
         "probe: a probe asks one thing",
     );
-    told(
+    assert_reports(
         &format!("{CLUSTER}probe: {{ grpc: 'a B' }}"),
         "probe.grpc: not the name of a service",
     );
-    told(
+    assert_reports(
         &format!("{CLUSTER}probe: {{ tcp: true, every: 1ms }}"),
         "probe.every: too often",
     );
-    told(
+    assert_reports(
         &format!("{CLUSTER}connect_timeout: 0s"),
         "connect_timeout: no time at all",
     );
-    told(
+    assert_reports(
         &CLUSTER.replace("80]", "80, 10.0.0.1:80]"),
         "endpoints[1]: `10.0.0.1:80` is given twice",
     );
@@ -400,13 +400,13 @@ fn rules_of_other_kinds_are_told_at_their_place() {
             "has no `to`",
         ),
     ] {
-        told(text, part);
+        assert_reports(text, part);
     }
 }
 
 #[test]
 fn words_that_older_yaml_takes_for_truth_values_stay_words() {
-    let resource = one(
+    let resource = parse_one(
         "kind: Cluster\nname: no\nlabels: { country: no, old: on, ver: 1.10, yes: off, n: ~x }\n\
          endpoints: [{ address: 10.0.0.1:80, zone: no }]\n",
     );
@@ -421,8 +421,13 @@ fn words_that_older_yaml_takes_for_truth_values_stay_words() {
         ("on", "off")
     );
     // And back: what is exported reads as the same.
-    assert_eq!(one(&resource.to_yaml()), resource, "{}", resource.to_yaml());
-    let found = faults(
+    assert_eq!(
+        parse_one(&resource.to_yaml()),
+        resource,
+        "{}",
+        resource.to_yaml()
+    );
+    let found = errors(
         "kind: VirtualHost\nname: h\ndomains: [a]\nroutes:\n\
          - { to: a, match: { headers: [{ name: x, present: maybe }] } }\n",
     );
@@ -454,7 +459,7 @@ fn canonical_json_is_the_same_for_all_ways_to_say_it() {
 
 #[test]
 fn stored_values_agree_with_their_keys() {
-    let resource = one(CLUSTER);
+    let resource = parse_one(CLUSTER);
     let key = resource.key();
     assert_eq!(key, "/skein/config/default/Cluster/a");
     assert_eq!(
@@ -515,7 +520,7 @@ fn stored_values_agree_with_their_keys() {
 
 #[test]
 fn one_input_has_a_resource_once() {
-    let found = faults(&format!("{CLUSTER}---\n{CLUSTER}"));
+    let found = errors(&format!("{CLUSTER}---\n{CLUSTER}"));
     assert_eq!(
         found,
         ["Cluster/a: it is written twice, first at in.yaml:1:1; keep one of them (in.yaml:5:1)"]
@@ -538,49 +543,49 @@ fn documents_without_content_and_anchors_are_fine() {
     assert_eq!(resources.len(), 2);
     assert_eq!(resources[1].metadata.labels["at"], "10.0.0.2:80");
     let json = r#"{"kind": "Cluster", "name": "a", "endpoints": ["10.0.0.1:80"], "labels": {"s": "a\/b\u00e9\ud83d\ude00"}}"#;
-    assert_eq!(one(json).metadata.labels["s"], "a/bé😀");
+    assert_eq!(parse_one(json).metadata.labels["s"], "a/bé😀");
 }
 
 #[test]
 fn bombs_are_refused_before_they_cost_anything() {
     let big = format!("# {}", "x".repeat(10 << 20));
-    assert!(faults(&big)[0].contains("larger than the limit of 8 MiB; split it"));
+    assert!(errors(&big)[0].contains("larger than the limit of 8 MiB; split it"));
     for deep in [
         "[".repeat(100_000),
         "- ".repeat(100_000),
         "{a: ".repeat(100_000),
     ] {
-        assert_eq!(faults(&deep).len(), 1);
+        assert_eq!(errors(&deep).len(), 1);
     }
     let nested: String = (0..5000)
         .map(|depth| format!("{}a:\n", " ".repeat(depth)))
         .collect();
-    assert_eq!(faults(&nested).len(), 1);
+    assert_eq!(errors(&nested).len(), 1);
     let mut laughs = "a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n".to_owned();
     for level in 1..12 {
         let item = format!("*a{}, ", level - 1);
         laughs += &format!("a{level}: &a{level} [{}]\n", item.repeat(10));
     }
-    assert!(faults(&laughs)[0].contains("aliases counted"));
+    assert!(errors(&laughs)[0].contains("aliases counted"));
     // Each anchor would keep all that is within it.
     let (begin, end) = ("[&a".repeat(50), "]".repeat(50));
     let kept = format!("{begin} [{}]{end}\n", "0,".repeat(100_000));
-    assert!(faults(&kept)[0].contains("aliases counted"));
-    assert!(faults("a: &a [*a]\n").len() == 1);
+    assert!(errors(&kept)[0].contains("aliases counted"));
+    assert!(errors("a: &a [*a]\n").len() == 1);
     let json = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
     assert!(parse_value("/skein/config/default/Cluster/a", json.as_bytes()).is_err());
     let wide = format!("{CLUSTER}annotations: {{ a: {} }}\n", "x".repeat(2 << 20));
     assert!(
-        faults(&wide)[0].contains("more than the limit of 1024 KiB"),
+        errors(&wide)[0].contains("more than the limit of 1024 KiB"),
         "{:?}",
-        faults(&wide)[0].len()
+        errors(&wide)[0].len()
     );
 }
 
 #[test]
 fn faults_of_a_document_are_limited() {
     let routes: String = (0..1000).map(|_| "- { to: 'bad name' }\n").collect();
-    let found = faults(&format!(
+    let found = errors(&format!(
         "kind: VirtualHost\nname: h\ndomains: [a]\nroutes:\n{routes}"
     ));
     assert_eq!(found.len(), 64);

@@ -101,12 +101,12 @@ pub(crate) fn check_hash(policies: &[HashSpec], path: &str, findings: &mut Findi
         if let Some(cookie) = &policy.cookie {
             check_cookie(cookie, &format!("{path}.cookie"), findings);
         }
-        let odd = |name: &String| {
+        let invalid = |name: &String| {
             let inside = |byte: u8| byte.is_ascii_graphic() && !b"&=#".contains(&byte);
             name.is_empty() || !name.bytes().all(inside)
         };
         findings.refuse_if(
-            policy.query_parameter.as_ref().is_some_and(odd),
+            policy.query_parameter.as_ref().is_some_and(invalid),
             format!("{path}.query_parameter"),
             || "no query has it; give its name as it is written there, such as user".into(),
         );

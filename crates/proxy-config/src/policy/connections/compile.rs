@@ -1,7 +1,7 @@
 //! What connections to endpoints, and of clients, are like, as written to as compiled.
 
 use crate::compiled::{
-    Clients, ConnectionKeepalive, Connections, HttpOptions, TcpKeepalive, TunnelLimits,
+    ClientSettings, ConnectionKeepalive, Connections, HttpOptions, TcpKeepalive, TunnelLimits,
 };
 use crate::resource::{
     ClusterSpec, ConnectionKeepaliveSpec, ConnectionsSpec, LimitsSpec, ListenerSpec,
@@ -55,9 +55,9 @@ fn pings(spec: &ConnectionKeepaliveSpec) -> ConnectionKeepalive {
 }
 
 /// What an http listener says of its clients.
-pub(crate) fn clients(spec: &ListenerSpec) -> Clients {
+pub(crate) fn clients(spec: &ListenerSpec) -> ClientSettings {
     let time = |given: Option<Time>| given.map(|time| time.0);
-    Clients {
+    ClientSettings {
         head_timeout: time(spec.head_timeout),
         idle_timeout: time(spec.idle_timeout),
         stream_idle_timeout: time(spec.stream_idle_timeout),

@@ -29,13 +29,13 @@ pub(crate) fn check(spec: &ConnectionsSpec, http: UpstreamHttp, findings: &mut F
     let Some(keepalive) = &spec.tcp_keepalive else {
         return;
     };
-    let odd = |time: Time| time.0.subsec_nanos() > 0 || !SECONDS.contains(&time.0.as_secs());
+    let invalid = |time: Time| time.0.subsec_nanos() > 0 || !SECONDS.contains(&time.0.as_secs());
     for (word, time) in [
         ("keepalive_time", keepalive.keepalive_time),
         ("keepalive_interval", keepalive.keepalive_interval),
     ] {
         let path = format!("connections.tcp_keepalive.{word}");
-        findings.refuse_if(time.is_some_and(odd), path, || {
+        findings.refuse_if(time.is_some_and(invalid), path, || {
             "not what the kernel takes; give whole seconds, 1s to 32767s".into()
         });
     }

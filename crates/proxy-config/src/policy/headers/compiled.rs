@@ -10,7 +10,7 @@ use std::str::FromStr;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::diagnostic::suggest;
-use crate::value::{HeaderText, WordFault, text_form};
+use crate::value::{HeaderText, ValueError, text_form};
 
 /// A value that comes out longer is left out, and its header with it.
 const VALUE_BYTES_MAX: usize = 8 * 1024;
@@ -49,39 +49,41 @@ impl HeaderChange {
     }
 
     /// The change for one request alone, its value made; `None` where that comes to nothing.
-    pub fn settled(&self, tell: &dyn Fn(&Variable, &mut Vec<u8>)) -> Option<Self> {
+    pub fn resolved(&self, write_variable: &dyn Fn(&Variable, &mut Vec<u8>)) -> Option<Self> {
         Some(match self {
             Self::Remove(name) => Self::Remove(name.clone()),
-            Self::Set(name, template) => match template.settled(tell) {
+            Self::Set(name, template) => match template.resolved(write_variable) {
                 Some(template) => Self::Set(name.clone(), template),
                 None => Self::Remove(name.clone()),
             },
-            Self::Add(name, template) => Self::Add(name.clone(), template.settled(tell)?),
+            Self::Add(name, template) => {
+                Self::Add(name.clone(), template.resolved(write_variable)?)
+            }
             Self::AddIfAbsent(name, template) => {
-                Self::AddIfAbsent(name.clone(), template.settled(tell)?)
+                Self::AddIfAbsent(name.clone(), template.resolved(write_variable)?)
             }
         })
     }
 
     /// Makes the change; `tell` writes what a variable stands for. A value that comes to nothing is not
     /// added; set, it leaves no such header, for what a client says there is not what the config says.
-    pub fn apply(&self, headers: &mut HeaderMap, tell: &dyn Fn(&Variable, &mut Vec<u8>)) {
+    pub fn apply(&self, headers: &mut HeaderMap, write_variable: &dyn Fn(&Variable, &mut Vec<u8>)) {
         match self {
             Self::Remove(name) => {
                 headers.remove(name);
             }
-            Self::Set(name, template) => match template.value(tell) {
+            Self::Set(name, template) => match template.value(write_variable) {
                 Some(value) => drop(headers.insert(name.clone(), value)),
                 None => drop(headers.remove(name)),
             },
             Self::Add(name, template) => {
-                if let Some(value) = template.value(tell) {
+                if let Some(value) = template.value(write_variable) {
                     headers.append(name.clone(), value);
                 }
             }
             Self::AddIfAbsent(name, template) => {
                 if !headers.contains_key(name)
-                    && let Some(value) = template.value(tell)
+                    && let Some(value) = template.value(write_variable)
                 {
                     headers.insert(name.clone(), value);
                 }
@@ -113,7 +115,7 @@ pub struct HeaderTemplate {
 enum Value {
     /// The same for every request.
     Fixed(HeaderValue),
-    Made(Box<[Part]>),
+    Dynamic(Box<[Part]>),
 }
 
 #[derive(Debug, Clone)]
@@ -196,7 +198,7 @@ const PSEUDO: [(&str, Variable); 3] = [
 
 impl Variable {
     /// Whether it is known only when the answer is there.
-    fn is_of_response(&self) -> bool {
+    fn is_response_only(&self) -> bool {
         matches!(self, Self::Endpoint | Self::Status)
     }
 
@@ -229,12 +231,12 @@ impl Variable {
 
 impl HeaderTemplate {
     /// The first variable in it that only an answer has, as it is written.
-    pub(crate) fn of_response(&self) -> Option<&'static str> {
-        let Value::Made(parts) = &self.value else {
+    pub(crate) fn response_only_variable(&self) -> Option<&'static str> {
+        let Value::Dynamic(parts) = &self.value else {
             return None;
         };
         let found = parts.iter().find_map(|part| match part {
-            Part::Variable(variable) if variable.is_of_response() => Some(variable),
+            Part::Variable(variable) if variable.is_response_only() => Some(variable),
             _ => None,
         })?;
         let named = PLAIN.iter().find(|(_, variable)| variable == found);
@@ -242,16 +244,16 @@ impl HeaderTemplate {
     }
 
     /// Whether it tells of the client's certificate.
-    pub(crate) fn vouches(&self) -> bool {
-        let Value::Made(parts) = &self.value else {
+    pub(crate) fn uses_client_certificate(&self) -> bool {
+        let Value::Dynamic(parts) = &self.value else {
             return false;
         };
         let mut parts = parts.iter();
         parts.any(|part| matches!(part, Part::Variable(Variable::ClientCertificate(_))))
     }
 
-    fn settled(&self, tell: &dyn Fn(&Variable, &mut Vec<u8>)) -> Option<Self> {
-        let value = self.value(tell)?;
+    fn resolved(&self, write_variable: &dyn Fn(&Variable, &mut Vec<u8>)) -> Option<Self> {
+        let value = self.value(write_variable)?;
         Some(Self {
             text: self.text.clone(),
             value: Value::Fixed(value),
@@ -259,37 +261,37 @@ impl HeaderTemplate {
     }
 
     /// The value for one request; `None` where it is empty or too long.
-    fn value(&self, tell: &dyn Fn(&Variable, &mut Vec<u8>)) -> Option<HeaderValue> {
+    fn value(&self, write_variable: &dyn Fn(&Variable, &mut Vec<u8>)) -> Option<HeaderValue> {
         let parts = match &self.value {
             Value::Fixed(value) => return Some(value.clone()),
-            Value::Made(parts) => parts,
+            Value::Dynamic(parts) => parts,
         };
         let mut value = Vec::with_capacity(self.text.len());
         for part in parts {
             match part {
                 Part::Text(text) => value.extend_from_slice(text.as_bytes()),
-                Part::Variable(variable) => tell(variable, &mut value),
+                Part::Variable(variable) => write_variable(variable, &mut value),
             }
         }
         let value = value.trim_ascii();
-        let fits = !value.is_empty() && value.len() <= VALUE_BYTES_MAX;
+        let is_valid = !value.is_empty() && value.len() <= VALUE_BYTES_MAX;
         // What could end a header is no value: whatever a variable told, it stays inside.
-        fits.then(|| HeaderValue::from_bytes(value).ok())?
+        is_valid.then(|| HeaderValue::from_bytes(value).ok())?
     }
 }
 
 impl FromStr for HeaderTemplate {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         text.parse::<HeaderText>()?;
         let mut parts = Vec::new();
         let mut plain = String::new();
         let mut rest = text;
-        while let Some((before, behind)) = rest.split_once('%') {
+        while let Some((before, tail)) = rest.split_once('%') {
             plain.push_str(before);
-            let (name, after) = behind.split_once('%').ok_or_else(|| {
-                WordFault::new(format!(
+            let (name, after) = tail.split_once('%').ok_or_else(|| {
+                ValueError::new(format!(
                     "{text:?} has a `%` without another; write `%%` for a percent sign, or a \
                      variable such as %PROTOCOL%"
                 ))
@@ -297,7 +299,7 @@ impl FromStr for HeaderTemplate {
             if name.is_empty() {
                 plain.push('%');
             } else {
-                let variable = Variable::parse(name).map_err(WordFault::new)?;
+                let variable = Variable::parse(name).map_err(ValueError::new)?;
                 if !plain.is_empty() {
                     parts.push(Part::Text(std::mem::take(&mut plain).into()));
                 }
@@ -307,13 +309,13 @@ impl FromStr for HeaderTemplate {
         }
         plain.push_str(rest);
         let value = if parts.is_empty() {
-            let fault = |_| WordFault::new(format!("{text:?} is not the value of a header"));
-            Value::Fixed(HeaderValue::from_str(&plain).map_err(fault)?)
+            let error = |_| ValueError::new(format!("{text:?} is not the value of a header"));
+            Value::Fixed(HeaderValue::from_str(&plain).map_err(error)?)
         } else {
             if !plain.is_empty() {
                 parts.push(Part::Text(plain.into()));
             }
-            Value::Made(parts.into())
+            Value::Dynamic(parts.into())
         };
         Ok(Self {
             text: text.into(),
@@ -354,20 +356,20 @@ mod tests {
 
     fn value(text: &str) -> Option<String> {
         let template: HeaderTemplate = text.parse().unwrap();
-        let tell = |variable: &Variable, out: &mut Vec<u8>| match variable {
+        let write_variable = |variable: &Variable, out: &mut Vec<u8>| match variable {
             Variable::Protocol => out.extend_from_slice(b"HTTP/1.1"),
             Variable::Path => out.extend_from_slice(b"/a?b"),
             Variable::RequestHeader(name) if name == "x-long" => out.resize(9000, b'a'),
             Variable::RequestHeader(name) if name == "x-bad" => out.extend_from_slice(b"a\r\nb: c"),
             _ => {}
         };
-        let value = template.value(&tell)?;
+        let value = template.value(&write_variable)?;
         Some(value.to_str().unwrap().to_owned())
     }
 
     #[test]
     fn values_are_made_of_text_and_variables() {
-        for (text, made) in [
+        for (text, result) in [
             ("plain", Some("plain")),
             ("", Some("")),
             ("100%%", Some("100%")),
@@ -379,7 +381,7 @@ mod tests {
             ("%REQ(x-long)%", None),
             ("%REQ(x-bad)%", None),
         ] {
-            assert_eq!(value(text).as_deref(), made, "{text}");
+            assert_eq!(value(text).as_deref(), result, "{text}");
         }
     }
 
@@ -397,8 +399,8 @@ mod tests {
             ("%REQ(a b)%", "`a b` is not the name of a header"),
             ("%REQ()%", "`` is not the name of a header"),
         ] {
-            let fault = bad.parse::<HeaderTemplate>().unwrap_err().to_string();
-            assert!(fault.contains(part), "{fault}");
+            let error = bad.parse::<HeaderTemplate>().unwrap_err().to_string();
+            assert!(error.contains(part), "{error}");
         }
     }
 

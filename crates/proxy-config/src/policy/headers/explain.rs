@@ -17,7 +17,7 @@ pub struct ExplainedHeaders {
 
 impl ExplainedHeaders {
     pub(crate) fn new(levels: &[(&str, &HeaderChanges)]) -> Self {
-        let told = |side: fn(&HeaderChanges) -> &[HeaderChange]| {
+        let text = |side: fn(&HeaderChanges) -> &[HeaderChange]| {
             let changes = levels.iter().flat_map(|(level, changes)| {
                 let changes = side(changes).iter();
                 changes.map(move |change| format!("{change} ({level})"))
@@ -25,8 +25,8 @@ impl ExplainedHeaders {
             changes.collect()
         };
         Self {
-            request: told(|changes| &changes.request),
-            response: told(|changes| &changes.response),
+            request: text(|changes| &changes.request),
+            response: text(|changes| &changes.response),
         }
     }
 }

@@ -44,13 +44,13 @@ pub(crate) fn check(spec: &HeadersSpec, path: &str, findings: &mut Findings) {
     ] {
         for (name, value) in values {
             let path = format!("{path}.request.{field}.{name}");
-            findings.refuse_if(field != "set" && value.vouches(), &path, || {
+            findings.refuse_if(field != "set" && value.uses_client_certificate(), &path, || {
                 format!(
                     "`{field}` keeps what the client says there, and nobody could tell it from what its \
                      certificate says; use `set`"
                 )
             });
-            let Some(variable) = value.of_response() else {
+            let Some(variable) = value.response_only_variable() else {
                 continue;
             };
             findings.refuse_if(true, path, || {
@@ -66,13 +66,13 @@ fn check_edits(edits: &HeaderEditsSpec, path: &str, findings: &mut Findings) {
     for (index, name) in edits.remove.iter().enumerate() {
         refuse_ours(name.as_str(), &format!("{path}.remove[{index}]"), findings);
     }
-    let made = [&edits.set, &edits.add, &edits.add_if_absent];
-    for (field, values) in ["set", "add", "add_if_absent"].into_iter().zip(made) {
+    let result = [&edits.set, &edits.add, &edits.add_if_absent];
+    for (field, values) in ["set", "add", "add_if_absent"].into_iter().zip(result) {
         for name in values.keys() {
             refuse_ours(name.as_str(), &format!("{path}.{field}.{name}"), findings);
         }
     }
-    let count = edits.remove.len() + made.iter().map(|values| values.len()).sum::<usize>();
+    let count = edits.remove.len() + result.iter().map(|values| values.len()).sum::<usize>();
     findings.refuse_if(count > CHANGES_MAX, path, || {
         format!("there are {count} changes, more than {CHANGES_MAX}; leave some out")
     });

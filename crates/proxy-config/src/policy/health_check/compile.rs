@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::compiled::{ClusterTls, Probe, ProbeKind, UpstreamHttp};
+use crate::compiled::{ClusterTls, HealthCheck, HealthCheckKind, UpstreamHttp};
 use crate::pipeline::assemble::time;
 use crate::policy::tls::compile::{self, Secrets};
-use crate::resource::{ClusterSpec, ProbeSpec};
+use crate::resource::{ClusterSpec, HealthCheckSpec};
 
 /// Envoy asks for it; with three probers and a merge this is quick and still a light load.
 const PROBE_EVERY: Duration = Duration::from_secs(2);
@@ -18,15 +18,15 @@ const HEALTHY_AFTER: u32 = 2;
 /// The probe of a cluster that is called with this TLS. Only a call of gRPC speaks something else than requests
 /// may.
 pub(crate) fn probe_of(
-    given: &ProbeSpec,
+    given: &HealthCheckSpec,
     cluster: &ClusterSpec,
     tls: Option<&Arc<ClusterTls>>,
     secrets: Secrets<'_>,
-) -> Option<Probe> {
+) -> Option<HealthCheck> {
     let probe = probe(given);
     let spoken = match probe.kind {
-        ProbeKind::Grpc { .. } => UpstreamHttp::H2,
-        ProbeKind::Http { .. } | ProbeKind::Tcp => cluster.http,
+        HealthCheckKind::Grpc { .. } => UpstreamHttp::H2,
+        HealthCheckKind::Http { .. } | HealthCheckKind::Tcp => cluster.http,
     };
     let tls = match &cluster.tls {
         Some(spec) if spoken != cluster.http => {
@@ -36,7 +36,7 @@ pub(crate) fn probe_of(
         }
         _ => tls.cloned(),
     };
-    Some(Probe {
+    Some(HealthCheck {
         http: spoken,
         tls,
         proxy_protocol: cluster.proxy_protocol,
@@ -44,21 +44,21 @@ pub(crate) fn probe_of(
     })
 }
 
-fn probe(spec: &ProbeSpec) -> Probe {
+fn probe(spec: &HealthCheckSpec) -> HealthCheck {
     let host = spec.host.as_deref().map(Into::into);
     let kind = match (&spec.http, &spec.grpc) {
-        (Some(path), _) => ProbeKind::Http {
+        (Some(path), _) => HealthCheckKind::Http {
             path: path.as_str().into(),
             host,
         },
-        (None, Some(service)) => ProbeKind::Grpc {
+        (None, Some(service)) => HealthCheckKind::Grpc {
             service: service.as_str().into(),
             host,
         },
-        (None, None) => ProbeKind::Tcp,
+        (None, None) => HealthCheckKind::Tcp,
     };
     let statuses = spec.healthy_statuses.iter().flatten();
-    Probe {
+    HealthCheck {
         kind,
         http: UpstreamHttp::H1,
         tls: None,

@@ -14,9 +14,9 @@ use crate::value::units::Time;
 
 /// An active health check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Probe {
+pub struct HealthCheck {
     /// What is sent.
-    pub kind: ProbeKind,
+    pub kind: HealthCheckKind,
     /// Which HTTP is spoken.
     pub http: UpstreamHttp,
     /// How TLS is spoken below that, if it is.
@@ -44,7 +44,7 @@ pub struct Probe {
     pub hold_new_endpoints: bool,
 }
 
-impl Probe {
+impl HealthCheck {
     /// Whether a response with this status passes an HTTP probe.
     pub fn accepts(&self, status: u16) -> bool {
         match &*self.healthy_statuses {
@@ -54,17 +54,17 @@ impl Probe {
     }
 }
 
-impl fmt::Display for Probe {
+impl fmt::Display for HealthCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.kind {
-            ProbeKind::Http { path, .. } => write!(f, "GET {path}")?,
-            ProbeKind::Grpc { service, .. } if service.is_empty() => {
+            HealthCheckKind::Http { path, .. } => write!(f, "GET {path}")?,
+            HealthCheckKind::Grpc { service, .. } if service.is_empty() => {
                 f.write_str("the health service of gRPC")?;
             }
-            ProbeKind::Grpc { service, .. } => {
+            HealthCheckKind::Grpc { service, .. } => {
                 write!(f, "the health service of gRPC for {service}")?;
             }
-            ProbeKind::Tcp => f.write_str("a connection")?,
+            HealthCheckKind::Tcp => f.write_str("a connection")?,
         }
         for (index, range) in self.healthy_statuses.iter().enumerate() {
             f.write_str(if index == 0 { " expecting " } else { " or " })?;
@@ -92,7 +92,7 @@ impl fmt::Display for Probe {
 
 /// What a probe sends and expects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ProbeKind {
+pub enum HealthCheckKind {
     /// `GET path`; the status decides.
     Http {
         /// The path.

@@ -10,7 +10,7 @@ use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::value::units::Time;
-use crate::value::{ProbePath, WordFault};
+use crate::value::{HealthCheckPath, ValueError};
 
 /// The statuses of final responses.
 const STATUSES: RangeInclusive<u16> = 200..=599;
@@ -18,10 +18,10 @@ const STATUSES: RangeInclusive<u16> = 200..=599;
 /// An active health check: `http`, `grpc` or `tcp`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ProbeSpec {
+pub struct HealthCheckSpec {
     /// `GET` this path; any 2xx is healthy, unless `healthy_statuses` is given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub http: Option<ProbePath>,
+    pub http: Option<HealthCheckPath>,
     /// Ask gRPC's health service (`grpc.health.v1`) for this service, or for the whole server if it is
     /// `""`; SERVING is healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -61,9 +61,9 @@ pub struct ProbeSpec {
 pub struct StatusRange(pub(crate) RangeInclusive<u16>);
 
 impl FromStr for StatusRange {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         let status = |digits: &str| {
             digits
                 .trim()
@@ -80,7 +80,7 @@ impl FromStr for StatusRange {
         };
         match first.zip(last) {
             Some((first, last)) if first <= last => Ok(Self(first..=last)),
-            _ => Err(WordFault::new(format!(
+            _ => Err(ValueError::new(format!(
                 "{text:?} is not a status from 200 to 599 or an ascending range of them; \
                  write 204, 200-399 or 3xx"
             ))),

@@ -1,6 +1,6 @@
 //! Validates a cluster's active health check.
 
-use crate::resource::ProbeSpec;
+use crate::resource::HealthCheckSpec;
 use crate::validation::Findings;
 use crate::value::host::normalize_host;
 use crate::value::units::Time;
@@ -10,13 +10,13 @@ const PROBE_EVERY_MIN_MS: u128 = 50;
 /// A service to probe has a name of so many bytes at most.
 const SERVICE_BYTES_MAX: usize = 256;
 
-pub(crate) fn check(probe: &ProbeSpec, findings: &mut Findings) {
-    let asked = [
+pub(crate) fn check(probe: &HealthCheckSpec, findings: &mut Findings) {
+    let requested = [
         probe.http.is_some(),
         probe.grpc.is_some(),
         probe.tcp.is_some(),
     ];
-    let is_one = asked.iter().filter(|asked| **asked).count() == 1;
+    let is_one = requested.iter().filter(|requested| **requested).count() == 1;
     findings.refuse_if(!is_one || probe.tcp == Some(false), "probe", || {
         "a probe asks one thing; give `http: /path`, `grpc: service` or `tcp: true`".into()
     });

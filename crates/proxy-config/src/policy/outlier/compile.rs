@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::compiled::{FailurePercentage, Outlier, SuccessRate};
+use crate::compiled::{FailurePercentage, OutlierDetection, SuccessRate};
 use crate::pipeline::assemble::time;
 use crate::resource::OutlierSpec;
 
@@ -17,7 +17,7 @@ const BASE_EJECTION: Duration = Duration::from_secs(30);
 const MAX_EJECTION: Duration = Duration::from_secs(300);
 const MAX_EJECTION_PERCENT: u8 = 10;
 
-pub(crate) fn outlier(spec: &OutlierSpec) -> Outlier {
+pub(crate) fn outlier(spec: &OutlierSpec) -> OutlierDetection {
     let success_rate = SuccessRate {
         minimum_hosts: spec.success_rate_minimum_hosts.unwrap_or(MINIMUM_HOSTS),
         request_volume: (spec.success_rate_request_volume).unwrap_or(SUCCESS_RATE_VOLUME),
@@ -30,7 +30,7 @@ pub(crate) fn outlier(spec: &OutlierSpec) -> Outlier {
             .unwrap_or(FAILURE_PERCENTAGE_VOLUME),
     };
     let base = time(spec.base_ejection_time, BASE_EJECTION);
-    Outlier {
+    OutlierDetection {
         consecutive_5xx: spec.consecutive_5xx.unwrap_or(CONSECUTIVE),
         consecutive_gateway_failure: spec.consecutive_gateway_failure.unwrap_or(0),
         split_local_origin: spec.split_external_local_origin_errors == Some(true),

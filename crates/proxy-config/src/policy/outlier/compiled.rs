@@ -9,7 +9,7 @@ use crate::value::units::Time;
 
 /// What makes an endpoint an outlier, and for how long it is ejected then.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outlier {
+pub struct OutlierDetection {
     /// So many answers of 500 and above in a row; 0: never for that. Where local failures are not
     /// told apart, they count, too.
     pub consecutive_5xx: u32,
@@ -36,7 +36,7 @@ pub struct Outlier {
     pub max_ejection_percent: u8,
 }
 
-impl fmt::Display for Outlier {
+impl fmt::Display for OutlierDetection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let in_a_row = [
             (self.consecutive_5xx, "answers of 5xx"),

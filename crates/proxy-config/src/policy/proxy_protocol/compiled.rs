@@ -21,14 +21,14 @@ pub enum ProxyProtocol {
 
 /// Whose headers of the PROXY protocol a listener believes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Introductions {
+pub struct ProxyProtocolPolicy {
     /// Whether everybody must send one.
     pub mode: ProxyProtocol,
     /// Those who are believed; `None`: everybody.
     pub trusted: Option<Box<[Network]>>,
 }
 
-impl Introductions {
+impl ProxyProtocolPolicy {
     /// Whether a header from this address is believed.
     pub fn trusts(&self, address: IpAddr) -> bool {
         let trusted = self.trusted.as_ref();

@@ -62,11 +62,11 @@ impl Serialize for ProxyProtocolSpec {
 
 impl<'de> Deserialize<'de> for ProxyProtocolSpec {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        struct Either {
+        struct ShortOrLong {
             is_lenient: bool,
         }
 
-        impl<'de> Visitor<'de> for Either {
+        impl<'de> Visitor<'de> for ShortOrLong {
             type Value = ProxyProtocolSpec;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -89,6 +89,6 @@ impl<'de> Deserialize<'de> for ProxyProtocolSpec {
         }
 
         let is_lenient = input.is_human_readable();
-        input.deserialize_any(Either { is_lenient })
+        input.deserialize_any(ShortOrLong { is_lenient })
     }
 }

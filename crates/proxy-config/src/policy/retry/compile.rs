@@ -2,49 +2,51 @@
 
 use std::sync::Arc;
 
-use crate::compiled::{BackOff, GivenBy, GrpcStatuses, RetryAnswers, RetryOn, RetryPolicy};
+use crate::compiled::{
+    BackOff, GrpcStatuses, PolicySource, RetriableResponses, RetryOn, RetryPolicy,
+};
 use crate::matching::compile;
-use crate::resource::{BackOffSpec, RetrySpec, RetryWord};
+use crate::resource::{BackOffSpec, RetryCondition, RetrySpec};
 
 /// Envoy's.
 const BACK_OFF_FACTOR: u32 = 10;
 
-pub(crate) fn retry(spec: &RetrySpec, given_by: GivenBy) -> RetryPolicy {
+pub(crate) fn retry(spec: &RetrySpec, given_by: PolicySource) -> RetryPolicy {
     let has = |word| spec.when.contains(&word);
     let grpc = GrpcStatuses::default()
-        .with(1, has(RetryWord::Cancelled))
-        .with(4, has(RetryWord::DeadlineExceeded))
-        .with(8, has(RetryWord::ResourceExhausted))
-        .with(13, has(RetryWord::Internal))
-        .with(14, has(RetryWord::Unavailable));
+        .with(1, has(RetryCondition::Cancelled))
+        .with(4, has(RetryCondition::DeadlineExceeded))
+        .with(8, has(RetryCondition::ResourceExhausted))
+        .with(13, has(RetryCondition::Internal))
+        .with(14, has(RetryCondition::Unavailable));
     RetryPolicy {
         when: RetryOn {
-            connect_failure: has(RetryWord::ConnectFailure),
-            refused_stream: has(RetryWord::RefusedStream),
-            reset: has(RetryWord::Reset),
-            reset_before_request: has(RetryWord::ResetBeforeRequest),
-            server_error: has(RetryWord::ServerError),
-            gateway_error: has(RetryWord::GatewayError),
-            retriable_4xx: has(RetryWord::Retriable4xx),
-            rate_limited: has(RetryWord::RateLimited),
+            connect_failure: has(RetryCondition::ConnectFailure),
+            refused_stream: has(RetryCondition::RefusedStream),
+            reset: has(RetryCondition::Reset),
+            reset_before_request: has(RetryCondition::ResetBeforeRequest),
+            server_error: has(RetryCondition::ServerError),
+            gateway_error: has(RetryCondition::GatewayError),
+            retriable_4xx: has(RetryCondition::Retriable4xx),
+            rate_limited: has(RetryCondition::RateLimited),
             grpc,
         },
         times: spec.times,
         per_try_timeout: spec.per_try_timeout.map(|time| time.0),
-        answers: answers(spec),
+        responses: answers(spec),
         back_off: back_off(&spec.back_off),
         retry_after: spec.retry_after.map(|time| time.0),
         non_idempotent: spec.non_idempotent,
         hedge: spec.hedge,
-        given_by,
+        source: given_by,
     }
 }
 
 /// They are given where their conditions are.
-fn answers(spec: &RetrySpec) -> Option<Arc<RetryAnswers>> {
+fn answers(spec: &RetrySpec) -> Option<Arc<RetriableResponses>> {
     let any = !spec.status_codes.is_empty() || !spec.headers.is_empty();
     any.then(|| {
-        Arc::new(RetryAnswers {
+        Arc::new(RetriableResponses {
             status_codes: spec.status_codes.as_slice().into(),
             headers: spec.headers.iter().map(compile::header).collect(),
         })
@@ -60,11 +62,11 @@ fn back_off(spec: &BackOffSpec) -> BackOff {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::compiled::AnswerVerdict;
+    use crate::compiled::RetryDecision;
 
     fn on(word: &str) -> RetryPolicy {
         let spec = serde_json::from_str(&format!(r#"{{"when":["{word}"]}}"#)).unwrap();
-        retry(&spec, GivenBy::Route)
+        retry(&spec, PolicySource::Route)
     }
 
     #[test]
@@ -101,7 +103,7 @@ mod tests {
             let policy = on(word);
             let meant = |code: &i32| {
                 let header = |name: &str| (name == "grpc-status").then(|| code.to_string().into());
-                policy.answer(200, &header) == AnswerVerdict::FailedGrpc
+                policy.classify_response(200, &header) == RetryDecision::RetryGrpc
             };
             let found: Vec<i32> = (0..17).filter(meant).collect();
             assert_eq!(found, [status], "{word}");

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::compiled::GivenBy;
+use crate::compiled::PolicySource;
 use crate::kind::virtual_host::router::HeaderCondition;
 
 /// When a request is tried again, and how.
@@ -20,7 +20,7 @@ pub struct RetryPolicy {
     /// The time for each try's response head. `None`: only the route's timeout.
     pub per_try_timeout: Option<Duration>,
     /// Which statuses and headers the conditions mean that ask for some. `None`: they are not there.
-    pub answers: Option<Arc<RetryAnswers>>,
+    pub responses: Option<Arc<RetriableResponses>>,
     /// The pause before a retry.
     pub back_off: BackOff,
     /// An answer's `retry-after` is honoured up to this. `None`: it is not looked at.
@@ -30,12 +30,12 @@ pub struct RetryPolicy {
     /// When a try's time is over, the next one goes out while it goes on.
     pub hedge: bool,
     /// Who says so.
-    pub given_by: GivenBy,
+    pub source: PolicySource,
 }
 
 /// The answers that conditions name one by one.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct RetryAnswers {
+pub struct RetriableResponses {
     /// For `retriable-status-codes`.
     pub status_codes: Box<[u16]>,
     /// For `retriable-headers`: one of them is enough.
@@ -78,58 +78,63 @@ impl RetryPolicy {
         },
         times: 2,
         per_try_timeout: None,
-        answers: None,
+        responses: None,
         back_off: BackOff::BUILT_IN,
         retry_after: None,
         non_idempotent: false,
         hedge: false,
-        given_by: GivenBy::BuiltIn,
+        source: PolicySource::BuiltIn,
     };
 
     /// Whether an answer of this status, with what `header` tells of its head, fulfils a condition.
-    pub fn answer<'a>(
+    pub fn classify_response<'a>(
         &self,
         status: u16,
         header: &dyn Fn(&str) -> Option<Cow<'a, str>>,
-    ) -> AnswerVerdict {
+    ) -> RetryDecision {
         let when = &self.when;
         let by_status = (when.server_error && status >= 500)
             || (when.gateway_error && matches!(status, 502..=504))
             || (when.retriable_4xx && status == 409);
-        let verdict = if by_status || self.names(status, header) {
-            AnswerVerdict::Failed
+        let decision = if by_status || self.matches_listed(status, header) {
+            RetryDecision::Retry
         } else if when.grpc.any() && when.grpc.has(header("grpc-status").as_deref()) {
-            AnswerVerdict::FailedGrpc
+            RetryDecision::RetryGrpc
         } else {
-            AnswerVerdict::Good
+            RetryDecision::NoRetry
         };
         // As in Envoy: who is over a limit does not mend that by asking again, so only the condition that
         // means it counts. Most answers are good anyway, and are not looked at for it.
-        let matters = when.rate_limited || verdict != AnswerVerdict::Good;
+        let matters = when.rate_limited || decision != RetryDecision::NoRetry;
         match matters && header("x-envoy-ratelimited").is_some() {
-            true if when.rate_limited => AnswerVerdict::Failed,
-            true => AnswerVerdict::Good,
-            false => verdict,
+            true if when.rate_limited => RetryDecision::Retry,
+            true => RetryDecision::NoRetry,
+            false => decision,
         }
     }
 
-    fn names<'a>(&self, status: u16, header: &dyn Fn(&str) -> Option<Cow<'a, str>>) -> bool {
-        self.answers.as_ref().is_some_and(|answers| {
-            let holds = |wanted: &HeaderCondition| wanted.holds(header(&wanted.name).as_deref());
-            answers.status_codes.contains(&status) || answers.headers.iter().any(holds)
+    fn matches_listed<'a>(
+        &self,
+        status: u16,
+        header: &dyn Fn(&str) -> Option<Cow<'a, str>>,
+    ) -> bool {
+        self.responses.as_ref().is_some_and(|answers| {
+            let matches =
+                |wanted: &HeaderCondition| wanted.matches(header(&wanted.name).as_deref());
+            answers.status_codes.contains(&status) || answers.headers.iter().any(matches)
         })
     }
 }
 
 /// What an answer means for trying again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AnswerVerdict {
+pub enum RetryDecision {
     /// It is relayed.
-    Good,
+    NoRetry,
     /// It fulfils a condition.
-    Failed,
+    Retry,
     /// It is that of a gRPC call, and its status fulfils a condition.
-    FailedGrpc,
+    RetryGrpc,
 }
 
 /// The conditions for a retry (Envoy's words).
@@ -161,7 +166,7 @@ pub struct GrpcStatuses(u16);
 
 impl GrpcStatuses {
     /// The words of the statuses that may be asked for.
-    const WORDS: [(u8, &'static str); 5] = [
+    const NAMES: [(u8, &'static str); 5] = [
         (1, "cancelled"),
         (4, "deadline-exceeded"),
         (8, "resource-exhausted"),
@@ -171,8 +176,8 @@ impl GrpcStatuses {
 
     /// With this one too.
     #[must_use]
-    pub fn with(self, status: u8, is_asked: bool) -> Self {
-        Self(self.0 | (u16::from(is_asked) << status))
+    pub fn with(self, status: u8, is_enabled: bool) -> Self {
+        Self(self.0 | (u16::from(is_enabled) << status))
     }
 
     fn any(self) -> bool {
@@ -200,7 +205,7 @@ impl RetryOn {
     };
 
     /// The conditions in the words of the config.
-    pub fn words(&self) -> impl Iterator<Item = &'static str> {
+    pub fn names(&self) -> impl Iterator<Item = &'static str> {
         let words = [
             (self.connect_failure, "connect-failure"),
             (self.refused_stream, "refused-stream"),
@@ -212,9 +217,9 @@ impl RetryOn {
             (self.rate_limited, "envoy-ratelimited"),
         ];
         let grpc =
-            GrpcStatuses::WORDS.map(|(status, word)| (self.grpc.0 & (1 << status) != 0, word));
+            GrpcStatuses::NAMES.map(|(status, word)| (self.grpc.0 & (1 << status) != 0, word));
         let all = words.into_iter().chain(grpc);
-        all.filter(|(holds, _)| *holds).map(|(_, word)| word)
+        all.filter(|(matches, _)| *matches).map(|(_, word)| word)
     }
 }
 
@@ -222,16 +227,16 @@ impl RetryOn {
 mod tests {
     use super::*;
 
-    fn verdict(
+    fn decide(
         policy: &RetryPolicy,
         status: u16,
         headers: &[(&str, &'static str)],
-    ) -> AnswerVerdict {
+    ) -> RetryDecision {
         let header = |wanted: &str| {
             let found = headers.iter().find(|(name, _)| *name == wanted);
             found.map(|(_, value)| Cow::Borrowed(*value))
         };
-        policy.answer(status, &header)
+        policy.classify_response(status, &header)
     }
 
     fn on(when: RetryOn) -> RetryPolicy {
@@ -256,7 +261,7 @@ mod tests {
             ..RetryOn::NONE
         });
         let named = RetryPolicy {
-            answers: Some(Arc::new(RetryAnswers {
+            responses: Some(Arc::new(RetriableResponses {
                 status_codes: [429, 404].into(),
                 headers: [].into(),
             })),
@@ -269,7 +274,7 @@ mod tests {
             (&named, &[429, 404], &[200, 503]),
             (&RetryPolicy::BUILT_IN, &[], &[409, 500, 503]),
         ] {
-            let failed = |code: &u16| verdict(policy, *code, &[]) == AnswerVerdict::Failed;
+            let failed = |code: &u16| decide(policy, *code, &[]) == RetryDecision::Retry;
             assert!(
                 yes.iter().all(failed) && !no.iter().any(failed),
                 "{policy:?}"
@@ -292,31 +297,31 @@ mod tests {
             server_error: true,
             ..RetryOn::NONE
         });
-        use AnswerVerdict::{Failed, FailedGrpc, Good};
+        use RetryDecision::{NoRetry, Retry, RetryGrpc};
         for (policy, header, found) in [
-            (&grpc, ("grpc-status", "14"), FailedGrpc),
-            (&grpc, ("grpc-status", "4"), Good),
-            (&grpc, ("grpc-status", "30"), Good),
-            (&grpc, ("grpc-status", "x"), Good),
-            (&limited, ("x-envoy-ratelimited", ""), Failed),
-            (&limited, ("grpc-status", "14"), Good),
-            (&any, ("x-other", ""), Failed),
-            (&any, ("x-envoy-ratelimited", ""), Good),
+            (&grpc, ("grpc-status", "14"), RetryGrpc),
+            (&grpc, ("grpc-status", "4"), NoRetry),
+            (&grpc, ("grpc-status", "30"), NoRetry),
+            (&grpc, ("grpc-status", "x"), NoRetry),
+            (&limited, ("x-envoy-ratelimited", ""), Retry),
+            (&limited, ("grpc-status", "14"), NoRetry),
+            (&any, ("x-other", ""), Retry),
+            (&any, ("x-envoy-ratelimited", ""), NoRetry),
             (
                 &RetryPolicy::BUILT_IN,
                 ("x-envoy-ratelimited", "true"),
-                Good,
+                NoRetry,
             ),
         ] {
             let status = if *policy == any { 503 } else { 200 };
-            assert_eq!(verdict(policy, status, &[header]), found, "{header:?}");
+            assert_eq!(decide(policy, status, &[header]), found, "{header:?}");
         }
     }
 
     #[test]
     fn no_head_is_looked_at_where_nobody_asks_for_it() {
         let unasked = |name: &str| -> Option<Cow<'_, str>> { panic!("{name} was looked up") };
-        let verdict = RetryPolicy::BUILT_IN.answer(503, &unasked);
-        assert_eq!(verdict, AnswerVerdict::Good);
+        let verdict = RetryPolicy::BUILT_IN.classify_response(503, &unasked);
+        assert_eq!(verdict, RetryDecision::NoRetry);
     }
 }

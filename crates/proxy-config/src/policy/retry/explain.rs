@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::compiled::{BackOff, GivenBy, RetryPolicy};
+use crate::compiled::{BackOff, PolicySource, RetryPolicy};
 use crate::value::units::Time;
 
 /// The retry policy that is in force.
@@ -30,15 +30,15 @@ pub struct ExplainedRetry {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hedge: bool,
     /// Who says so.
-    pub given_by: GivenBy,
+    pub source: PolicySource,
 }
 
 impl ExplainedRetry {
     pub(crate) fn new(policy: &RetryPolicy) -> Self {
         let BackOff { base, max } = policy.back_off;
         let built_in = policy.back_off == BackOff::BUILT_IN;
-        let mut when: Vec<String> = policy.when.words().map(str::to_owned).collect();
-        if let Some(answers) = &policy.answers {
+        let mut when: Vec<String> = policy.when.names().map(str::to_owned).collect();
+        if let Some(answers) = &policy.responses {
             let codes = answers.status_codes.iter();
             when.extend(codes.map(|code| format!("status {code}")));
             when.extend(answers.headers.iter().map(ToString::to_string));
@@ -51,7 +51,7 @@ impl ExplainedRetry {
             retry_after: policy.retry_after.map(Time),
             non_idempotent: policy.non_idempotent,
             hedge: policy.hedge,
-            given_by: policy.given_by,
+            source: policy.source,
         }
     }
 }
@@ -78,10 +78,10 @@ impl fmt::Display for ExplainedRetry {
         if self.non_idempotent {
             write!(f, ", whatever the method")?;
         }
-        let given_by = match self.given_by {
-            GivenBy::Route => "the route says so",
-            GivenBy::Defaults => "Defaults say so",
-            GivenBy::BuiltIn => "built in",
+        let given_by = match self.source {
+            PolicySource::Route => "the route says so",
+            PolicySource::Defaults => "Defaults say so",
+            PolicySource::BuiltIn => "built in",
         };
         writeln!(f, " ({given_by})")
     }

@@ -18,7 +18,7 @@ use crate::value::units::Time;
 pub struct RetrySpec {
     /// The conditions, in Envoy's words; to be left out only where `times` is 0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub when: Vec<RetryWord>,
+    pub when: Vec<RetryCondition>,
     /// Retries after the first try, 0 to 10. 0: never more than one try. Left out: 1.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub times: u32,
@@ -77,7 +77,7 @@ fn is_one(number: &u32) -> bool {
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
-pub enum RetryWord {
+pub enum RetryCondition {
     /// No connection could be made.
     #[serde(rename = "connect-failure")]
     ConnectFailure,

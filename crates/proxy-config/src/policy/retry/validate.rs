@@ -1,7 +1,7 @@
 //! The rules of retries.
 
 use crate::matching::validate::check_header;
-use crate::resource::{RetrySpec, RetryWord};
+use crate::resource::{RetryCondition, RetrySpec};
 use crate::validation::Findings;
 
 /// The most retries of one request.
@@ -21,9 +21,9 @@ pub(crate) fn check(retry: &RetrySpec, path: &str, findings: &mut Findings) {
     });
     findings.refuse_zero_time(format!("{path}.per_try_timeout"), retry.per_try_timeout);
     let on_time = [
-        RetryWord::Reset,
-        RetryWord::ServerError,
-        RetryWord::GatewayError,
+        RetryCondition::Reset,
+        RetryCondition::ServerError,
+        RetryCondition::GatewayError,
     ];
     let hedges = retry.times > 0
         && retry.per_try_timeout.is_some()
@@ -48,21 +48,21 @@ pub(crate) fn check(retry: &RetrySpec, path: &str, findings: &mut Findings) {
 fn check_answers(retry: &RetrySpec, path: &str, findings: &mut Findings) {
     for (word, name, field, count) in [
         (
-            RetryWord::RetriableStatusCodes,
+            RetryCondition::RetriableStatusCodes,
             "retriable-status-codes",
             "status_codes",
             retry.status_codes.len(),
         ),
         (
-            RetryWord::RetriableHeaders,
+            RetryCondition::RetriableHeaders,
             "retriable-headers",
             "headers",
             retry.headers.len(),
         ),
     ] {
-        let asked = retry.when.contains(&word);
-        findings.refuse_if(asked != (count > 0), format!("{path}.{field}"), || {
-            if asked {
+        let requested = retry.when.contains(&word);
+        findings.refuse_if(requested != (count > 0), format!("{path}.{field}"), || {
+            if requested {
                 format!("`{name}` does not say which; give them here")
             } else {
                 format!("nothing asks for it; add `{name}` to `when`, or leave it out")
@@ -73,8 +73,8 @@ fn check_answers(retry: &RetrySpec, path: &str, findings: &mut Findings) {
         });
     }
     for (index, code) in retry.status_codes.iter().enumerate() {
-        let odd = !(200..=599).contains(code);
-        findings.refuse_if(odd, format!("{path}.status_codes[{index}]"), || {
+        let invalid = !(200..=599).contains(code);
+        findings.refuse_if(invalid, format!("{path}.status_codes[{index}]"), || {
             "not the status of an answer; give 200 to 599".into()
         });
     }

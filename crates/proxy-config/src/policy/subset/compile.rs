@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::compiled::{Labels, SubsetFallback, Subsets};
-use crate::resource::{FallbackWord, SubsetsSpec};
+use crate::resource::{FallbackPolicy, SubsetsSpec};
 
 pub(crate) fn labels(written: &BTreeMap<String, String>) -> Labels {
     let pairs = written.iter();
@@ -19,9 +19,9 @@ pub(crate) fn subsets(spec: &SubsetsSpec) -> Subsets {
     Subsets {
         keys: spec.keys.iter().map(ascending).collect(),
         fallback: match spec.fallback {
-            None | Some(FallbackWord::None) => SubsetFallback::None,
-            Some(FallbackWord::Any) => SubsetFallback::Any,
-            Some(FallbackWord::Default) => SubsetFallback::Default(labels(&spec.default)),
+            None | Some(FallbackPolicy::None) => SubsetFallback::None,
+            Some(FallbackPolicy::Any) => SubsetFallback::Any,
+            Some(FallbackPolicy::Default) => SubsetFallback::Default(labels(&spec.default)),
         },
     }
 }

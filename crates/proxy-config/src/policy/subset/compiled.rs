@@ -35,13 +35,13 @@ impl Labels {
     }
 
     /// Whether `other` has all of these.
-    pub fn are_in(&self, other: &Self) -> bool {
+    pub fn is_subset_of(&self, other: &Self) -> bool {
         let mut pairs = self.0.iter();
         pairs.all(|(label, value)| other.value(label) == Some(value))
     }
 
     /// The labels of these names; `None` if one is missing.
-    pub fn only(&self, names: &[Arc<str>]) -> Option<Self> {
+    pub fn select(&self, names: &[Arc<str>]) -> Option<Self> {
         let pair = |name: &Arc<str>| Some((name.clone(), self.value(name)?.clone()));
         let pairs: Option<Arc<[_]>> = names.iter().map(pair).collect();
         pairs.map(Self)

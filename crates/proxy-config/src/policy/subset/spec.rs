@@ -14,7 +14,7 @@ pub struct SubsetsSpec {
     pub keys: Vec<Vec<String>>,
     /// What becomes of requests whose subset has no endpoint; left out: `none`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fallback: Option<FallbackWord>,
+    pub fallback: Option<FallbackPolicy>,
     /// For `fallback: default`: the labels of the endpoints that such requests go to.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub default: BTreeMap<String, String>,
@@ -23,7 +23,7 @@ pub struct SubsetsSpec {
 /// What becomes of requests whose subset has no endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum FallbackWord {
+pub enum FallbackPolicy {
     /// They are answered 503.
     None,
     /// They go to any endpoint.

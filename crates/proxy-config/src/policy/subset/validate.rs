@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::resource::{ClusterSpec, FallbackWord, RouteSpec, Targets};
+use crate::resource::{ClusterSpec, FallbackPolicy, RouteSpec, Targets};
 use crate::validation::Findings;
 
 /// So many lists of labels divide a cluster.
@@ -30,10 +30,12 @@ pub(crate) fn check_cluster(spec: &ClusterSpec, findings: &mut Findings) {
     for (index, names) in subsets.keys.iter().enumerate() {
         let path = format!("subsets.keys[{index}]");
         let distinct: BTreeSet<&String> = names.iter().collect();
-        let odd = names.is_empty() || names.iter().any(String::is_empty);
-        findings.refuse_if(odd || distinct.len() < names.len(), path.clone(), || {
-            "not a list of different labels; give at least one, such as [version]".into()
-        });
+        let invalid = names.is_empty() || names.iter().any(String::is_empty);
+        findings.refuse_if(
+            invalid || distinct.len() < names.len(),
+            path.clone(),
+            || "not a list of different labels; give at least one, such as [version]".into(),
+        );
         let values = spec.endpoints.iter().filter_map(|endpoint| {
             let value = |name: &&String| endpoint.labels()?.get(*name);
             distinct.iter().map(value).collect::<Option<Vec<_>>>()
@@ -55,7 +57,7 @@ pub(crate) fn check_cluster(spec: &ClusterSpec, findings: &mut Findings) {
             spec.balance.as_str()
         )
     });
-    let wanted = subsets.fallback == Some(FallbackWord::Default);
+    let wanted = subsets.fallback == Some(FallbackPolicy::Default);
     findings.refuse_if(
         wanted == subsets.default.is_empty(),
         "subsets.default",

@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::compiled::ResourceName;
-use crate::value::{CertificatePem, PrivateKey, WordFault, text_form};
+use crate::value::{CertificatePem, PrivateKey, ValueError, text_form};
 
 /// How a listener speaks TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,9 +64,9 @@ impl fmt::Display for Fingerprint {
 }
 
 impl FromStr for Fingerprint {
-    type Err = WordFault;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, WordFault> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         let text = text.trim().to_ascii_lowercase();
         let digits = text.strip_prefix("sha256 fingerprint=").unwrap_or(&text);
         let digits = digits.replace(':', "");
@@ -75,7 +75,7 @@ impl FromStr for Fingerprint {
         }
         let error = "not a SHA-256 fingerprint, which has 64 hexadecimal digits; print it with \
                      `openssl x509 -noout -fingerprint -sha256 -in FILE`";
-        Err(WordFault(error.into()))
+        Err(ValueError(error.into()))
     }
 }
 

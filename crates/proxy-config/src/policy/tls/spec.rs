@@ -163,9 +163,9 @@ impl Serialize for CertificateSpec {
 
 impl<'de> Deserialize<'de> for CertificateSpec {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        struct Either;
+        struct ShortOrLong;
 
-        impl<'de> Visitor<'de> for Either {
+        impl<'de> Visitor<'de> for ShortOrLong {
             type Value = CertificateSpec;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -184,7 +184,7 @@ impl<'de> Deserialize<'de> for CertificateSpec {
             }
         }
 
-        input.deserialize_any(Either)
+        input.deserialize_any(ShortOrLong)
     }
 }
 

@@ -4,7 +4,7 @@
 
 use serde::de::{DeserializeSeed, MapAccess, SeqAccess, value::StrDeserializer};
 
-use super::{DecodeError, Decoder, Finding, Step, StepName, unknown_field};
+use super::{DecodeError, Decoder, FieldError, Step, StepName, unknown_field};
 use crate::syntax::tree::{Entry, Node};
 
 /// The items of a list.
@@ -27,11 +27,11 @@ impl<'de> SeqAccess<'de> for Items<'_> {
                 name: StepName::Index(self.next),
             };
             self.next += 1;
-            if !node.set_aside.get() {
+            if !node.is_skipped.get() {
                 let item = Decoder {
                     node,
                     step: Some(&step),
-                    elsewhere: &[],
+                    common_fields: &[],
                     ..self.owner
                 };
                 return seed
@@ -59,21 +59,26 @@ pub(super) struct Fields<'a> {
 
 impl Fields<'_> {
     /// Whether the struct has this field; else it is told.
-    fn knows(&self, entry: &Entry) -> bool {
+    fn accepts(&self, entry: &Entry) -> bool {
         let Some(known) = self.known else { return true };
         if known.contains(&&*entry.key) {
             return true;
         }
-        if !self.owner.elsewhere.contains(&&*entry.key) && !entry.node.set_aside.replace(true) {
+        if !self.owner.common_fields.contains(&&*entry.key) && !entry.node.is_skipped.replace(true)
+        {
             let step = Step {
                 parent: self.owner.step,
                 name: StepName::Field(&entry.key),
             };
-            let all: Vec<_> = known.iter().chain(self.owner.elsewhere).copied().collect();
-            self.owner.unknown.borrow_mut().push(Finding {
+            let all: Vec<_> = known
+                .iter()
+                .chain(self.owner.common_fields)
+                .copied()
+                .collect();
+            self.owner.unknown.borrow_mut().push(FieldError {
                 path: step.to_string(),
                 text: unknown_field(&entry.key, &all, self.owner.input),
-                place: entry.place,
+                position: entry.position,
             });
         }
         false
@@ -89,7 +94,7 @@ impl<'de> MapAccess<'de> for Fields<'_> {
     ) -> Result<Option<K::Value>, DecodeError> {
         while let Some((entry, rest)) = self.entries.split_first() {
             self.entries = rest;
-            if entry.node.set_aside.get() || !self.knows(entry) {
+            if entry.node.is_skipped.get() || !self.accepts(entry) {
                 continue;
             }
             self.value = Some(entry);
@@ -124,7 +129,7 @@ impl<'de> MapAccess<'de> for Fields<'_> {
         let value = Decoder {
             node: &entry.node,
             step: Some(&step),
-            elsewhere: &[],
+            common_fields: &[],
             ..self.owner
         };
         seed.deserialize(value)

@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::de::{Error, Expected, Unexpected};
 
-use super::{Decoder, Finding, Input, foreign, unknown_field};
+use super::{Decoder, FieldError, Input, foreign, unknown_field};
 use crate::diagnostic::suggest;
 use crate::syntax::tree::Node;
 
@@ -20,7 +20,7 @@ pub(crate) struct DecodeError {
     /// The node to set aside, compared by address and never read.
     pub(super) origin: Option<*const Node>,
     /// What to tell; nothing where the fault follows from one that is told already.
-    pub(super) finding: Option<Finding>,
+    pub(super) field_error: Option<FieldError>,
 }
 
 impl DecodeError {
@@ -29,7 +29,7 @@ impl DecodeError {
             text,
             missing: None,
             origin: None,
-            finding: None,
+            field_error: None,
         }
     }
 
@@ -39,12 +39,12 @@ impl DecodeError {
             return self;
         }
         self.origin = Some(here.node);
-        let set_aside = |field: &str| here.node.field(field).is_some_and(|f| f.set_aside.get());
-        if !self.missing.is_some_and(set_aside) {
-            self.finding = Some(Finding {
+        let is_skipped = |field: &str| here.node.field(field).is_some_and(|f| f.is_skipped.get());
+        if !self.missing.is_some_and(is_skipped) {
+            self.field_error = Some(FieldError {
                 path: here.path(),
                 text: std::mem::take(&mut self.text),
-                place: here.node.place,
+                position: here.node.position,
             });
         }
         self

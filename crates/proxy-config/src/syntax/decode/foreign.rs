@@ -130,7 +130,9 @@ pub(super) fn field_remedy(name: &str, known: &[&str]) -> Option<String> {
         return Some(text.to_owned());
     }
     let all = Equivalent::all(name);
-    let local = all.iter().filter_map(|one| one.relative_to(known));
+    let local = all
+        .iter()
+        .filter_map(|equivalent| equivalent.relative_to(known));
     if let Some(path) = local.min_by_key(|path| path.matches('.').count()) {
         return Some(format!("here it is `{path}`"));
     }

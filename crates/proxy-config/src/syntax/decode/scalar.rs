@@ -20,7 +20,7 @@ const SEPARATOR_REMEDY: &str = "the separator may mark decimals or thousands, so
                                 for decimals and nothing between thousands";
 
 /// Why a text is not a value of its field's type.
-pub(super) enum Refusal {
+pub(super) enum ScalarError {
     Invalid,
     /// It has several readings; this is the remedy.
     Ambiguous(&'static str),
@@ -29,7 +29,7 @@ pub(super) enum Refusal {
 /// A type that is written as one word. `FromStr` reads its stored form.
 pub(super) trait Scalar: FromStr {
     /// Reads any unambiguous spelling.
-    fn read(text: &str) -> Result<Self, Refusal>;
+    fn read(text: &str) -> Result<Self, ScalarError>;
 }
 
 /// Drops the sign of `50%` if `field` counts in percent.
@@ -41,25 +41,25 @@ pub(super) fn without_percent_sign<'a>(field: &str, text: &'a str) -> &'a str {
 }
 
 impl Scalar for bool {
-    fn read(text: &str) -> Result<Self, Refusal> {
+    fn read(text: &str) -> Result<Self, ScalarError> {
         match &*text.trim().to_ascii_lowercase() {
             "true" | "yes" | "y" | "on" | "1" => Ok(true),
             "false" | "no" | "n" | "off" | "0" => Ok(false),
-            _ => Err(Refusal::Invalid),
+            _ => Err(ScalarError::Invalid),
         }
     }
 }
 
 impl Scalar for char {
-    fn read(text: &str) -> Result<Self, Refusal> {
-        text.parse().map_err(|_| Refusal::Invalid)
+    fn read(text: &str) -> Result<Self, ScalarError> {
+        text.parse().map_err(|_| ScalarError::Invalid)
     }
 }
 
-fn read_integer(text: &str) -> Result<i128, Refusal> {
+fn read_integer(text: &str) -> Result<i128, ScalarError> {
     let text = text.trim();
     if has_comma(text) || has_thousands_point(text) {
-        return Err(Refusal::Ambiguous(SEPARATOR_REMEDY));
+        return Err(ScalarError::Ambiguous(SEPARATOR_REMEDY));
     }
     let sign = if text.starts_with('-') { -1 } else { 1 };
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
@@ -73,14 +73,14 @@ fn read_integer(text: &str) -> Result<i128, Refusal> {
         _ => None,
     };
     let magnitude = magnitude.and_then(|magnitude| i128::try_from(magnitude).ok());
-    Ok(sign * magnitude.ok_or(Refusal::Invalid)?)
+    Ok(sign * magnitude.ok_or(ScalarError::Invalid)?)
 }
 
 macro_rules! integers {
     ($($type:ty)*) => {$(
         impl Scalar for $type {
-            fn read(text: &str) -> Result<Self, Refusal> {
-                Self::try_from(read_integer(text)?).map_err(|_| Refusal::Invalid)
+            fn read(text: &str) -> Result<Self, ScalarError> {
+                Self::try_from(read_integer(text)?).map_err(|_| ScalarError::Invalid)
             }
         }
     )*};
@@ -90,11 +90,11 @@ integers!(u8 u16 u32 u64 i8 i16 i32 i64);
 macro_rules! floats {
     ($($type:ty)*) => {$(
         impl Scalar for $type {
-            fn read(text: &str) -> Result<Self, Refusal> {
+            fn read(text: &str) -> Result<Self, ScalarError> {
                 if has_comma(text) {
-                    return Err(Refusal::Ambiguous(SEPARATOR_REMEDY));
+                    return Err(ScalarError::Ambiguous(SEPARATOR_REMEDY));
                 }
-                text.trim().parse().map_err(|_| Refusal::Invalid)
+                text.trim().parse().map_err(|_| ScalarError::Invalid)
             }
         }
     )*};

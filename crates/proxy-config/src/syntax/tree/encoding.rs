@@ -5,20 +5,20 @@
 
 use std::borrow::Cow;
 
-use super::{INPUT_BYTES_MAX, Place, SyntaxFault};
+use super::{INPUT_BYTES_MAX, Position, SyntaxError};
 
 /// Refuses an input of `length` bytes if that is too large. The message gives no size, because a
 /// caller stops reading at the limit.
-pub(crate) fn check_size(length: usize) -> Result<(), SyntaxFault> {
+pub(crate) fn check_size(length: usize) -> Result<(), SyntaxError> {
     if length <= INPUT_BYTES_MAX {
         return Ok(());
     }
     let limit = INPUT_BYTES_MAX >> 20;
     let text = format!("the input is larger than the limit of {limit} MiB; split it");
-    Err(SyntaxFault::new(text, Place::default()))
+    Err(SyntaxError::new(text, Position::default()))
 }
 
-pub(crate) fn decode_bytes(bytes: &[u8]) -> Result<Cow<'_, str>, SyntaxFault> {
+pub(crate) fn decode_bytes(bytes: &[u8]) -> Result<Cow<'_, str>, SyntaxError> {
     check_size(bytes.len())?;
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => Cow::Owned(decode_utf16(rest, u16::from_le_bytes)?),
@@ -32,12 +32,12 @@ pub(crate) fn decode_bytes(bytes: &[u8]) -> Result<Cow<'_, str>, SyntaxFault> {
     Ok(text)
 }
 
-fn decode_utf8(bytes: &[u8]) -> Result<&str, SyntaxFault> {
+fn decode_utf8(bytes: &[u8]) -> Result<&str, SyntaxError> {
     std::str::from_utf8(bytes).map_err(|error| {
         let (valid, invalid) = bytes.split_at(error.valid_up_to());
         let valid = String::from_utf8_lossy(valid);
         let line = valid.rsplit('\n').next().unwrap_or_default();
-        let place = Place {
+        let position = Position {
             line: 1 + valid.matches('\n').count(),
             column: 1 + line.chars().count(),
         };
@@ -45,18 +45,18 @@ fn decode_utf8(bytes: &[u8]) -> Result<&str, SyntaxFault> {
             "the byte {:#04x} is not UTF-8 text; save the file as UTF-8",
             invalid[0]
         );
-        SyntaxFault::new(text, place)
+        SyntaxError::new(text, position)
     })
 }
 
-fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, SyntaxFault> {
-    let (pairs, odd) = bytes.as_chunks::<2>();
+fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, SyntaxError> {
+    let (pairs, invalid) = bytes.as_chunks::<2>();
     let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    let text = text.ok().filter(|_| odd.is_empty());
+    let text = text.ok().filter(|_| invalid.is_empty());
     text.ok_or_else(unknown_encoding)
 }
 
-fn unknown_encoding() -> SyntaxFault {
+fn unknown_encoding() -> SyntaxError {
     let text = "the input is binary, or text in an unknown encoding; save the file as UTF-8";
-    SyntaxFault::new(text, Place::default())
+    SyntaxError::new(text, Position::default())
 }

@@ -8,19 +8,19 @@ use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-use super::{Entry, INPUT_BYTES_MAX, Node, Place, Style, SyntaxFault, Value};
+use super::{Entry, INPUT_BYTES_MAX, Node, Position, Style, SyntaxError, Value};
 
 /// Reads the one JSON value of `bytes`.
-pub(crate) fn parse_json(bytes: &[u8]) -> Result<Node, SyntaxFault> {
+pub(crate) fn parse_json(bytes: &[u8]) -> Result<Node, SyntaxError> {
     if bytes.len() > INPUT_BYTES_MAX {
         let text = format!("the value has {} bytes; split it", bytes.len());
-        return Err(SyntaxFault::new(text, Place::default()));
+        return Err(SyntaxError::new(text, Position::default()));
     }
     serde_json::from_slice(bytes).map_err(|error| {
         let text = format!("this is not valid JSON: {error}; write it with `skein apply`");
-        SyntaxFault::new(
+        SyntaxError::new(
             text,
-            Place {
+            Position {
                 line: error.line(),
                 column: error.column(),
             },
@@ -31,7 +31,7 @@ pub(crate) fn parse_json(bytes: &[u8]) -> Result<Node, SyntaxFault> {
 impl<'de> Deserialize<'de> for Node {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         let value = input.deserialize_any(ValueVisitor)?;
-        Ok(Self::new(value, Place::default()))
+        Ok(Self::new(value, Position::default()))
     }
 }
 
@@ -91,7 +91,7 @@ impl<'de> Visitor<'de> for ValueVisitor {
             }
             entries.push(Entry {
                 key,
-                place: Place::default(),
+                position: Position::default(),
                 node,
             });
         }

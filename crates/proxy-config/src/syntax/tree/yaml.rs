@@ -7,10 +7,10 @@ use std::collections::{HashMap, HashSet};
 
 use serde_saphyr::granit_parser::{Event, Marker, Options, Parser, ScalarStyle, Tag};
 
-use super::{DEPTH_MAX, Entry, NODES_MAX, Node, Place, Style, SyntaxFault, Value, check_size};
+use super::{DEPTH_MAX, Entry, NODES_MAX, Node, Position, Style, SyntaxError, Value, check_size};
 
 /// Reads every document of `text`; an empty document gives none.
-pub(crate) fn parse_yaml(text: &str) -> Result<Vec<Node>, SyntaxFault> {
+pub(crate) fn parse_yaml(text: &str) -> Result<Vec<Node>, SyntaxError> {
     check_size(text.len())?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut options = Options::default();
@@ -20,15 +20,15 @@ pub(crate) fn parse_yaml(text: &str) -> Result<Vec<Node>, SyntaxFault> {
     for next in Parser::new_from_str_with_options(text, options) {
         let (event, span) = next.map_err(|error| {
             let text = format!("this is not valid YAML: {}; correct it", error.info());
-            SyntaxFault::new(text, place(error.marker()))
+            SyntaxError::new(text, to_position(error.marker()))
         })?;
-        composer.take(event, place(&span.start))?;
+        composer.take(event, to_position(&span.start))?;
     }
     Ok(composer.documents)
 }
 
-fn place(marker: &Marker) -> Place {
-    Place {
+fn to_position(marker: &Marker) -> Position {
+    Position {
         line: marker.line(),
         column: marker.col() + 1,
     }
@@ -43,21 +43,21 @@ struct Composer {
 }
 
 /// Takes in that there are so many more nodes, before they cost anything.
-fn count(nodes: &mut usize, more: usize, place: Place) -> Result<(), SyntaxFault> {
+fn count(nodes: &mut usize, more: usize, position: Position) -> Result<(), SyntaxError> {
     *nodes += more;
     if *nodes > NODES_MAX {
         let text =
             format!("more than {NODES_MAX} values, anchors and aliases counted; split the input");
-        return Err(SyntaxFault::new(text, place));
+        return Err(SyntaxError::new(text, position));
     }
     Ok(())
 }
 
 /// The same once more, at another place.
-fn copy(nodes: &mut usize, node: &Node, place: Place) -> Result<Node, SyntaxFault> {
-    count(nodes, node.count(), place)?;
+fn copy(nodes: &mut usize, node: &Node, position: Position) -> Result<Node, SyntaxError> {
+    count(nodes, node.count(), position)?;
     Ok(Node {
-        place,
+        position,
         ..node.clone()
     })
 }
@@ -65,7 +65,7 @@ fn copy(nodes: &mut usize, node: &Node, place: Place) -> Result<Node, SyntaxFaul
 /// A list or map whose end is not read yet.
 struct Open {
     parts: Parts,
-    place: Place,
+    position: Position,
     anchor: usize,
 }
 
@@ -74,35 +74,38 @@ enum Parts {
     Map {
         entries: Vec<Entry>,
         seen: HashSet<Box<str>>,
-        key: Option<(Box<str>, Place)>,
+        key: Option<(Box<str>, Position)>,
     },
 }
 
 impl Composer {
-    fn take(&mut self, event: Event<'_>, place: Place) -> Result<(), SyntaxFault> {
+    fn take(&mut self, event: Event<'_>, position: Position) -> Result<(), SyntaxError> {
         match event {
             Event::DocumentStart(..) => self.anchors.clear(),
             Event::Scalar(text, style, anchor, tag) => {
-                let style = scalar_style(style, tag.as_deref(), place)?;
-                self.close(Node::new(Value::Scalar(text.into(), style), place), anchor)?;
+                let style = scalar_style(style, tag.as_deref(), position)?;
+                self.close(
+                    Node::new(Value::Scalar(text.into(), style), position),
+                    anchor,
+                )?;
             }
             Event::SequenceStart(_, anchor, tag) => {
-                check_tag(tag.as_deref(), &["seq"], place)?;
-                self.start(Parts::List(Vec::new()), anchor, place)?;
+                check_tag(tag.as_deref(), &["seq"], position)?;
+                self.start(Parts::List(Vec::new()), anchor, position)?;
             }
             Event::MappingStart(_, anchor, tag) => {
-                check_tag(tag.as_deref(), &["map"], place)?;
+                check_tag(tag.as_deref(), &["map"], position)?;
                 let parts = Parts::Map {
                     entries: Vec::new(),
                     seen: HashSet::new(),
                     key: None,
                 };
-                self.start(parts, anchor, place)?;
+                self.start(parts, anchor, position)?;
             }
             Event::SequenceEnd | Event::MappingEnd => {
                 let Some(Open {
                     parts,
-                    place,
+                    position,
                     anchor,
                 }) = self.open.pop()
                 else {
@@ -112,14 +115,14 @@ impl Composer {
                     Parts::List(items) => Value::List(items),
                     Parts::Map { entries, .. } => Value::Map(merged(entries)),
                 };
-                self.close(Node::new(value, place), anchor)?;
+                self.close(Node::new(value, position), anchor)?;
             }
             Event::Alias(anchor) => {
                 let Some(node) = self.anchors.get(&anchor) else {
                     let text = "this alias refers to a value that it is part of; write it out";
-                    return Err(SyntaxFault::new(text, place));
+                    return Err(SyntaxError::new(text, position));
                 };
-                let node = copy(&mut self.nodes, node, place)?;
+                let node = copy(&mut self.nodes, node, position)?;
                 self.close(node, 0)?;
             }
             _ => {}
@@ -127,42 +130,51 @@ impl Composer {
         Ok(())
     }
 
-    fn start(&mut self, parts: Parts, anchor: usize, place: Place) -> Result<(), SyntaxFault> {
+    fn start(
+        &mut self,
+        parts: Parts,
+        anchor: usize,
+        position: Position,
+    ) -> Result<(), SyntaxError> {
         if self.open.len() >= DEPTH_MAX {
             let text = format!("nested deeper than {DEPTH_MAX} levels; flatten it");
-            return Err(SyntaxFault::new(text, place));
+            return Err(SyntaxError::new(text, position));
         }
         self.open.push(Open {
             parts,
-            place,
+            position,
             anchor,
         });
         Ok(())
     }
 
     /// Puts a whole node where it belongs.
-    fn close(&mut self, node: Node, anchor: usize) -> Result<(), SyntaxFault> {
-        count(&mut self.nodes, 1, node.place)?;
+    fn close(&mut self, node: Node, anchor: usize) -> Result<(), SyntaxError> {
+        count(&mut self.nodes, 1, node.position)?;
         if anchor != 0 {
-            let kept = copy(&mut self.nodes, &node, node.place)?;
+            let kept = copy(&mut self.nodes, &node, node.position)?;
             self.anchors.insert(anchor, kept);
         }
         match self.open.last_mut().map(|open| &mut open.parts) {
-            None if node.is_nothing() => {}
+            None if node.is_null() => {}
             None => self.documents.push(node),
             Some(Parts::List(items)) => items.push(node),
             Some(Parts::Map { entries, seen, key }) => match key.take() {
-                Some((key, place)) => entries.push(Entry { key, place, node }),
+                Some((key, position)) => entries.push(Entry {
+                    key,
+                    position,
+                    node,
+                }),
                 None => {
                     let Value::Scalar(text, _) = node.value else {
                         let text = "a list or map cannot name a field; use a word";
-                        return Err(SyntaxFault::new(text, node.place));
+                        return Err(SyntaxError::new(text, node.position));
                     };
                     if !seen.insert(text.clone()) {
                         let text = format!("`{text}` is given twice; keep one of them");
-                        return Err(SyntaxFault::new(text, node.place));
+                        return Err(SyntaxError::new(text, node.position));
                     }
-                    *key = Some((text, node.place));
+                    *key = Some((text, node.position));
                 }
             },
         }
@@ -196,17 +208,21 @@ fn merged(mut entries: Vec<Entry>) -> Vec<Entry> {
     entries
 }
 
-fn scalar_style(style: ScalarStyle, tag: Option<&Tag>, place: Place) -> Result<Style, SyntaxFault> {
+fn scalar_style(
+    style: ScalarStyle,
+    tag: Option<&Tag>,
+    position: Position,
+) -> Result<Style, SyntaxError> {
     match tag {
         Some(tag) if tag.core_suffix() == Some("str") => Ok(Style::Quoted),
-        Some(_) => check_tag(tag, &["int", "float", "bool"], place).map(|()| Style::Plain),
+        Some(_) => check_tag(tag, &["int", "float", "bool"], position).map(|()| Style::Plain),
         None if style == ScalarStyle::Plain => Ok(Style::Plain),
         None => Ok(Style::Quoted),
     }
 }
 
 /// Refuses any tag but the `allowed` ones of YAML's core schema.
-fn check_tag(tag: Option<&Tag>, allowed: &[&str], place: Place) -> Result<(), SyntaxFault> {
+fn check_tag(tag: Option<&Tag>, allowed: &[&str], position: Position) -> Result<(), SyntaxError> {
     let is_allowed = |tag: &Tag| tag.core_suffix().is_some_and(|it| allowed.contains(&it));
     match tag.filter(|tag| !is_allowed(tag)) {
         Some(tag) => {
@@ -214,7 +230,7 @@ fn check_tag(tag: Option<&Tag>, allowed: &[&str], place: Place) -> Result<(), Sy
                 "the tag `{}` has no meaning here; remove it",
                 tag.original()
             );
-            Err(SyntaxFault::new(text, place))
+            Err(SyntaxError::new(text, position))
         }
         None => Ok(()),
     }

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use percent_encoding::percent_encode_byte;
 
-use super::{EscapedSlashes, PathFault, RequestPath, UrlRules};
+use super::{EscapedSlashes, PathError, RequestPath, UrlRules};
 
 /// A rewrite that repeats parts falls back to the normalised spelling beyond this length.
 const SPELLED_BYTES_MAX: usize = 48 * 1024;
@@ -42,7 +42,7 @@ fn hides_separator(bytes: &[u8]) -> bool {
 }
 
 /// `path` with raw UTF-8 and bare `%` escaped, so that it matches the same routes as its strict form.
-pub(super) fn escape_raw(path: &str) -> Result<Cow<'_, str>, PathFault> {
+pub(super) fn escape_raw(path: &str) -> Result<Cow<'_, str>, PathError> {
     let bytes = path.as_bytes();
     if !(0..bytes.len()).any(|at| starts_raw(&bytes[at..])) {
         return Ok(Cow::Borrowed(path));
@@ -52,10 +52,10 @@ pub(super) fn escape_raw(path: &str) -> Result<Cow<'_, str>, PathFault> {
         if let Some([b'%', b'u' | b'U', digits @ ..]) = bytes.get(at..at + 6)
             && digits.iter().all(u8::is_ascii_hexdigit)
         {
-            return Err(PathFault::UnicodeEscape);
+            return Err(PathError::UnicodeEscape);
         }
         if hides_separator(&bytes[at..]) {
-            return Err(PathFault::BadCharacter);
+            return Err(PathError::BadCharacter);
         }
         match starts_raw(&bytes[at..]) {
             true => strict.push_str(percent_encode_byte(*byte)),
@@ -109,7 +109,7 @@ impl<'a> Spelling<'a> {
     /// `None` if the client sent the normalised form.
     pub(crate) fn of(path: &'a RequestPath<'_>) -> Option<Self> {
         let full = path.full.as_deref()?;
-        let mut offsets = Vec::with_capacity(path.normal.len() + 1);
+        let mut offsets = Vec::with_capacity(path.normalized.len() + 1);
         let mut at = 0;
         while at < full.len() {
             let rest = &full.as_bytes()[at..];
@@ -152,7 +152,7 @@ pub(crate) struct Rewritten<'a> {
 impl<'a> Rewritten<'a> {
     pub(crate) fn new(path: &'a RequestPath<'_>) -> Self {
         Self {
-            source: &path.normal,
+            source: &path.normalized,
             spelling: Spelling::of(path),
             normal: Vec::new(),
             spelled: String::new(),
@@ -208,7 +208,7 @@ impl<'a> Rewritten<'a> {
             .spelling
             .and_then(|_| RequestPath::new(&self.spelled, rules).ok());
         Ok(match spelled {
-            Some(spelled) if spelled.normal == normal => spelled.full().to_owned(),
+            Some(spelled) if spelled.normalized == normal => spelled.full().to_owned(),
             _ => normal,
         })
     }
@@ -254,11 +254,11 @@ mod tests {
             ("/%%34a", "/%254a"),
         ] {
             let path = RequestPath::new(given, LENIENT).unwrap();
-            assert_eq!((&*path.normal, path.full()), (normal, given));
+            assert_eq!((&*path.normalized, path.full()), (normal, given));
             assert!(RequestPath::new(given, EscapedSlashes::Keep).is_err());
         }
         let refused = RequestPath::new("/a/%u002e%u002e/b", LENIENT);
-        assert_eq!(refused, Err(PathFault::UnicodeEscape));
+        assert_eq!(refused, Err(PathError::UnicodeEscape));
         for nested in ["/p/%%32e%%32e/a", "/p/%2%65%2%65/a", "/p/..%%32fa"] {
             assert!(RequestPath::new(nested, LENIENT).is_err(), "{nested}");
         }
@@ -330,13 +330,13 @@ mod tests {
                 [prefix("/a", "/"), regex("a", ""), regex("^/.(.*)$", r"/\1"), regex("2", "/")]
             });
             let Ok(path) = RequestPath::new(&given, LENIENT) else { return Ok(()) };
-            let plain = RequestPath::made(path.normal.clone());
+            let plain = RequestPath::from_normalized(path.normalized.clone());
             for change in &*CHANGES {
                 let (spelled, expected) = (change.apply(&path), change.apply(&plain));
                 prop_assert_eq!(spelled.is_ok(), expected.is_ok());
                 if let (Ok(spelled), Ok(expected)) = (spelled, expected) {
                     let again = RequestPath::new(&spelled, LENIENT).unwrap();
-                    prop_assert_eq!((&*again.normal, again.full()), (&*expected, &*spelled));
+                    prop_assert_eq!((&*again.normalized, again.full()), (&*expected, &*spelled));
                 }
             }
         }

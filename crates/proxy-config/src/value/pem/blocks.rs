@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::value::WordFault;
+use crate::value::ValueError;
 
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
@@ -44,8 +44,8 @@ impl fmt::Display for Block {
 }
 
 /// The blocks of a text, in order. Empty if it is ordinary text without any.
-pub(super) fn blocks(text: &str) -> Result<Vec<Block>, WordFault> {
-    split(text).map_err(|error| WordFault(error.into()))
+pub(super) fn blocks(text: &str) -> Result<Vec<Block>, ValueError> {
+    split(text).map_err(|error| ValueError(error.into()))
 }
 
 fn split(text: &str) -> Result<Vec<Block>, &'static str> {

@@ -4,7 +4,7 @@ use hickory_resolver::proto::op::{Message, ResponseCode};
 use hickory_resolver::proto::rr::Record;
 use hickory_resolver::proto::rr::rdata::{A, CNAME, SOA};
 
-use super::dns::{DnsServer, Mood};
+use super::dns::{DnsBehavior, DnsServer};
 use super::*;
 
 /// For tests that wait for a timeout. Enough attempts are allowed that load cannot fail them.
@@ -99,13 +99,13 @@ fn error(mut response: Message, code: ResponseCode) -> Vec<Vec<u8>> {
     send(&response)
 }
 
-fn resolver(file: &str, servers: &[SocketAddr], timeout: Option<Duration>) -> Settled {
+fn resolver(file: &str, servers: &[SocketAddr], timeout: Option<Duration>) -> ResolverSnapshot {
     let mut settings = Settings::parse(file, None);
     settings.servers = servers.to_vec();
     if let Some(timeout) = timeout {
         (settings.timeout, settings.attempts) = (timeout, 100);
     }
-    Settled::with(settings, b"")
+    ResolverSnapshot::with(settings, b"")
 }
 
 #[tokio::test]
@@ -130,7 +130,7 @@ async fn nxdomain_and_nodata_are_final_and_have_the_ttl_of_the_soa() {
         let (first, second) = (first.await, Mock::with(|response| host(response, 2)).await);
         let resolver = resolver("", &[first.address, second.address], None);
         let answer = resolver.host("api.internal", 80).await.unwrap();
-        assert!(answer.found.is_empty() && answer.failed.is_empty() && second.is_unused());
+        assert!(answer.endpoints.is_empty() && answer.failed.is_empty() && second.is_unused());
         assert_eq!(answer.ttl, Some(Duration::from_secs(17)));
     }
 }
@@ -175,8 +175,8 @@ async fn a_closed_port_is_an_error_without_waiting_for_the_timeout() {
     let closed = UdpSocket::bind("127.0.0.1:0").unwrap();
     closed.connect(closed.local_addr().unwrap()).unwrap();
     let resolver = resolver("", &[closed.local_addr().unwrap()], None);
-    let answer = resolver.host("api.internal", 80).await.unwrap();
-    assert!(answer.failed[0].1.0.contains("refused"), "{answer:?}");
+    let response = resolver.host("api.internal", 80).await.unwrap();
+    assert!(response.failed[0].1.0.contains("refused"), "{response:?}");
 }
 
 #[tokio::test]
@@ -263,7 +263,7 @@ async fn the_search_continues_as_in_glibc() {
         let resolver = resolver("search a b\noptions attempts:1", &[server.address], None);
         let answer = resolver.host(text, 80).await.unwrap();
         assert_eq!(server.names(), expected, "{code}");
-        assert_eq!((&*answer.whole, answer.found.len()), (expected[1], 1));
+        assert_eq!((&*answer.fqdn, answer.endpoints.len()), (expected[1], 1));
     }
 }
 
@@ -319,7 +319,7 @@ async fn an_alias_is_followed_and_a_loop_ends() {
     let resolver = resolver("", &[server.await.address], None);
     let answer = resolver.host("www.internal", 80).await.unwrap();
     assert_eq!(
-        (answer.found.len(), answer.ttl),
+        (answer.endpoints.len(), answer.ttl),
         (1, Some(Duration::from_secs(9)))
     );
     assert!(addresses(&resolver, "loop.internal").await.is_empty());
@@ -329,7 +329,7 @@ async fn an_alias_is_followed_and_a_loop_ends() {
 async fn use_vc_skips_udp() {
     let server = DnsServer::start(60);
     server.host("api.test", &["10.0.0.1"]);
-    server.be(Mood::Truncating);
+    server.set_behavior(DnsBehavior::Truncating);
     let resolver = resolver("options use-vc", &[server.address], None);
     assert_eq!(addresses(&resolver, "api.test").await, ["10.0.0.1:80"]);
     assert_eq!(server.questions(), 2, "one for A and one for AAAA");

@@ -6,21 +6,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use proxy_config::compiled::{Cluster, Endpoint, Lookup, Origin};
+use proxy_config::compiled::{Cluster, DiscoveryTarget, Endpoint, EndpointLookup};
 
 /// What was found.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
-    endpoints: BTreeMap<Origin, Arc<[Endpoint]>>,
+pub(crate) struct Discovery {
+    endpoints: BTreeMap<DiscoveryTarget, Arc<[Endpoint]>>,
     /// The keys of the clusters with that origin.
-    users: BTreeMap<Origin, BTreeSet<Arc<str>>>,
+    subscribers: BTreeMap<DiscoveryTarget, BTreeSet<Arc<str>>>,
 }
 
-impl Found {
+impl Discovery {
     /// From now on that is what there is. Whether it is anything new.
-    pub(crate) fn tell(&mut self, origin: &Origin, endpoints: Arc<[Endpoint]>) -> bool {
-        let known = self.endpoints.get(origin);
-        if known.map_or(endpoints.is_empty(), |known| *known == endpoints) {
+    pub(crate) fn set(&mut self, origin: &DiscoveryTarget, endpoints: Arc<[Endpoint]>) -> bool {
+        let current = self.endpoints.get(origin);
+        if current.map_or(endpoints.is_empty(), |known| *known == endpoints) {
             return false;
         }
         if endpoints.is_empty() {
@@ -32,33 +32,33 @@ impl Found {
     }
 
     /// The cluster of the config with what was found for it.
-    pub(crate) fn complete(&self, cluster: &Arc<Cluster>) -> Arc<Cluster> {
-        cluster.with_found(|origin| self.endpoints.get(origin).map(|found| &**found))
+    pub(crate) fn merge(&self, cluster: &Arc<Cluster>) -> Arc<Cluster> {
+        cluster.with_discovered(|origin| self.endpoints.get(origin).map(|found| &**found))
     }
 
     /// A cluster of the config looks there.
-    pub(crate) fn enter(&mut self, cluster: &Cluster) {
-        for Lookup { origin, .. } in &cluster.lookups {
-            let users = self.users.entry(origin.clone()).or_default();
+    pub(crate) fn subscribe(&mut self, cluster: &Cluster) {
+        for EndpointLookup { origin, .. } in &cluster.lookups {
+            let users = self.subscribers.entry(origin.clone()).or_default();
             users.insert(cluster.key.clone());
         }
     }
 
     /// It does not any more.
-    pub(crate) fn leave(&mut self, cluster: &Cluster) {
-        for Lookup { origin, .. } in &cluster.lookups {
-            if let Some(users) = self.users.get_mut(origin) {
+    pub(crate) fn unsubscribe(&mut self, cluster: &Cluster) {
+        for EndpointLookup { origin, .. } in &cluster.lookups {
+            if let Some(users) = self.subscribers.get_mut(origin) {
                 users.remove(&cluster.key);
                 if users.is_empty() {
-                    self.users.remove(origin);
+                    self.subscribers.remove(origin);
                 }
             }
         }
     }
 
     /// The keys of the clusters that look there.
-    pub(crate) fn users(&self, origin: &Origin) -> Vec<Arc<str>> {
-        let users = self.users.get(origin).into_iter().flatten();
+    pub(crate) fn subscribers(&self, origin: &DiscoveryTarget) -> Vec<Arc<str>> {
+        let users = self.subscribers.get(origin).into_iter().flatten();
         users.cloned().collect()
     }
 }

@@ -7,16 +7,16 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use mesh_health::{Health, HealthView};
-use proxy_balance::Fitness;
+use proxy_balance::Availability;
 use proxy_config::compiled::{Cluster, Labels};
 
 use crate::ProxyServer;
 
 /// The endpoints of one cluster that have been healthy; `None`: the cluster holds none back.
 #[derive(Debug, Default)]
-pub(crate) struct Passed(Option<BTreeSet<SocketAddr>>);
+pub(crate) struct Hold(Option<BTreeSet<SocketAddr>>);
 
-impl Passed {
+impl Hold {
     /// Adds the endpoints that are healthy now, and forgets those that left the cluster.
     pub(crate) fn update(&mut self, cluster: &Cluster, view: &HealthView) {
         let before = self.0.take().unwrap_or_default();
@@ -34,9 +34,9 @@ impl Passed {
     }
 
     /// `fitness` with all other endpoints held back.
-    pub(crate) fn apply(&self, cluster: &Cluster, fitness: Fitness) -> Fitness {
+    pub(crate) fn apply(&self, cluster: &Cluster, fitness: Availability) -> Availability {
         match &self.0 {
-            Some(passed) => fitness.holding(cluster, |address| !passed.contains(&address)),
+            Some(passed) => fitness.with_held(cluster, |address| !passed.contains(&address)),
             None => fitness,
         }
     }
@@ -47,11 +47,11 @@ impl ProxyServer {
     /// it has not passed a probe yet.
     pub fn is_held(&self, cluster: &str, subset: Option<&Labels>, address: SocketAddr) -> bool {
         let shared = self.metrics().sources().clusters.get(cluster).cloned();
-        let members = shared.and_then(|shared| shared.members.newest());
-        members.is_some_and(|members| {
-            let mut endpoints = members.cluster.endpoints.iter();
-            let place = endpoints.position(|endpoint| endpoint.address == address);
-            place.is_some_and(|place| members.groups.is_held(subset, place))
+        let endpoint_set = shared.and_then(|shared| shared.endpoint_set.newest());
+        endpoint_set.is_some_and(|endpoint_set| {
+            let mut endpoints = endpoint_set.cluster.endpoints.iter();
+            let index = endpoints.position(|endpoint| endpoint.address == address);
+            index.is_some_and(|index| endpoint_set.groups.is_held(subset, index))
         })
     }
 }

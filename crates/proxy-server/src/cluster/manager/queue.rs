@@ -9,58 +9,59 @@ use std::sync::Arc;
 
 /// How much waits for it; the first of them comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Urgency {
+pub(crate) enum Priority {
     /// It takes next to no time.
-    Quick,
+    Cheap,
     /// A config cannot come into force before.
-    Awaited,
+    BlocksApply,
     /// There is a table that does meanwhile.
-    Table,
+    HashTable,
 }
 
 /// The clusters to look at, by their keys.
 #[derive(Debug, Default)]
-pub(crate) struct Agenda {
+pub(crate) struct RebuildQueue {
     /// Those that came first, first.
-    due: BTreeMap<(Urgency, u64), Arc<str>>,
-    places: BTreeMap<Arc<str>, (Urgency, u64)>,
+    ordered: BTreeMap<(Priority, u64), Arc<str>>,
+    positions: BTreeMap<Arc<str>, (Priority, u64)>,
     added: u64,
 }
 
-impl Agenda {
+impl RebuildQueue {
     /// Puts a cluster on it. One that is there keeps its place, or moves to a better one.
-    pub(crate) fn add(&mut self, key: Arc<str>, urgency: Urgency) {
-        if let Some(place) = self.places.get(&key) {
-            if place.0 <= urgency {
+    pub(crate) fn push(&mut self, key: Arc<str>, priority: Priority) {
+        if let Some(position) = self.positions.get(&key) {
+            if position.0 <= priority {
                 return;
             }
-            self.due.remove(place);
+            self.ordered.remove(position);
         }
         self.added += 1;
-        let place = (urgency, self.added);
-        self.due.insert(place, key.clone());
-        self.places.insert(key, place);
+        let position = (priority, self.added);
+        self.ordered.insert(position, key.clone());
+        self.positions.insert(key, position);
     }
 
     /// Takes the next one off.
-    pub(crate) fn next(&mut self) -> Option<Arc<str>> {
-        let (_, key) = self.due.pop_first()?;
-        self.places.remove(&key);
+    pub(crate) fn pop(&mut self) -> Option<Arc<str>> {
+        let (_, key) = self.ordered.pop_first()?;
+        self.positions.remove(&key);
         Some(key)
     }
 
     /// Whether there is more that is quickly done.
-    pub(crate) fn has_quick(&self) -> bool {
-        self.first() == Some(Urgency::Quick)
+    pub(crate) fn has_cheap(&self) -> bool {
+        self.first() == Some(Priority::Cheap)
     }
 
     /// Whether a config waits for something on it.
-    pub(crate) fn is_awaited(&self) -> bool {
-        self.first().is_some_and(|first| first <= Urgency::Awaited)
+    pub(crate) fn blocks_apply(&self) -> bool {
+        self.first()
+            .is_some_and(|first| first <= Priority::BlocksApply)
     }
 
-    fn first(&self) -> Option<Urgency> {
-        self.due.first_key_value().map(|((first, _), _)| *first)
+    fn first(&self) -> Option<Priority> {
+        self.ordered.first_key_value().map(|((first, _), _)| *first)
     }
 }
 
@@ -68,9 +69,9 @@ impl Agenda {
 mod tests {
     use super::*;
 
-    fn drained(agenda: &mut Agenda) -> Vec<String> {
+    fn drained(queue: &mut RebuildQueue) -> Vec<String> {
         let mut order = Vec::new();
-        while let Some(key) = agenda.next() {
+        while let Some(key) = queue.pop() {
             order.push(key.to_string());
         }
         order
@@ -78,28 +79,32 @@ mod tests {
 
     #[test]
     fn what_is_quick_comes_before_what_is_awaited_before_tables() {
-        let mut agenda = Agenda::default();
-        for (key, urgency) in [
-            ("ring-b", Urgency::Table),
-            ("ring-a", Urgency::Table),
-            ("new", Urgency::Awaited),
-            ("plain", Urgency::Quick),
+        let mut queue = RebuildQueue::default();
+        for (key, priority) in [
+            ("ring-b", Priority::HashTable),
+            ("ring-a", Priority::HashTable),
+            ("new", Priority::BlocksApply),
+            ("plain", Priority::Cheap),
         ] {
-            agenda.add(key.into(), urgency);
+            queue.push(key.into(), priority);
         }
-        assert!(agenda.has_quick() && agenda.is_awaited());
-        assert_eq!(drained(&mut agenda), ["plain", "new", "ring-b", "ring-a"]);
-        assert!(!agenda.has_quick() && !agenda.is_awaited());
+        assert!(queue.has_cheap() && queue.blocks_apply());
+        assert_eq!(drained(&mut queue), ["plain", "new", "ring-b", "ring-a"]);
+        assert!(!queue.has_cheap() && !queue.blocks_apply());
     }
 
     #[test]
     fn a_cluster_is_on_it_once_at_the_best_of_its_places() {
-        let mut agenda = Agenda::default();
-        for urgency in [Urgency::Table, Urgency::Awaited, Urgency::Table] {
-            agenda.add("a".into(), urgency);
-            agenda.add("b".into(), Urgency::Table);
+        let mut queue = RebuildQueue::default();
+        for priority in [
+            Priority::HashTable,
+            Priority::BlocksApply,
+            Priority::HashTable,
+        ] {
+            queue.push("a".into(), priority);
+            queue.push("b".into(), Priority::HashTable);
         }
-        assert!(agenda.is_awaited());
-        assert_eq!(drained(&mut agenda), ["a", "b"]);
+        assert!(queue.blocks_apply());
+        assert_eq!(drained(&mut queue), ["a", "b"]);
     }
 }

@@ -6,12 +6,12 @@ use std::time::Instant;
 
 /// The next sweep of each cluster, by its key.
 #[derive(Debug, Default)]
-pub(crate) struct Sweeps {
+pub(crate) struct SweepSchedule {
     times: BTreeMap<Arc<str>, Instant>,
     queue: BTreeSet<(Instant, Arc<str>)>,
 }
 
-impl Sweeps {
+impl SweepSchedule {
     /// Schedules the next sweep of a cluster; `None`: it has no more.
     pub(crate) fn set(&mut self, key: &Arc<str>, time: Option<Instant>) {
         if self.times.get(key) == time.as_ref() {
@@ -53,7 +53,7 @@ mod tests {
     fn a_cluster_is_due_at_its_latest_time_only() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let mut sweeps = Sweeps::default();
+        let mut sweeps = SweepSchedule::default();
         for (key, seconds) in [("a", 1), ("b", 2), ("c", 3), ("a", 4)] {
             sweeps.set(&key.into(), Some(at(seconds)));
         }

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use mesh_health::Health;
 use model::ConfigRevision;
-use proxy_config::compiled::Target;
+use proxy_config::compiled::TargetNode;
 use proxy_config::{ConfigSet, compile, parse_documents};
 use tokio::time::timeout;
 
 use super::*;
 use crate::cluster::upstream::Upstream;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 const HASHED: &str = "{kind: Cluster, name: web, balance: maglev, panic_threshold: 0,
   probe: {tcp: true}, endpoints: ['10.0.0.1:1', '10.0.0.2:1']}";
@@ -21,7 +21,7 @@ const HASHED: &str = "{kind: Cluster, name: web, balance: maglev, panic_threshol
 pub(crate) fn config(text: &str) -> Arc<CompiledConfig> {
     let documents = parse_documents("test", text).unwrap();
     let set: ConfigSet = documents.into_iter().collect();
-    let target = Target {
+    let target = TargetNode {
         node: "n1".parse().unwrap(),
         labels: BTreeMap::new(),
         proxy_ip: [127, 0, 0, 1].into(),
@@ -47,128 +47,132 @@ fn unhealthy(config: &CompiledConfig, index: usize) -> Arc<HealthView> {
 
 /// Work that tells when it begins, and goes on when it is let.
 struct Gate {
-    begun: mpsc::Receiver<String>,
-    go_on: mpsc::Sender<()>,
-    made: Arc<AtomicUsize>,
+    started: mpsc::Receiver<String>,
+    proceed: mpsc::Sender<()>,
+    builds: Arc<AtomicUsize>,
 }
 
-fn gated(moved: channel::Sender<News>) -> (Upkeep, Gate) {
-    let (begins, begun) = mpsc::channel();
-    let (go_on, gate) = mpsc::channel::<()>();
-    let made = Arc::new(AtomicUsize::new(0));
-    let count = made.clone();
-    let work = move |cluster: &Cluster, fitness: &Fitness, zone: Option<&str>| {
-        begins.send(cluster.name.to_string()).unwrap();
-        gate.recv_timeout(PATIENCE).unwrap();
+fn gated(moved: channel::Sender<UpdateLog>) -> (ClusterManager, Gate) {
+    let (starts, started) = mpsc::channel();
+    let (proceed, gate) = mpsc::channel::<()>();
+    let builds = Arc::new(AtomicUsize::new(0));
+    let count = builds.clone();
+    let build_groups = move |cluster: &Cluster, fitness: &Availability, zone: Option<&str>| {
+        starts.send(cluster.name.to_string()).unwrap();
+        gate.recv_timeout(TIMEOUT).unwrap();
         count.fetch_add(1, Ordering::Relaxed);
-        Groups::new(cluster, fitness, zone)
+        EndpointGroups::new(cluster, fitness, zone)
     };
-    let upkeep = Upkeep::with(moved, Box::new(work)).unwrap();
-    let gate = Gate { begun, go_on, made };
-    (upkeep, gate)
+    let manager = ClusterManager::start_with(moved, Box::new(build_groups)).unwrap();
+    let gate = Gate {
+        started,
+        proceed,
+        builds,
+    };
+    (manager, gate)
 }
 
 impl Gate {
-    fn begun(&self) -> String {
-        self.begun.recv_timeout(PATIENCE).unwrap()
+    fn wait_started(&self) -> String {
+        self.started.recv_timeout(TIMEOUT).unwrap()
     }
 
-    fn let_one_pass(&self) {
-        self.go_on.send(()).unwrap();
+    fn release_one(&self) {
+        self.proceed.send(()).unwrap();
     }
 }
 
-fn chosen(upstream: &Upstream) -> Vec<usize> {
-    assert!(upstream.follow().is_none(), "its endpoints stay");
+fn eligible(upstream: &Upstream) -> Vec<usize> {
+    assert!(upstream.refresh().is_none(), "its endpoints stay");
     upstream.eligible_now()
 }
 
 #[tokio::test]
 async fn while_a_table_is_made_the_one_before_serves_and_what_changes_meanwhile_is_one_more() {
-    let (moved, mut news) = channel::channel(News::default());
-    let (upkeep, gate) = gated(moved);
+    let (moved, mut news) = channel::channel(UpdateLog::default());
+    let (manager, gate) = gated(moved);
     let config = config(HASHED);
     let clusters = shared(&config);
-    gate.let_one_pass();
-    let adopting = timeout(PATIENCE, upkeep.adopt(&config, &clusters));
-    adopting.await.expect("it is made");
-    assert_eq!(gate.begun(), "web");
+    gate.release_one();
+    let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
+    applying.await.expect("it is made");
+    assert_eq!(gate.wait_started(), "web");
     let upstream = Upstream::new(clusters["default/web"].clone(), 0, None).unwrap();
-    assert_eq!(chosen(&upstream), [0, 1]);
+    assert_eq!(eligible(&upstream), [0, 1]);
     news.borrow_and_update();
 
-    upkeep.set_health(unhealthy(&config, 0));
-    assert_eq!(gate.begun(), "web");
+    manager.set_health(unhealthy(&config, 0));
+    assert_eq!(gate.wait_started(), "web");
     // It is under way, and many more changes come.
     for round in 0..1000 {
-        assert_eq!(chosen(&upstream), [0, 1]);
-        upkeep.set_health(unhealthy(&config, round % 2));
+        assert_eq!(eligible(&upstream), [0, 1]);
+        manager.set_health(unhealthy(&config, round % 2));
     }
-    gate.let_one_pass();
-    timeout(PATIENCE, news.changed()).await.unwrap().unwrap();
-    assert_eq!(chosen(&upstream), [1]);
-    gate.begun();
-    gate.let_one_pass();
-    timeout(PATIENCE, news.changed()).await.unwrap().unwrap();
-    assert_eq!(chosen(&upstream), [0]);
+    gate.release_one();
+    timeout(TIMEOUT, news.changed()).await.unwrap().unwrap();
+    assert_eq!(eligible(&upstream), [1]);
+    gate.wait_started();
+    gate.release_one();
+    timeout(TIMEOUT, news.changed()).await.unwrap().unwrap();
+    assert_eq!(eligible(&upstream), [0]);
     // Nothing is left to do: the same config again waits for nothing.
-    let adopting = timeout(PATIENCE, upkeep.adopt(&config, &clusters));
-    adopting.await.expect("nothing is to be made");
-    assert_eq!(gate.made.load(Ordering::Relaxed), 3);
+    let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
+    applying.await.expect("nothing is to be made");
+    assert_eq!(gate.builds.load(Ordering::Relaxed), 3);
 }
 
 #[tokio::test]
 async fn a_health_that_changes_back_before_its_table_is_begun_costs_nothing() {
-    let (moved, mut news) = channel::channel(News::default());
-    let (upkeep, gate) = gated(moved);
+    let (moved, mut news) = channel::channel(UpdateLog::default());
+    let (manager, gate) = gated(moved);
     let other = HASHED.replace("name: web", "name: api");
     let config = config(&format!("{HASHED}\n---\n{other}"));
     let clusters = shared(&config);
-    gate.let_one_pass();
-    gate.let_one_pass();
-    let adopting = timeout(PATIENCE, upkeep.adopt(&config, &clusters));
-    adopting.await.expect("both are made");
-    let (_, _) = (gate.begun(), gate.begun());
+    gate.release_one();
+    gate.release_one();
+    let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
+    applying.await.expect("both are made");
+    let (_, _) = (gate.wait_started(), gate.wait_started());
     news.borrow_and_update();
 
-    upkeep.set_health(unhealthy(&config, 0));
-    gate.begun();
+    manager.set_health(unhealthy(&config, 0));
+    gate.wait_started();
     // The other one waits for its turn, and by then nothing speaks against anybody.
-    upkeep.set_health(Arc::default());
-    gate.let_one_pass();
-    gate.begun();
-    gate.let_one_pass();
-    timeout(PATIENCE, news.changed()).await.unwrap().unwrap();
-    let adopting = timeout(PATIENCE, upkeep.adopt(&config, &clusters));
-    adopting.await.expect("nothing is to be made");
-    assert_eq!(gate.made.load(Ordering::Relaxed), 4);
+    manager.set_health(Arc::default());
+    gate.release_one();
+    gate.wait_started();
+    gate.release_one();
+    timeout(TIMEOUT, news.changed()).await.unwrap().unwrap();
+    let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
+    applying.await.expect("nothing is to be made");
+    assert_eq!(gate.builds.load(Ordering::Relaxed), 4);
 }
 
 #[tokio::test]
 async fn a_panic_ends_the_work_on_one_cluster_alone() {
-    let (moved, _news) = channel::channel(News::default());
-    let work = |cluster: &Cluster, fitness: &Fitness, zone: Option<&str>| {
+    let (moved, _news) = channel::channel(UpdateLog::default());
+    let work = |cluster: &Cluster, fitness: &Availability, zone: Option<&str>| {
         assert_ne!(cluster.name.to_string(), "bad", "this one cannot be made");
-        Groups::new(cluster, fitness, zone)
+        EndpointGroups::new(cluster, fitness, zone)
     };
-    let upkeep = Upkeep::with(moved, Box::new(work)).unwrap();
+    let manager = ClusterManager::start_with(moved, Box::new(work)).unwrap();
     let bad = HASHED.replace("name: web", "name: bad");
     let config = config(&format!("{HASHED}\n---\n{bad}"));
     let clusters = shared(&config);
-    let adopting = timeout(PATIENCE, upkeep.adopt(&config, &clusters));
-    adopting.await.expect("it goes on");
+    let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
+    applying.await.expect("it goes on");
     assert!(Upstream::new(clusters["default/web"].clone(), 0, None).is_some());
     assert!(Upstream::new(clusters["default/bad"].clone(), 0, None).is_none());
 }
 
 #[test]
 fn the_thread_ends_with_the_last_worker() {
-    let (moved, worker) = channel::channel(News::default());
-    let upkeep = Upkeep::start(moved).unwrap();
-    let orders = Arc::downgrade(&upkeep.orders);
+    let (moved, worker) = channel::channel(UpdateLog::default());
+    let manager = ClusterManager::start(moved).unwrap();
+    let orders = Arc::downgrade(&manager.inbox);
     drop(worker);
-    drop(upkeep);
-    let deadline = Instant::now() + PATIENCE;
+    drop(manager);
+    let deadline = Instant::now() + TIMEOUT;
     while orders.upgrade().is_some() {
         assert!(Instant::now() < deadline, "it never ends");
         thread::yield_now();
@@ -189,59 +193,59 @@ fn verdict(config: &CompiledConfig, health: Health) -> Arc<HealthView> {
 
 #[tokio::test]
 async fn what_a_probe_saw_ends_with_it() {
-    let (moved, _news) = channel::channel(News::default());
-    let upkeep = Upkeep::start(moved).unwrap();
+    let (moved, _news) = channel::channel(UpdateLog::default());
+    let manager = ClusterManager::start(moved).unwrap();
     let probed = config(HASHED);
     let clusters = shared(&probed);
-    upkeep.set_health(unhealthy(&probed, 0));
-    upkeep.adopt(&probed, &clusters).await;
+    manager.set_health(unhealthy(&probed, 0));
+    manager.apply(&probed, &clusters).await;
     let shared = clusters["default/web"].clone();
     let upstream = Upstream::new(shared.clone(), 0, None).unwrap();
-    assert_eq!(chosen(&upstream), [1]);
+    assert_eq!(eligible(&upstream), [1]);
     let unprobed = config(&HASHED.replace("probe: {tcp: true},", ""));
     assert!(unprobed.clusters.values().all(|web| web.probe.is_none()));
-    upkeep.adopt(&unprobed, &clusters).await;
+    manager.apply(&unprobed, &clusters).await;
     let upstream = Upstream::new(shared, 0, None).unwrap();
-    assert_eq!(chosen(&upstream), [0, 1]);
+    assert_eq!(eligible(&upstream), [0, 1]);
 }
 
 #[tokio::test]
 async fn who_fails_in_a_row_is_ejected_until_probes_see_it_recover() {
-    let (moved, mut news) = channel::channel(News::default());
-    let upkeep = Upkeep::start(moved).unwrap();
+    let (moved, mut news) = channel::channel(UpdateLog::default());
+    let manager = ClusterManager::start(moved).unwrap();
     let config = config(&HASHED.replace("maglev", "maglev, outlier: {}"));
     let clusters = shared(&config);
-    let adopting = timeout(PATIENCE, upkeep.adopt(&config, &clusters));
-    adopting.await.expect("it is made");
+    let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
+    applying.await.expect("it is made");
     let shared = clusters["default/web"].clone();
     let upstream = Upstream::new(shared.clone(), 0, None).unwrap();
     news.borrow_and_update();
     for status in [503, 503, 503, 503, 200, 500, 500, 500, 500, 500] {
-        assert_eq!(chosen(&upstream), [0, 1]);
-        upstream.answered(0, status, tokio::time::Instant::now());
+        assert_eq!(eligible(&upstream), [0, 1]);
+        upstream.record_response(0, status, tokio::time::Instant::now());
     }
-    timeout(PATIENCE, news.changed()).await.unwrap().unwrap();
-    assert_eq!(chosen(&upstream), [1]);
+    timeout(TIMEOUT, news.changed()).await.unwrap().unwrap();
+    assert_eq!(eligible(&upstream), [1]);
     assert_eq!(shared.ejections.read().active.len(), 1);
     // Its probes see it fail, and then recover.
-    upkeep.set_health(verdict(&config, Health::Unhealthy));
-    let adopting = timeout(PATIENCE, upkeep.adopt(&config, &clusters));
-    adopting.await.expect("nothing is to be made");
-    upkeep.set_health(verdict(&config, Health::Healthy));
-    timeout(PATIENCE, news.changed()).await.unwrap().unwrap();
-    assert_eq!(chosen(&upstream), [0, 1]);
+    manager.set_health(verdict(&config, Health::Unhealthy));
+    let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
+    applying.await.expect("nothing is to be made");
+    manager.set_health(verdict(&config, Health::Healthy));
+    timeout(TIMEOUT, news.changed()).await.unwrap().unwrap();
+    assert_eq!(eligible(&upstream), [0, 1]);
     assert_eq!(shared.ejections.read().active, []);
 }
 
 /// A cluster that holds new endpoints back, as its members change. Endpoints go by their ports.
-struct Holding {
-    upkeep: Upkeep,
+struct HoldingCluster {
+    manager: ClusterManager,
     config: Arc<CompiledConfig>,
     clusters: SharedClusters,
-    _news: channel::Receiver<News>,
+    _updates: channel::Receiver<UpdateLog>,
 }
 
-impl Holding {
+impl HoldingCluster {
     fn config(ports: &[u16]) -> Arc<CompiledConfig> {
         let endpoints: Vec<_> = ports
             .iter()
@@ -254,13 +258,13 @@ impl Holding {
     }
 
     fn new() -> Self {
-        let (moved, _news) = channel::channel(News::default());
+        let (moved, _updates) = channel::channel(UpdateLog::default());
         let config = Self::config(&[1]);
         Self {
-            upkeep: Upkeep::start(moved).unwrap(),
+            manager: ClusterManager::start(moved).unwrap(),
             clusters: shared(&config),
             config,
-            _news,
+            _updates,
         }
     }
 
@@ -273,7 +277,7 @@ impl Holding {
         let healthy = healthy.iter().map(|port| (port, Health::Healthy));
         let all = healthy.chain(unhealthy.iter().map(|port| (port, Health::Unhealthy)));
         let verdicts = all.map(|(port, health)| (([10, 0, 0, 1], *port).into(), health));
-        self.upkeep.set_health(Arc::new(HealthView {
+        self.manager.set_health(Arc::new(HealthView {
             version: 1,
             clusters: [("default/web".into(), verdicts.collect())].into(),
         }));
@@ -281,11 +285,15 @@ impl Holding {
     }
 
     async fn in_use(&self) -> Vec<u16> {
-        self.upkeep.adopt(&self.config, &self.clusters).await;
-        let members = self.clusters["default/web"].members.newest().unwrap();
-        let places = members.groups.group(Groups::WHOLE).unwrap().indices();
-        let endpoints = &members.cluster.endpoints;
-        places
+        self.manager.apply(&self.config, &self.clusters).await;
+        let endpoint_set = self.clusters["default/web"].endpoint_set.newest().unwrap();
+        let indices = endpoint_set
+            .groups
+            .group(EndpointGroups::ALL)
+            .unwrap()
+            .indices();
+        let endpoints = &endpoint_set.cluster.endpoints;
+        indices
             .map(|place| endpoints[place].address.port())
             .collect()
     }
@@ -293,7 +301,7 @@ impl Holding {
 
 #[tokio::test]
 async fn a_new_endpoint_is_held_until_it_passes_and_never_again() {
-    let mut web = Holding::new();
+    let mut web = HoldingCluster::new();
     assert_eq!(
         web.endpoints(&[1, 2]).await,
         [1, 2],
@@ -319,7 +327,7 @@ async fn a_new_endpoint_is_held_until_it_passes_and_never_again() {
 
 #[tokio::test]
 async fn held_endpoints_neither_cause_panic_nor_are_used_in_it() {
-    let mut web = Holding::new();
+    let mut web = HoldingCluster::new();
     web.endpoints(&[1, 2, 3, 4, 5]).await;
     assert_eq!(web.verdicts(&[1], &[2, 3, 4, 5]).await, [1]);
     assert_eq!(web.verdicts(&[], &[1, 2, 3, 4, 5]).await, [1]);

@@ -13,13 +13,13 @@ const RECENT_MAX: usize = 16 * 1024;
 
 /// The changes so far.
 #[derive(Debug, Default)]
-pub(crate) struct News {
+pub(crate) struct UpdateLog {
     count: u64,
     /// The keys of the clusters that changed last, oldest first.
     recent: VecDeque<Arc<str>>,
 }
 
-impl News {
+impl UpdateLog {
     /// Another cluster changed.
     pub(crate) fn add(&mut self, key: Arc<str>) {
         if self.recent.len() == RECENT_MAX {
@@ -39,26 +39,26 @@ impl News {
 
 /// Hears which clusters have other members: other endpoints, or others of them that may be chosen.
 #[derive(Debug, Clone)]
-pub struct Moves {
-    news: watch::Receiver<News>,
+pub struct ClusterUpdates {
+    log: watch::Receiver<UpdateLog>,
     seen: u64,
 }
 
-impl Moves {
-    pub(crate) fn new(news: watch::Receiver<News>) -> Self {
-        Self { news, seen: 0 }
+impl ClusterUpdates {
+    pub(crate) fn new(log: watch::Receiver<UpdateLog>) -> Self {
+        Self { log, seen: 0 }
     }
 
     /// Waits for a change. False: there will be none any more.
     pub async fn changed(&mut self) -> bool {
-        self.news.changed().await.is_ok()
+        self.log.changed().await.is_ok()
     }
 
     /// The keys of the clusters that changed since the last time; `None`: there were too many.
     pub fn take(&mut self) -> Option<Vec<Arc<str>>> {
-        let news = self.news.borrow_and_update();
-        let since = news.since(self.seen);
-        self.seen = news.count;
+        let log = self.log.borrow_and_update();
+        let since = log.since(self.seen);
+        self.seen = log.count;
         since
     }
 }
@@ -69,10 +69,10 @@ mod tests {
 
     #[test]
     fn each_change_is_heard_once_and_too_many_are_all() {
-        let sender = watch::Sender::new(News::default());
-        let mut moves = Moves::new(sender.subscribe());
-        let add = |key: &str| sender.send_modify(|news| news.add(key.into()));
-        let taken = |moves: &mut Moves| moves.take().map(|keys| keys.join(" "));
+        let sender = watch::Sender::new(UpdateLog::default());
+        let mut moves = ClusterUpdates::new(sender.subscribe());
+        let add = |key: &str| sender.send_modify(|log| log.add(key.into()));
+        let taken = |moves: &mut ClusterUpdates| moves.take().map(|keys| keys.join(" "));
         assert_eq!(taken(&mut moves).as_deref(), Some(""));
         add("a");
         add("b");

@@ -8,24 +8,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
 use std::thread::Thread;
 
-use proxy_balance::{OutlierKind, Tally};
-use proxy_config::compiled::Outlier;
+use proxy_balance::{OutlierKind, RequestCounts};
+use proxy_config::compiled::OutlierDetection;
 
 use crate::stats::counters::Counter;
 
 /// How a try at an endpoint ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Seen {
+pub(crate) enum AttemptOutcome {
     /// With a response of this status.
     Status(u16),
     /// With a connection that broke before a response, or an answer that is none.
     Broken,
     /// Without a connection, or without an answer in time: found here, not told by the endpoint.
-    Local,
+    LocalFailure,
 }
 
 /// What may make an endpoint an outlier in a row, in the order of [`OutlierKind::index`].
-const IN_A_ROW: [OutlierKind; 3] = [
+const CONSECUTIVE_KINDS: [OutlierKind; 3] = [
     OutlierKind::Consecutive5xx,
     OutlierKind::ConsecutiveGatewayFailure,
     OutlierKind::ConsecutiveLocalOriginFailure,
@@ -33,14 +33,14 @@ const IN_A_ROW: [OutlierKind; 3] = [
 
 /// One endpoint's answers, as all workers of a node saw them.
 #[derive(Debug)]
-pub(crate) struct Marks {
+pub(crate) struct OutlierCounters {
     /// Failures in a row, by [`OutlierKind::index`].
-    streaks: [AtomicU32; IN_A_ROW.len()],
+    streaks: [AtomicU32; CONSECUTIVE_KINDS.len()],
     /// Whose limit was met: the bits of these.
-    met: AtomicU8,
+    tripped: AtomicU8,
     /// By the number of the worker.
     totals: Box<[Totals]>,
-    bell: Arc<Bell>,
+    waker: Arc<ManagerWaker>,
 }
 
 /// What one worker counted.
@@ -53,45 +53,45 @@ struct Totals {
 
 /// Wakes the thread that ejects.
 #[derive(Debug)]
-pub(crate) struct Bell {
-    rung: AtomicBool,
+pub(crate) struct ManagerWaker {
+    is_woken: AtomicBool,
     thread: Thread,
 }
 
-impl Bell {
+impl ManagerWaker {
     /// One that wakes this thread.
-    pub(crate) fn here() -> Arc<Self> {
+    pub(crate) fn for_current_thread() -> Arc<Self> {
         Arc::new(Self {
-            rung: AtomicBool::new(false),
+            is_woken: AtomicBool::new(false),
             thread: std::thread::current(),
         })
     }
 
-    fn ring(&self) {
-        if !self.rung.swap(true, Ordering::AcqRel) {
+    fn wake(&self) {
+        if !self.is_woken.swap(true, Ordering::AcqRel) {
             self.thread.unpark();
         }
     }
 
     /// Whether it rang since the last time.
-    pub(crate) fn rang(&self) -> bool {
-        self.rung.swap(false, Ordering::AcqRel)
+    pub(crate) fn take_woken(&self) -> bool {
+        self.is_woken.swap(false, Ordering::AcqRel)
     }
 }
 
-impl Marks {
-    pub(crate) fn new(workers: usize, bell: Arc<Bell>) -> Self {
+impl OutlierCounters {
+    pub(crate) fn new(workers: usize, waker: Arc<ManagerWaker>) -> Self {
         Self {
             streaks: Default::default(),
-            met: AtomicU8::new(0),
+            tripped: AtomicU8::new(0),
             totals: (0..workers).map(|_| Totals::default()).collect(),
-            bell,
+            waker,
         }
     }
 
     /// Takes in how a try ended, as this worker saw it.
-    pub(crate) fn see(&self, worker: usize, policy: &Outlier, seen: Seen) {
-        let local = seen == Seen::Local;
+    pub(crate) fn record(&self, worker: usize, policy: &OutlierDetection, outcome: AttemptOutcome) {
+        let local = outcome == AttemptOutcome::LocalFailure;
         if policy.split_local_origin {
             self.count(OutlierKind::ConsecutiveLocalOriginFailure, local, policy);
             if local {
@@ -99,9 +99,9 @@ impl Marks {
             }
         }
         // Envoy counts what it finds itself as 503 and 504.
-        let (is_bad, is_gateway) = match seen {
-            Seen::Status(status) => (status >= 500, matches!(status, 502..=504)),
-            Seen::Broken | Seen::Local => (true, true),
+        let (is_bad, is_gateway) = match outcome {
+            AttemptOutcome::Status(status) => (status >= 500, matches!(status, 502..=504)),
+            AttemptOutcome::Broken | AttemptOutcome::LocalFailure => (true, true),
         };
         let totals = &self.totals[worker];
         totals.requests.increment();
@@ -112,7 +112,7 @@ impl Marks {
         self.count(OutlierKind::ConsecutiveGatewayFailure, is_gateway, policy);
     }
 
-    fn count(&self, kind: OutlierKind, failed: bool, policy: &Outlier) {
+    fn count(&self, kind: OutlierKind, failed: bool, policy: &OutlierDetection) {
         let streak = &self.streaks[kind.index()];
         if !failed {
             // A write would take the number away from the other workers' cores.
@@ -129,32 +129,32 @@ impl Marks {
         let count = streak.fetch_add(1, Ordering::Relaxed).saturating_add(1);
         if limit > 0 && count >= limit {
             streak.store(0, Ordering::Relaxed);
-            self.met.fetch_or(1 << kind.index(), Ordering::AcqRel);
-            self.bell.ring();
+            self.tripped.fetch_or(1 << kind.index(), Ordering::AcqRel);
+            self.waker.wake();
         }
     }
 
     /// Whose limit was met since the last time.
-    pub(crate) fn take_met(&self) -> impl Iterator<Item = OutlierKind> + use<> {
-        let met = self.met.swap(0, Ordering::AcqRel);
-        let is_met = move |kind: &OutlierKind| met & (1 << kind.index()) != 0;
-        IN_A_ROW.into_iter().filter(is_met)
+    pub(crate) fn take_tripped(&self) -> impl Iterator<Item = OutlierKind> + use<> {
+        let tripped = self.tripped.swap(0, Ordering::AcqRel);
+        let is_tripped = move |kind: &OutlierKind| tripped & (1 << kind.index()) != 0;
+        CONSECUTIVE_KINDS.into_iter().filter(is_tripped)
     }
 
     /// Begins anew, for an endpoint that returns.
-    pub(crate) fn forgive(&self) {
+    pub(crate) fn reset_streaks(&self) {
         for streak in &self.streaks {
             streak.store(0, Ordering::Relaxed);
         }
     }
 
     /// All requests and successes so far, which only grow.
-    pub(crate) fn total(&self) -> Tally {
+    pub(crate) fn total(&self) -> RequestCounts {
         let add = |number: fn(&Totals) -> &Counter| {
             let numbers = self.totals.iter().map(|totals| number(totals).read());
             numbers.fold(0, u64::wrapping_add)
         };
-        Tally {
+        RequestCounts {
             requests: add(|totals| &totals.requests),
             successes: add(|totals| &totals.successes),
         }

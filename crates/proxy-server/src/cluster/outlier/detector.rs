@@ -7,85 +7,90 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use proxy_balance::{Ejection, Outliers, Tally};
-use proxy_config::compiled::{Cluster, Outlier};
+use proxy_balance::{Ejection, Outliers, RequestCounts};
+use proxy_config::compiled::{Cluster, OutlierDetection};
 use rand::Rng;
 
-use crate::cluster::outlier::counters::{Bell, Marks};
+use crate::cluster::outlier::counters::{ManagerWaker, OutlierCounters};
 use crate::cluster::outlier::ejections::Ejections;
 use crate::cluster::shared::ClusterShared;
 
 /// A cluster's endpoints under watch.
 #[derive(Debug)]
-pub(crate) struct Watch {
-    policy: Outlier,
+pub(crate) struct OutlierDetector {
+    policy: OutlierDetection,
     outliers: Outliers,
     /// In the order of the cluster's endpoints.
-    watched: Vec<Watched>,
-    marks: Arc<[Arc<Marks>]>,
+    endpoints: Vec<TrackedEndpoint>,
+    counters: Arc<[Arc<OutlierCounters>]>,
     next_sweep: Instant,
 }
 
 #[derive(Debug)]
-struct Watched {
+struct TrackedEndpoint {
     address: SocketAddr,
-    marks: Arc<Marks>,
+    counters: Arc<OutlierCounters>,
     /// All that was counted at the last sweep.
-    before: Tally,
+    at_last_sweep: RequestCounts,
 }
 
-impl Watch {
+impl OutlierDetector {
     /// The watch over `cluster`, if it wants one. Of endpoints that stay, `previous` stands.
-    pub(crate) fn over(
+    pub(crate) fn new(
         cluster: &Cluster,
         previous: Option<Self>,
-        (workers, bell): (usize, &Arc<Bell>),
+        (workers, waker): (usize, &Arc<ManagerWaker>),
         now: Instant,
     ) -> Option<Self> {
         let policy = cluster.outlier.clone()?;
         let latest = now + policy.interval;
-        let (mut outliers, next_sweep, mut known) = match previous {
+        let (mut outliers, next_sweep, mut previous_endpoints) = match previous {
             Some(previous) => {
                 let next = previous.next_sweep.min(latest);
-                (previous.outliers, next, previous.watched)
+                (previous.outliers, next, previous.endpoints)
             }
             None => (Outliers::default(), latest, Vec::new()),
         };
         let addresses = cluster.endpoints.iter().map(|endpoint| endpoint.address);
-        outliers.follow(addresses.clone());
-        known.sort_unstable_by_key(|known| known.address);
-        let watched = addresses.map(|address| {
+        outliers.set_endpoints(addresses.clone());
+        previous_endpoints.sort_unstable_by_key(|known| known.address);
+        let endpoints = addresses.map(|address| {
             let new = || {
                 (
-                    Arc::new(Marks::new(workers, bell.clone())),
-                    Tally::default(),
+                    Arc::new(OutlierCounters::new(workers, waker.clone())),
+                    RequestCounts::default(),
                 )
             };
-            let found = known.binary_search_by_key(&address, |known| known.address);
-            let found = found.map(|at| (known[at].marks.clone(), known[at].before));
-            let (marks, before) = found.unwrap_or_else(|_| new());
-            Watched {
+            let found = previous_endpoints.binary_search_by_key(&address, |known| known.address);
+            let found = found.map(|at| {
+                (
+                    previous_endpoints[at].counters.clone(),
+                    previous_endpoints[at].at_last_sweep,
+                )
+            });
+            let (counters, before) = found.unwrap_or_else(|_| new());
+            TrackedEndpoint {
                 address,
-                marks,
-                before,
+                counters,
+                at_last_sweep: before,
             }
         });
-        let watched: Vec<Watched> = watched.collect();
+        let endpoints: Vec<TrackedEndpoint> = endpoints.collect();
         Some(Self {
             policy,
             outliers,
-            marks: watched
+            counters: endpoints
                 .iter()
-                .map(|watched| watched.marks.clone())
+                .map(|watched| watched.counters.clone())
                 .collect(),
-            watched,
+            endpoints,
             next_sweep,
         })
     }
 
     /// Where the workers count, in the order of the cluster's endpoints.
-    pub(crate) fn marks(&self) -> Arc<[Arc<Marks>]> {
-        self.marks.clone()
+    pub(crate) fn counters(&self) -> Arc<[Arc<OutlierCounters>]> {
+        self.counters.clone()
     }
 
     pub(crate) fn is_ejected(&self, address: SocketAddr) -> bool {
@@ -99,11 +104,11 @@ impl Watch {
 
     /// Ejects those that failed too often in a row, and sweeps when it is time. Whether it changed
     /// who is ejected.
-    pub(crate) fn look(&mut self, now: Instant, rng: &mut impl Rng) -> bool {
+    pub(crate) fn detect(&mut self, now: Instant, rng: &mut impl Rng) -> bool {
         let mut changed = false;
-        for watched in &self.watched {
-            for kind in watched.marks.take_met() {
-                let found = (watched.address, kind);
+        for endpoint in &self.endpoints {
+            for kind in endpoint.counters.take_tripped() {
+                let found = (endpoint.address, kind);
                 changed |= self.outliers.eject(&self.policy, found, now, rng);
             }
         }
@@ -115,21 +120,21 @@ impl Watch {
     }
 
     fn sweep(&mut self, now: Instant, rng: &mut impl Rng) -> bool {
-        let mut tallies = Vec::with_capacity(self.watched.len());
-        for watched in &mut self.watched {
-            let total = watched.marks.total();
-            let before = std::mem::replace(&mut watched.before, total);
-            let tally = Tally {
+        let mut tallies = Vec::with_capacity(self.endpoints.len());
+        for endpoint in &mut self.endpoints {
+            let total = endpoint.counters.total();
+            let before = std::mem::replace(&mut endpoint.at_last_sweep, total);
+            let tally = RequestCounts {
                 requests: total.requests.wrapping_sub(before.requests),
                 successes: total.successes.wrapping_sub(before.successes),
             };
-            tallies.push((watched.address, tally));
+            tallies.push((endpoint.address, tally));
         }
-        let out: Vec<SocketAddr> = self.outliers.ejections().map(|(out, _)| out).collect();
+        let ejected: Vec<SocketAddr> = self.outliers.ejections().map(|(out, _)| out).collect();
         let changed = self.outliers.sweep(&self.policy, &tallies, now, rng);
-        for address in out {
+        for address in ejected {
             if !self.is_ejected(address) {
-                self.forgive(address);
+                self.reset_streaks(address);
             }
         }
         changed
@@ -139,38 +144,38 @@ impl Watch {
     pub(crate) fn release(&mut self, address: SocketAddr) -> bool {
         let released = self.outliers.release(address);
         if released {
-            self.forgive(address);
+            self.reset_streaks(address);
         }
         released
     }
 
-    fn forgive(&self, address: SocketAddr) {
-        let mut watched = self.watched.iter();
+    fn reset_streaks(&self, address: SocketAddr) {
+        let mut watched = self.endpoints.iter();
         if let Some(watched) = watched.find(|watched| watched.address == address) {
-            watched.marks.forgive();
+            watched.counters.reset_streaks();
         }
     }
 
     /// Tells log, metrics and explanations who is ejected.
-    pub(crate) fn tell(&self, cluster: &Cluster, shared: &ClusterShared) {
+    pub(crate) fn publish(&self, cluster: &Cluster, shared: &ClusterShared) {
         let active: Vec<(SocketAddr, Ejection)> = self.outliers.ejections().collect();
-        let told = Ejections {
+        let current = Ejections {
             active,
             enforced: self.outliers.enforced(),
             overflows: self.outliers.overflows(),
         };
-        let before = shared.ejections.replace(told.clone());
-        let is_in = |list: &[(SocketAddr, Ejection)], one: SocketAddr| {
-            list.iter().any(|(address, _)| *address == one)
+        let before = shared.ejections.replace(current.clone());
+        let contains = |list: &[(SocketAddr, Ejection)], wanted: SocketAddr| {
+            list.iter().any(|(address, _)| *address == wanted)
         };
-        for (address, ejection) in &told.active {
-            if !is_in(&before.active, *address) {
+        for (address, ejection) in &current.active {
+            if !contains(&before.active, *address) {
                 let (cluster, why) = (&cluster.key, ejection.kind.as_str());
                 tracing::warn!(%cluster, %address, why, "an endpoint is ejected");
             }
         }
         for (address, _) in &before.active {
-            if !is_in(&told.active, *address) {
+            if !contains(&current.active, *address) {
                 tracing::info!(cluster = %cluster.key, %address, "an endpoint is back from its ejection");
             }
         }

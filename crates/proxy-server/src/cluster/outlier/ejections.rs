@@ -20,13 +20,13 @@ pub(crate) struct Ejections {
 
 /// The newest of these.
 #[derive(Debug, Default)]
-pub(crate) struct Told(Mutex<Ejections>);
+pub(crate) struct SharedEjections(Mutex<Ejections>);
 
-impl Told {
+impl SharedEjections {
     /// Tells something else; what was told before.
     pub(crate) fn replace(&self, ejections: Ejections) -> Ejections {
-        let mut told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        std::mem::replace(&mut told, ejections)
+        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut current, ejections)
     }
 
     pub(crate) fn read(&self) -> Ejections {

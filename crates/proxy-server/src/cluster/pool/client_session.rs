@@ -51,8 +51,8 @@ impl ClientSession {
     /// The owner of this client's connections to `endpoint`; `None` if it uses shared ones.
     pub(crate) fn owner_at(&self, endpoint: &Rc<Endpoint>) -> Option<Owner> {
         let pins = self.0.get()?;
-        let is_it = |pin: &Weak<Endpoint>| pin.as_ptr() == Rc::as_ptr(endpoint);
-        let is_pinned = pins.0.borrow().iter().any(is_it);
+        let is_same = |pin: &Weak<Endpoint>| pin.as_ptr() == Rc::as_ptr(endpoint);
+        let is_pinned = pins.0.borrow().iter().any(is_same);
         is_pinned.then(|| Owner(Rc::downgrade(pins)))
     }
 
@@ -63,7 +63,7 @@ impl ClientSession {
             let groups = upstream.groups.borrow();
             let mut eligible = groups.group(group)?.indices();
             let found = eligible.find(|at| Rc::as_ptr(&upstream.endpoints[*at]) == pin.as_ptr());
-            found.filter(|at| !upstream.endpoints[*at].reach.is_passed_by())
+            found.filter(|at| !upstream.endpoints[*at].backoff.should_skip())
         })
     }
 

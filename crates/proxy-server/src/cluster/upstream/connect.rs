@@ -12,7 +12,7 @@ use std::time::Duration;
 use proxy_config::compiled::{TcpKeepalive, UpstreamHttp};
 use proxy_config::normalize_host;
 use socket2::SockRef;
-use tls::BreachClass;
+use tls::TlsErrorKind;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
@@ -20,10 +20,10 @@ use tokio::time::{Instant, sleep};
 use super::Upstream;
 use crate::cluster::pool::client_session::Owner;
 use crate::cluster::pool::{Connection, Endpoint};
-use crate::cluster::pool::{Life, OpenConnection, PoolKey};
+use crate::cluster::pool::{Lifetime, OpenConnection, PoolKey};
 use crate::cluster::shared::Permit;
-use crate::net::io::{Alpn, HandshakeFault, Stream, connect_unix};
-use crate::net::proxy_protocol::{Ends, introduction};
+use crate::net::io::{Alpn, HandshakeError, Stream, connect_unix};
+use crate::net::proxy_protocol::{AddressPair, encode_header};
 use crate::net::timer::{Timer, earlier};
 
 /// A request that waits at the limit looks this often whether another worker freed a place. Places
@@ -32,28 +32,28 @@ pub(crate) const WAIT_TICK: Duration = Duration::from_millis(10);
 
 /// Why there is no connection.
 #[derive(Debug)]
-pub(crate) enum ConnectFault {
+pub(crate) enum ConnectError {
     /// The endpoint refused, or there is no way to it.
     Failed(io::Error),
     /// It was reached, but no TLS connection came of it.
-    Tls(Option<BreachClass>),
+    Tls(Option<TlsErrorKind>),
     /// The endpoint did not answer within the connect time-out.
     TimedOut,
     /// One of those, perhaps only because it does not go by the name that the request calls it by.
-    Name(Box<Self>),
+    SniMismatch(Box<Self>),
     /// The limits of connections and of waiting requests are reached.
     Overflow,
     /// The caller's own limit passed.
-    Late,
+    DeadlineExceeded,
     /// It did so while the endpoint had left this unanswered since then.
-    Unanswered(Instant),
+    DeadlineWhileConnecting(Instant),
 }
 
 /// Until when a request may wait. That moves when a drain begins or is called off.
 #[derive(Clone, Copy)]
-pub(crate) struct Limit<'a>(pub(crate) &'a dyn Fn() -> Option<Instant>);
+pub(crate) struct ConnectDeadline<'a>(pub(crate) &'a dyn Fn() -> Option<Instant>);
 
-impl Limit<'_> {
+impl ConnectDeadline<'_> {
     /// The earlier of it and this.
     pub(crate) fn or(self, other: Instant) -> Option<Instant> {
         earlier(self.0(), Some(other))
@@ -66,9 +66,9 @@ impl Limit<'_> {
 
 /// Whom a connection is for, if not for anybody.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Whose<'a> {
+pub(crate) struct ConnectionScope<'a> {
     /// The ends of the client's connection; it matters to endpoints that are told.
-    pub(crate) ends: Option<&'a Ends>,
+    pub(crate) addresses: Option<&'a AddressPair>,
     /// The host that the endpoint is called by, where each request says that.
     pub(crate) host: Option<&'a str>,
     /// The client that the connection is private to; `None`: it is shared.
@@ -79,28 +79,30 @@ pub(crate) struct Whose<'a> {
 
 /// Whether a connection that was used before will do, and for whom it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wanted<'a> {
+pub(crate) enum Reuse<'a> {
     /// Yes.
-    Any(Whose<'a>),
+    Allowed(ConnectionScope<'a>),
     /// No: what flows there has no end but the connection's, or the request was lost on one already.
-    Fresh(Whose<'a>),
+    Never(ConnectionScope<'a>),
 }
 
-impl<'a> Wanted<'a> {
-    pub(crate) fn whose(self) -> Whose<'a> {
+impl<'a> Reuse<'a> {
+    pub(crate) fn scope(self) -> ConnectionScope<'a> {
         match self {
-            Self::Any(whose) | Self::Fresh(whose) => whose,
+            Self::Allowed(scope) | Self::Never(scope) => scope,
         }
     }
 
     /// An idle connection to the endpoint, if one will do and is there.
-    fn idle(self, upstream: &Upstream, endpoint: usize) -> Option<Connection> {
-        let Self::Any(whose) = self else { return None };
-        let introduced = upstream.cluster.proxy_protocol.and(whose.ends);
+    fn take_idle(self, upstream: &Upstream, endpoint: usize) -> Option<Connection> {
+        let Self::Allowed(scope) = self else {
+            return None;
+        };
+        let proxied = upstream.cluster.proxy_protocol.and(scope.addresses);
         let key = PoolKey {
-            introduced: introduced.map(|ends| ends.client),
-            called: whose.host,
-            owner: whose.owner,
+            proxied_client: proxied.map(|ends| ends.client),
+            sni: scope.host,
+            owner: scope.owner,
         };
         upstream.endpoints[endpoint].take(key, upstream.cluster.idle_timeout)
     }
@@ -117,7 +119,7 @@ pub(crate) fn server_name(host: &str) -> Option<Cow<'_, str>> {
 impl Upstream {
     /// What the endpoints are called by for a request that is sent with this host, where the cluster
     /// leaves that to requests.
-    pub(crate) fn called<'a>(&self, host: &'a str) -> Option<Cow<'a, str>> {
+    pub(crate) fn auto_sni<'a>(&self, host: &'a str) -> Option<Cow<'a, str>> {
         let tls = self.cluster.tls.as_ref();
         tls.filter(|tls| tls.auto_sni)?;
         server_name(host)
@@ -125,11 +127,11 @@ impl Upstream {
 
     /// Whether an endpoint may be sound and only not go by this name. Clients can make names up. So the fault is its
     /// own only where another one has a connection by that name, and it has none by any.
-    fn may_lack_name(&self, endpoint: usize, called: Option<&str>) -> bool {
-        let has_it = |one: &Rc<Endpoint>| one.has_connection(|name| name == called);
-        called.is_some()
+    fn may_be_sni_mismatch(&self, endpoint: usize, sni: Option<&str>) -> bool {
+        let has_sni = |one: &Rc<Endpoint>| one.has_connection(|name| name == sni);
+        sni.is_some()
             && (self.endpoints[endpoint].has_connection(|_| true)
-                || !self.endpoints.iter().any(has_it))
+                || !self.endpoints.iter().any(has_sni))
     }
 }
 
@@ -138,65 +140,65 @@ impl Upstream {
 pub(crate) async fn connect(
     upstream: &Upstream,
     endpoint: usize,
-    wanted: Wanted<'_>,
+    wanted: Reuse<'_>,
     timer: &mut Timer,
-    limit: Limit<'_>,
-) -> Result<Connection, ConnectFault> {
-    if let Some(connection) = wanted.idle(upstream, endpoint) {
+    limit: ConnectDeadline<'_>,
+) -> Result<Connection, ConnectError> {
+    if let Some(connection) = wanted.take_idle(upstream, endpoint) {
         return Ok(connection);
     }
     // Apart, so that exchanges have no room for it: most find an idle connection.
-    let anew = Box::pin(async move {
-        let permit = match upstream.shared.connection(&upstream.cluster.limits) {
+    let slow_path = Box::pin(async move {
+        let permit = match upstream.shared.connection_permit(&upstream.cluster.limits) {
             Some(permit) => permit,
-            None => match wait(upstream, endpoint, wanted, timer, limit).await? {
-                Place::Idle(connection) => return Ok(connection),
-                Place::New(permit) => permit,
+            None => match wait_for_capacity(upstream, endpoint, wanted, timer, limit).await? {
+                Acquired::Idle(connection) => return Ok(connection),
+                Acquired::New(permit) => permit,
             },
         };
-        let reached = (endpoint, wanted.whose());
-        open(upstream, reached, permit, timer, limit).await
+        let target = (endpoint, wanted.scope());
+        open(upstream, target, permit, timer, limit).await
     });
-    anew.await
+    slow_path.await
 }
 
 /// What a request that waited got.
 // A short-lived return value; boxing would allocate for every request.
 #[allow(clippy::large_enum_variant)]
-enum Place {
+enum Acquired {
     Idle(Connection),
     New(Permit),
 }
 
-async fn wait(
+async fn wait_for_capacity(
     upstream: &Upstream,
     endpoint: usize,
-    wanted: Wanted<'_>,
+    wanted: Reuse<'_>,
     timer: &mut Timer,
-    limit: Limit<'_>,
-) -> Result<Place, ConnectFault> {
+    limit: ConnectDeadline<'_>,
+) -> Result<Acquired, ConnectError> {
     let limits = &upstream.cluster.limits;
     upstream.counters().connection_overflows.increment();
-    let Some(_place) = upstream.shared.pending(limits) else {
+    let Some(_pending) = upstream.shared.pending_permit(limits) else {
         upstream.counters().pending_overflows.increment();
-        return Err(ConnectFault::Overflow);
+        return Err(ConnectError::Overflow);
     };
     let _waiting = Waiting::new(upstream);
-    let patience = Instant::now() + upstream.cluster.connect_timeout;
-    let due = || limit.or(patience);
-    let turn = async {
+    let connect_deadline = Instant::now() + upstream.cluster.connect_timeout;
+    let due = || limit.or(connect_deadline);
+    let acquire = async {
         loop {
-            if let Some(connection) = wanted.idle(upstream, endpoint) {
-                return Place::Idle(connection);
+            if let Some(connection) = wanted.take_idle(upstream, endpoint) {
+                return Acquired::Idle(connection);
             }
-            if let Some(permit) = upstream.shared.connection(limits) {
-                return Place::New(permit);
+            if let Some(permit) = upstream.shared.connection_permit(limits) {
+                return Acquired::New(permit);
             }
             // An idle connection to another endpoint only holds a place. One of HTTP/2 gives it up a moment later.
             if upstream.endpoints.iter().any(|other| other.close_oldest())
-                && let Some(permit) = upstream.shared.connection(limits)
+                && let Some(permit) = upstream.shared.connection_permit(limits)
             {
-                return Place::New(permit);
+                return Acquired::New(permit);
             }
             tokio::select! {
                 () = upstream.freed.notified() => {}
@@ -204,12 +206,12 @@ async fn wait(
             }
         }
     };
-    match timer.until(due, turn).await {
-        Ok(place) => Ok(place),
-        Err(_) if limit.is_before(patience) => Err(ConnectFault::Late),
+    match timer.until(due, acquire).await {
+        Ok(acquired) => Ok(acquired),
+        Err(_) if limit.is_before(connect_deadline) => Err(ConnectError::DeadlineExceeded),
         Err(_) => {
             upstream.counters().pending_overflows.increment();
-            Err(ConnectFault::Overflow)
+            Err(ConnectError::Overflow)
         }
     }
 }
@@ -245,52 +247,58 @@ impl Drop for Waiting<'_> {
 
 async fn open(
     upstream: &Upstream,
-    (endpoint, whose): (usize, Whose<'_>),
+    (endpoint, scope): (usize, ConnectionScope<'_>),
     permit: Permit,
     timer: &mut Timer,
-    limit: Limit<'_>,
-) -> Result<Connection, ConnectFault> {
+    limit: ConnectDeadline<'_>,
+) -> Result<Connection, ConnectError> {
     let counters = upstream.counters();
     counters.connections.increment();
-    let began = Instant::now();
-    let patience = began + upstream.cluster.connect_timeout;
-    let due = || limit.or(patience);
-    let stands = Cell::new(false);
-    let reached = reach(upstream, &upstream.endpoints[endpoint], whose, &stands);
-    let note = |reached| upstream.endpoints[endpoint].reach.note(reached);
-    let may_lack_name = || stands.get() && upstream.may_lack_name(endpoint, whose.host);
-    let stream = match timer.until(due, reached).await {
+    let started = Instant::now();
+    let connect_deadline = started + upstream.cluster.connect_timeout;
+    let due = || limit.or(connect_deadline);
+    let is_connected = Cell::new(false);
+    let established = establish(
+        upstream,
+        &upstream.endpoints[endpoint],
+        scope,
+        &is_connected,
+    );
+    let record = |reached| upstream.endpoints[endpoint].backoff.record(reached);
+    let may_be_mismatch =
+        || is_connected.get() && upstream.may_be_sni_mismatch(endpoint, scope.host);
+    let stream = match timer.until(due, established).await {
         Ok(Ok(stream)) => {
-            note(true);
+            record(true);
             stream
         }
-        Ok(Err(fault)) => {
+        Ok(Err(error)) => {
             counters.connect_failures.increment();
-            let is_tls = matches!(fault, ConnectFault::Tls(_));
+            let is_tls = matches!(error, ConnectError::Tls(_));
             if is_tls {
                 counters.tls_failures.increment();
             }
-            let may_lack_name = is_tls && may_lack_name();
-            note(may_lack_name);
-            return Err(match may_lack_name {
-                true => ConnectFault::Name(fault.into()),
-                false => fault,
+            let is_mismatch = is_tls && may_be_mismatch();
+            record(is_mismatch);
+            return Err(match is_mismatch {
+                true => ConnectError::SniMismatch(error.into()),
+                false => error,
             });
         }
-        Err(_) if limit.is_before(patience) => {
-            return Err(match may_lack_name() {
-                true => ConnectFault::Late,
-                false => ConnectFault::Unanswered(began),
+        Err(_) if limit.is_before(connect_deadline) => {
+            return Err(match may_be_mismatch() {
+                true => ConnectError::DeadlineExceeded,
+                false => ConnectError::DeadlineWhileConnecting(started),
             });
         }
         Err(_) => {
             counters.connect_failures.increment();
             counters.connect_timeouts.increment();
-            if may_lack_name() {
-                return Err(ConnectFault::Name(ConnectFault::TimedOut.into()));
+            if may_be_mismatch() {
+                return Err(ConnectError::SniMismatch(ConnectError::TimedOut.into()));
             }
-            note(false);
-            return Err(ConnectFault::TimedOut);
+            record(false);
+            return Err(ConnectError::TimedOut);
         }
     };
     let (reader, writer) = stream.split();
@@ -298,67 +306,67 @@ async fn open(
         reader,
         writer,
         reused: false,
-        introduced: upstream
+        proxied_client: upstream
             .cluster
             .proxy_protocol
-            .and_then(|_| whose.ends.map(|ends| ends.client)),
-        called: whose.host.map(Into::into),
-        owner: whose.owner.cloned(),
+            .and_then(|_| scope.addresses.map(|ends| ends.client)),
+        sni: scope.host.map(Into::into),
+        owner: scope.owner.cloned(),
         reusable_until: None,
-        life: Life::new(&upstream.cluster.connections),
+        lifetime: Lifetime::new(&upstream.cluster.connections),
         _permit: permit,
         _active: OpenConnection::new(upstream.shared.clone(), upstream.worker),
     })
 }
 
 /// A connection to this endpoint, ready for the first byte of a request. `stands` tells when there is one at all.
-async fn reach(
+async fn establish(
     upstream: &Upstream,
     endpoint: &Endpoint,
-    whose: Whose<'_>,
-    stands: &Cell<bool>,
-) -> Result<Stream, ConnectFault> {
+    scope: ConnectionScope<'_>,
+    is_connected: &Cell<bool>,
+) -> Result<Stream, ConnectError> {
     let stream = match &endpoint.socket {
         Some(path) => connect_unix(path).await,
         None => connect_tcp(upstream, endpoint.address).await,
     };
-    let mut stream = stream.map_err(ConnectFault::Failed)?;
-    stands.set(true);
+    let mut stream = stream.map_err(ConnectError::Failed)?;
+    is_connected.set(true);
     if let Some(version) = upstream.cluster.proxy_protocol {
         // By itself, for an upstream may be the first to speak.
-        let header = introduction(version, whose.ends);
+        let header = encode_header(version, scope.addresses);
         let written = stream.write_all(&header).await;
-        written.map_err(ConnectFault::Failed)?;
+        written.map_err(ConnectError::Failed)?;
     }
     let Some(tls) = &upstream.cluster.tls else {
         return Ok(stream.into());
     };
-    let Some(calling) = upstream.shared.calling() else {
+    let Some(connector) = upstream.shared.connector() else {
         // That it could not be loaded was told when the config came.
-        return Err(ConnectFault::Tls(None));
+        return Err(ConnectError::Tls(None));
     };
     let handshake = async {
-        let host = whose.host.or(tls.sni.as_deref());
+        let host = scope.host.or(tls.sni.as_deref());
         let host = host.or(endpoint.hostname.as_deref());
-        let session = match whose.http1_only {
-            true => calling.session_http1(host, endpoint.address.ip())?,
-            false => calling.session(host, endpoint.address.ip())?,
+        let session = match scope.http1_only {
+            true => connector.session_http1(host, endpoint.address.ip())?,
+            false => connector.session(host, endpoint.address.ip())?,
         };
-        Stream::secure(stream, &[], session).await
+        Stream::handshake(stream, &[], session).await
     };
-    let secured = handshake.await.map_err(|fault| {
-        tracing::debug!(endpoint = &*endpoint.label, %fault, "a TLS handshake with an upstream failed");
-        ConnectFault::Tls(match fault {
-            HandshakeFault::Breach(breach) => Some(breach.class()),
-            HandshakeFault::Unbegun | HandshakeFault::Closed(_) => None,
+    let tls_stream = handshake.await.map_err(|error| {
+        tracing::debug!(endpoint = &*endpoint.label, fault = %error, "a TLS handshake with an upstream failed");
+        ConnectError::Tls(match error {
+            HandshakeError::Tls(breach) => Some(breach.kind()),
+            HandshakeError::ClosedBeforeStart | HandshakeError::Closed(_) => None,
         })
     })?;
     // Who agreed to something else, or to nothing, would take HTTP/2 for a bad request.
     let wants_http2 = upstream.cluster.http == UpstreamHttp::H2;
-    if wants_http2 && secured.alpn() != Some(Alpn::Http2) {
-        return Err(ConnectFault::Tls(Some(BreachClass::Alpn)));
+    if wants_http2 && tls_stream.alpn() != Some(Alpn::Http2) {
+        return Err(ConnectError::Tls(Some(TlsErrorKind::Alpn)));
     }
-    Ok(secured)
+    Ok(tls_stream)
 }
 
 async fn connect_tcp(upstream: &Upstream, address: SocketAddr) -> io::Result<TcpStream> {
@@ -367,24 +375,24 @@ async fn connect_tcp(upstream: &Upstream, address: SocketAddr) -> io::Result<Tcp
     // acknowledgements.
     stream.set_nodelay(true)?;
     if let Some(keepalive) = &upstream.cluster.connections.tcp_keepalive {
-        keep_alive(&stream, keepalive)?;
+        set_keepalive(&stream, keepalive)?;
     }
     Ok(stream)
 }
 
 /// Lets the kernel ask the other side while it is silent.
-fn keep_alive(stream: &TcpStream, keepalive: &TcpKeepalive) -> io::Result<()> {
-    let mut asks = socket2::TcpKeepalive::new();
+fn set_keepalive(stream: &TcpStream, keepalive: &TcpKeepalive) -> io::Result<()> {
+    let mut options = socket2::TcpKeepalive::new();
     if let Some(time) = keepalive.time {
-        asks = asks.with_time(time);
+        options = options.with_time(time);
     }
     if let Some(interval) = keepalive.interval {
-        asks = asks.with_interval(interval);
+        options = options.with_interval(interval);
     }
     if let Some(probes) = keepalive.probes {
-        asks = asks.with_retries(probes);
+        options = options.with_retries(probes);
     }
-    SockRef::from(stream).set_tcp_keepalive(&asks)
+    SockRef::from(stream).set_tcp_keepalive(&options)
 }
 
 #[cfg(test)]
@@ -404,11 +412,11 @@ mod tests {
             interval: Some(Duration::from_secs(7)),
             probes: None,
         };
-        let usual = socket.tcp_keepalive_retries().unwrap();
-        keep_alive(&stream, &keepalive).unwrap();
+        let default_probes = socket.tcp_keepalive_retries().unwrap();
+        set_keepalive(&stream, &keepalive).unwrap();
         assert!(socket.keepalive().unwrap());
         assert_eq!(socket.tcp_keepalive_time().unwrap().as_secs(), 77);
         assert_eq!(socket.tcp_keepalive_interval().unwrap().as_secs(), 7);
-        assert_eq!(socket.tcp_keepalive_retries().unwrap(), usual);
+        assert_eq!(socket.tcp_keepalive_retries().unwrap(), default_probes);
     }
 }

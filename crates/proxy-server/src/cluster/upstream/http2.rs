@@ -20,14 +20,16 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 
 use super::Upstream;
-use super::connect::{ConnectFault, Limit, WAIT_TICK, Waiting, Wanted, Whose, connect};
+use super::connect::{
+    ConnectDeadline, ConnectError, ConnectionScope, Reuse, WAIT_TICK, Waiting, connect,
+};
 use crate::cluster::pool::client_session::Owner;
-use crate::cluster::pool::{Connection, Life, OpenConnection};
+use crate::cluster::pool::{Connection, Lifetime, OpenConnection};
 use crate::cluster::shared::Permit;
-use crate::net::io::{Alpn, whole};
+use crate::net::io::{Alpn, reunite};
 use crate::net::timer::Timer;
-use crate::protocol::http2::keepalive::{Listened, Signs, silence};
-use crate::protocol::http2::{Guard, Guarded, Opener, ResponseLimits, Role};
+use crate::protocol::http2::keepalive::{IoActivity, MonitoredStream, ping_timeout};
+use crate::protocol::http2::{Guard, Guarded, ResponseLimits, Role, StreamOpener};
 
 pub(crate) use settings::builder;
 
@@ -35,21 +37,21 @@ pub(crate) use settings::builder;
 const STREAMS_MAX: usize = 100;
 /// Stands for "not told yet" where the other side's number of streams is asked for: no peer can say
 /// this one.
-const UNTOLD: usize = usize::MAX - 1;
+const UNKNOWN_MAX_STREAMS: usize = usize::MAX - 1;
 
 /// This worker's connections of HTTP/2 to an endpoint.
 #[derive(Debug, Default)]
-pub(crate) struct Streams {
-    open: RefCell<Vec<Rc<Open>>>,
-    coming: RefCell<Vec<Rc<Coming>>>,
+pub(crate) struct Http2Pool {
+    open: RefCell<Vec<Rc<Http2Connection>>>,
+    pending: RefCell<Vec<Rc<PendingConnections>>>,
     /// A stream ended, or a connection came or failed.
     changed: Rc<Notify>,
 }
 
 /// What is on its way to one host. Others do not wait for it: clients can make up hosts that nobody gets through to.
 #[derive(Debug)]
-struct Coming {
-    called: Option<Box<str>>,
+struct PendingConnections {
+    sni: Option<Box<str>>,
     owner: Option<Owner>,
     /// Connections.
     opening: Cell<usize>,
@@ -59,26 +61,26 @@ struct Coming {
 
 /// A connection. It ends when the last of these is dropped.
 #[derive(Debug)]
-struct Open {
+struct Http2Connection {
     send: RefCell<SendRequest<Bytes>>,
     guard: Rc<Guard>,
     limits: ResponseLimits,
     streams: Cell<usize>,
     served: Cell<bool>,
-    life: Cell<Life>,
+    lifetime: Cell<Lifetime>,
     idle_since: Cell<Instant>,
     /// The host that it is for, if requests say that.
-    called: Option<Box<str>>,
+    sni: Option<Box<str>>,
     /// The client that it is private to, because it may be authenticated as that client.
     owner: Option<Owner>,
     changed: Rc<Notify>,
     /// The other side told what it takes, or never will.
-    told: Rc<Notify>,
+    settings_received: Rc<Notify>,
 }
 
-impl Open {
-    fn is_for(&self, whose: Whose<'_>) -> bool {
-        self.called.as_deref() == whose.host && self.owner.as_ref() == whose.owner
+impl Http2Connection {
+    fn is_for(&self, scope: ConnectionScope<'_>) -> bool {
+        self.sni.as_deref() == scope.host && self.owner.as_ref() == scope.owner
     }
 
     fn is_usable(&self) -> bool {
@@ -93,93 +95,93 @@ impl Open {
     /// Whether it may get further streams of this cluster, whose config may have changed.
     fn is_fit_for(&self, cluster: &Cluster) -> bool {
         self.is_usable()
-            && !self.life.get().is_over()
-            && !self.guard.is_worn_out()
-            && self.limits == ResponseLimits::of(cluster)
+            && !self.lifetime.get().is_expired()
+            && !self.guard.should_retire()
+            && self.limits == ResponseLimits::for_cluster(cluster)
             && (self.streams.get() > 0 || self.idle_since.get().elapsed() < cluster.idle_timeout)
     }
 
     /// Until the other side told how many streams it takes, one is tried: more could wait for it
     /// in vain.
-    fn has_room(&self) -> bool {
-        let room = match self.send.borrow().current_max_send_streams() {
-            UNTOLD => 1,
-            told => told.min(STREAMS_MAX),
+    fn has_capacity(&self) -> bool {
+        let capacity = match self.send.borrow().current_max_send_streams() {
+            UNKNOWN_MAX_STREAMS => 1,
+            advertised => advertised.min(STREAMS_MAX),
         };
-        self.streams.get() < room
+        self.streams.get() < capacity
     }
 
-    fn is_untold(&self) -> bool {
-        self.send.borrow().current_max_send_streams() == UNTOLD
+    fn awaits_settings(&self) -> bool {
+        self.send.borrow().current_max_send_streams() == UNKNOWN_MAX_STREAMS
     }
 }
 
 /// A place for one stream on a connection.
 #[derive(Debug)]
-pub(crate) struct Place {
-    open: Rc<Open>,
+pub(crate) struct StreamSlot {
+    connection: Rc<Http2Connection>,
     /// Whether the connection served a request before: if so, the other side may have just closed
     /// it.
     pub(crate) reused: bool,
 }
 
-impl Place {
+impl StreamSlot {
     /// One more; and whether the connection may have yet another one.
-    fn new(open: &Rc<Open>) -> (Self, bool) {
-        open.streams.set(open.streams.get() + 1);
-        let mut life = open.life.get();
-        let goes_on = life.begins();
-        open.life.set(life);
+    fn new(connection: &Rc<Http2Connection>) -> (Self, bool) {
+        connection.streams.set(connection.streams.get() + 1);
+        let mut lifetime = connection.lifetime.get();
+        let is_reusable = lifetime.start_request();
+        connection.lifetime.set(lifetime);
         let place = Self {
-            reused: open.served.replace(true),
-            open: open.clone(),
+            reused: connection.served.replace(true),
+            connection: connection.clone(),
         };
-        (place, goes_on)
+        (place, is_reusable)
     }
 
     /// Whether other protocols can be spoken on streams (RFC 8441), once the other side told.
-    pub(crate) async fn takes_protocols(&self) -> bool {
-        while self.open.is_untold() && self.open.is_usable() {
-            self.open.told.notified().await;
+    pub(crate) async fn supports_extended_connect(&self) -> bool {
+        while self.connection.awaits_settings() && self.connection.is_usable() {
+            self.connection.settings_received.notified().await;
         }
-        let send = self.open.send.borrow();
+        let send = self.connection.send.borrow();
         send.is_extended_connect_protocol_enabled()
     }
 
     /// What begins the stream.
-    pub(crate) fn send(&self) -> Opener {
-        Opener {
-            send: self.open.send.borrow().clone(),
-            guard: self.open.guard.clone(),
-            limits: self.open.limits,
+    pub(crate) fn opener(&self) -> StreamOpener {
+        StreamOpener {
+            send: self.connection.send.borrow().clone(),
+            guard: self.connection.guard.clone(),
+            limits: self.connection.limits,
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for StreamSlot {
     fn drop(&mut self) {
-        let left = self.open.streams.get() - 1;
-        self.open.streams.set(left);
-        if left == 0 {
-            self.open.idle_since.set(Instant::now());
+        let remaining = self.connection.streams.get() - 1;
+        self.connection.streams.set(remaining);
+        if remaining == 0 {
+            self.connection.idle_since.set(Instant::now());
         }
-        match self.open.called.is_some() || self.open.owner.is_some() {
+        match self.connection.sni.is_some() || self.connection.owner.is_some() {
             // The next waiter may need another host or client.
-            true => self.open.changed.notify_waiters(),
-            false => self.open.changed.notify_one(),
+            true => self.connection.changed.notify_waiters(),
+            false => self.connection.changed.notify_one(),
         }
     }
 }
 
-impl Streams {
+impl Http2Pool {
     /// A place on a connection that is there, to this host.
-    fn place(&self, cluster: &Cluster, whose: Whose<'_>) -> Option<Place> {
+    fn acquire(&self, cluster: &Cluster, scope: ConnectionScope<'_>) -> Option<StreamSlot> {
         let mut open = self.open.borrow_mut();
         open.retain(|open| open.is_fit_for(cluster));
-        let is_its = |open: &Rc<Open>| open.is_for(whose) && open.has_room();
-        let at = open.iter().position(is_its)?;
-        let (place, goes_on) = Place::new(&open[at]);
-        if !goes_on {
+        let is_available = |open: &Rc<Http2Connection>| open.is_for(scope) && open.has_capacity();
+        let at = open.iter().position(is_available)?;
+        let (place, is_reusable) = StreamSlot::new(&open[at]);
+        if !is_reusable {
             // It ends when its streams have.
             open.remove(at);
         }
@@ -189,44 +191,44 @@ impl Streams {
     /// Whether there is a connection to a host of which this is true.
     pub(crate) fn has_any(&self, is_it: impl Fn(Option<&str>) -> bool) -> bool {
         let open = self.open.borrow();
-        open.iter().any(|open| is_it(open.called.as_deref()))
+        open.iter().any(|open| is_it(open.sni.as_deref()))
     }
 
     /// What is on its way to this host.
-    fn coming(&self, whose: Whose<'_>) -> Rc<Coming> {
-        let mut coming = self.coming.borrow_mut();
-        coming.retain(|one| Rc::strong_count(one) > 1);
-        let known = coming
+    fn pending_for(&self, scope: ConnectionScope<'_>) -> Rc<PendingConnections> {
+        let mut pending = self.pending.borrow_mut();
+        pending.retain(|one| Rc::strong_count(one) > 1);
+        let known = pending
             .iter()
-            .find(|one| one.called.as_deref() == whose.host && one.owner.as_ref() == whose.owner);
+            .find(|one| one.sni.as_deref() == scope.host && one.owner.as_ref() == scope.owner);
         known.cloned().unwrap_or_else(|| {
-            let new = Rc::new(Coming {
-                called: whose.host.map(Into::into),
-                owner: whose.owner.cloned(),
+            let new = Rc::new(PendingConnections {
+                sni: scope.host.map(Into::into),
+                owner: scope.owner.cloned(),
                 opening: Cell::new(0),
                 waiting: Cell::new(0),
             });
-            coming.push(new.clone());
+            pending.push(new.clone());
             new
         })
     }
 
     /// Whether those on their way, each for so many requests more, will have room for one.
-    fn will_have_room(&self, coming: &Coming, each: usize) -> bool {
+    fn will_have_capacity(&self, pending: &PendingConnections, streams_each: usize) -> bool {
         let open = self.open.borrow();
-        let is_untold = |open: &&Rc<Open>| {
-            open.called == coming.called && open.owner == coming.owner && open.is_untold()
+        let awaits_settings = |open: &&Rc<Http2Connection>| {
+            open.sni == pending.sni && open.owner == pending.owner && open.awaits_settings()
         };
-        let untold = open.iter().filter(is_untold).count();
-        coming.waiting.get() < (coming.opening.get() + untold) * each
+        let unsettled = open.iter().filter(awaits_settings).count();
+        pending.waiting.get() < (pending.opening.get() + unsettled) * streams_each
     }
 
     /// Gives no more streams to those that have had none for so long, or that ended.
     pub(crate) fn sweep(&self, now: Instant, limit: Duration) {
-        let keeps = |open: &Rc<Open>| {
-            let rests = open.streams.get() == 0 && now - open.idle_since.get() >= limit;
+        let keeps = |open: &Rc<Http2Connection>| {
+            let is_expired = open.streams.get() == 0 && now - open.idle_since.get() >= limit;
             let is_orphan = open.owner.as_ref().is_some_and(Owner::is_gone);
-            !rests && !is_orphan && open.is_usable() && !open.life.get().is_old(now)
+            !is_expired && !is_orphan && open.is_usable() && !open.lifetime.get().is_expired_at(now)
         };
         self.open.borrow_mut().retain(keeps);
     }
@@ -251,25 +253,25 @@ impl Streams {
 }
 
 /// Counts up until it is dropped.
-struct Counted<'a>(&'a Cell<usize>);
+struct CountGuard<'a>(&'a Cell<usize>);
 
-impl<'a> Counted<'a> {
+impl<'a> CountGuard<'a> {
     fn new(number: &'a Cell<usize>) -> Self {
         number.set(number.get() + 1);
         Self(number)
     }
 }
 
-impl Drop for Counted<'_> {
+impl Drop for CountGuard<'_> {
     fn drop(&mut self) {
         self.0.set(self.0.get() - 1);
     }
 }
 
 /// Wakes all who wait when it is dropped, even if whoever worked for them gave up.
-struct Told<'a>(&'a Notify);
+struct NotifyOnDrop<'a>(&'a Notify);
 
-impl Drop for Told<'_> {
+impl Drop for NotifyOnDrop<'_> {
     fn drop(&mut self) {
         self.0.notify_waiters();
     }
@@ -279,147 +281,146 @@ impl Drop for Told<'_> {
 #[derive(Debug)]
 // A short-lived return value; boxing would allocate for every request.
 #[allow(clippy::large_enum_variant)]
-pub(crate) enum Agreed {
+pub(crate) enum Negotiated {
     /// The endpoint does not speak HTTP/2; only where that is to be agreed on.
     Http1(Connection),
-    Http2(Place),
+    Http2(StreamSlot),
 }
 
 /// A place for a stream to the endpoint of this number: on a connection that is there, on one that
 /// is on its way, or on a new one. One that is in use right now is as good as a fresh one.
-pub(crate) async fn place(
+pub(crate) async fn acquire_stream(
     upstream: &Upstream,
-    (endpoint, wanted): (usize, Wanted<'_>),
+    (endpoint, wanted): (usize, Reuse<'_>),
     timer: &mut Timer,
-    limit: Limit<'_>,
-) -> Result<Agreed, ConnectFault> {
-    let whose @ Whose { host, .. } = wanted.whose();
-    let known = &upstream.endpoints[endpoint];
-    let streams = &known.streams;
-    if matches!(wanted, Wanted::Fresh(_)) {
+    limit: ConnectDeadline<'_>,
+) -> Result<Negotiated, ConnectError> {
+    let scope @ ConnectionScope { host, .. } = wanted.scope();
+    let target = &upstream.endpoints[endpoint];
+    let streams = &target.http2;
+    if matches!(wanted, Reuse::Never(_)) {
         streams.close_all_idle();
     }
-    let most = upstream.cluster.connections.max_requests;
+    let max_requests = upstream.cluster.connections.max_requests;
     // Whoever opens it takes the first place.
-    let each = most.map_or(STREAMS_MAX, |most| STREAMS_MAX.min(most as usize - 1));
-    let patience = Instant::now() + upstream.cluster.connect_timeout;
-    let due = || limit.or(patience);
+    let streams_each = max_requests.map_or(STREAMS_MAX, |max| STREAMS_MAX.min(max as usize - 1));
+    let connect_deadline = Instant::now() + upstream.cluster.connect_timeout;
+    let due = || limit.or(connect_deadline);
     loop {
-        if known.speaks_http1.get() {
+        if target.speaks_http1.get() {
             let connection = connect(upstream, endpoint, wanted, timer, limit).await?;
-            return agree(upstream, endpoint, connection, timer, limit).await;
+            return negotiate(upstream, endpoint, connection, timer, limit).await;
         }
-        if let Some(place) = streams.place(&upstream.cluster, whose) {
-            return Ok(Agreed::Http2(place));
+        if let Some(place) = streams.acquire(&upstream.cluster, scope) {
+            return Ok(Negotiated::Http2(place));
         }
         // At the limit of connections, a stream that ends makes room as well.
         let full = || {
             upstream
                 .shared
-                .connection(&upstream.cluster.limits)
+                .connection_permit(&upstream.cluster.limits)
                 .is_none()
         };
-        let coming = streams.coming(whose);
-        let comes = streams.will_have_room(&coming, each);
-        let has_own = || streams.open.borrow().iter().any(|open| open.is_for(whose));
-        let waits = comes || (has_own() && full());
+        let pending = streams.pending_for(scope);
+        let is_connecting = streams.will_have_capacity(&pending, streams_each);
+        let has_connection = || streams.open.borrow().iter().any(|open| open.is_for(scope));
+        let waits = is_connecting || (has_connection() && full());
         if !waits {
             // Whoever waits for it has its place there, or must open one.
-            let _told = Told(&streams.changed);
-            let _opening = Counted::new(&coming.opening);
-            let connection =
-                connect(upstream, endpoint, Wanted::Fresh(whose), timer, limit).await?;
-            return agree(upstream, endpoint, connection, timer, limit).await;
+            let _notify = NotifyOnDrop(&streams.changed);
+            let _opening = CountGuard::new(&pending.opening);
+            let connection = connect(upstream, endpoint, Reuse::Never(scope), timer, limit).await?;
+            return negotiate(upstream, endpoint, connection, timer, limit).await;
         }
-        let Some(_pending) = upstream.shared.pending(&upstream.cluster.limits) else {
+        let Some(_pending) = upstream.shared.pending_permit(&upstream.cluster.limits) else {
             upstream.counters().pending_overflows.increment();
-            return Err(ConnectFault::Overflow);
+            return Err(ConnectError::Overflow);
         };
-        let _waiting = Counted::new(&coming.waiting);
-        if !comes {
+        let _waiting = CountGuard::new(&pending.waiting);
+        if !is_connecting {
             // An idle connection to another endpoint only holds a place.
             let mut others = upstream.endpoints.iter();
             others.any(|other| other.close_oldest());
         }
         // Whoever opens one may have to wait for that, too.
-        let is_full = !comes || upstream.waiting.get() > 0;
-        let _starving = (!comes).then(|| Waiting::new(upstream));
-        let news = async {
+        let is_full = !is_connecting || upstream.waiting.get() > 0;
+        let _starving = (!is_connecting).then(|| Waiting::new(upstream));
+        let changed_or_tick = async {
             tokio::select! {
                 () = streams.changed.notified() => {}
                 // Another worker that gives a connection up tells nobody.
-                () = sleep(WAIT_TICK), if !comes => {}
+                () = sleep(WAIT_TICK), if !is_connecting => {}
             }
         };
-        if timer.until(due, news).await.is_err() {
-            let late = limit.is_before(patience);
-            return Err(match (late, is_full) {
-                (true, _) => ConnectFault::Late,
+        if timer.until(due, changed_or_tick).await.is_err() {
+            let is_late = limit.is_before(connect_deadline);
+            return Err(match (is_late, is_full) {
+                (true, _) => ConnectError::DeadlineExceeded,
                 // As whoever opens it is told, who also finds out whether it is only the name's fault.
                 (false, false) if host.is_some() => {
-                    ConnectFault::Name(ConnectFault::TimedOut.into())
+                    ConnectError::SniMismatch(ConnectError::TimedOut.into())
                 }
-                (false, false) => ConnectFault::TimedOut,
-                (false, true) => ConnectFault::Overflow,
+                (false, false) => ConnectError::TimedOut,
+                (false, true) => ConnectError::Overflow,
             });
         }
     }
 }
 
 /// Takes the first place on a connection, unless the endpoint agreed to HTTP/1.1.
-async fn agree(
+async fn negotiate(
     upstream: &Upstream,
     endpoint: usize,
     connection: Connection,
     timer: &mut Timer,
-    limit: Limit<'_>,
-) -> Result<Agreed, ConnectFault> {
-    let known = &upstream.endpoints[endpoint];
-    let is_old = upstream.cluster.http == UpstreamHttp::Auto
+    limit: ConnectDeadline<'_>,
+) -> Result<Negotiated, ConnectError> {
+    let target = &upstream.endpoints[endpoint];
+    let is_http1 = upstream.cluster.http == UpstreamHttp::Auto
         && connection.reader.alpn() != Some(Alpn::Http2);
-    known.speaks_http1.set(is_old);
-    if is_old {
-        return Ok(Agreed::Http1(connection));
+    target.speaks_http1.set(is_http1);
+    if is_http1 {
+        return Ok(Negotiated::Http1(connection));
     }
-    begin(upstream, &known.streams, connection, timer, limit)
+    handshake(upstream, &target.http2, connection, timer, limit)
         .await
-        .map(Agreed::Http2)
+        .map(Negotiated::Http2)
 }
 
 /// Begins HTTP/2 on a connection, and takes its first place.
-async fn begin(
+async fn handshake(
     upstream: &Upstream,
-    streams: &Streams,
+    streams: &Http2Pool,
     connection: Connection,
     timer: &mut Timer,
-    limit: Limit<'_>,
-) -> Result<Place, ConnectFault> {
+    limit: ConnectDeadline<'_>,
+) -> Result<StreamSlot, ConnectError> {
     let Connection {
         reader,
         writer,
         _permit,
         _active,
-        life,
-        called,
+        lifetime,
+        sni,
         owner,
         ..
     } = connection;
-    let (io, signs) = Listened::new(whole(reader, writer));
-    let limits = ResponseLimits::of(&upstream.cluster);
+    let (io, signs) = MonitoredStream::new(reunite(reader, writer));
+    let limits = ResponseLimits::for_cluster(&upstream.cluster);
     let guard = Guard::new(Role::Client, limits.bytes);
     let handshake = builder(limits.bytes).handshake(Guarded::new(io, guard.clone()));
     let (send, driver) = match timer.until(limit.0, handshake).await {
         Ok(Ok(opened)) => opened,
         Ok(Err(error)) => {
             let error = error.into_io();
-            return Err(ConnectFault::Failed(
+            return Err(ConnectError::Failed(
                 error.unwrap_or_else(|| std::io::ErrorKind::InvalidData.into()),
             ));
         }
-        Err(_) => return Err(ConnectFault::Late),
+        Err(_) => return Err(ConnectError::DeadlineExceeded),
     };
-    let (changed, told) = (streams.changed.clone(), Rc::<Notify>::default());
-    let news = (changed.clone(), told.clone());
+    let (changed, settings_received) = (streams.changed.clone(), Rc::<Notify>::default());
+    let news = (changed.clone(), settings_received.clone());
     let keepalive = upstream.cluster.connections.keepalive;
     let counted = (_permit, _active);
     spawn_local(drive(
@@ -429,21 +430,21 @@ async fn begin(
         news,
         counted,
     ));
-    let open = Rc::new(Open {
+    let open = Rc::new(Http2Connection {
         send: RefCell::new(send),
         guard,
         limits,
         streams: Cell::new(0),
         served: Cell::new(false),
-        life: Cell::new(life),
+        lifetime: Cell::new(lifetime),
         idle_since: Cell::new(Instant::now()),
-        called,
+        sni,
         owner,
         changed,
-        told,
+        settings_received,
     });
-    let (place, goes_on) = Place::new(&open);
-    if goes_on {
+    let (place, is_reusable) = StreamSlot::new(&open);
+    if is_reusable {
         streams.open.borrow_mut().push(open);
     }
     Ok(place)
@@ -451,22 +452,22 @@ async fn begin(
 
 /// Lets a connection go on to its end.
 async fn drive(
-    mut connection: h2::client::Connection<Guarded<Listened>, Bytes>,
+    mut connection: h2::client::Connection<Guarded<MonitoredStream>, Bytes>,
     guard: Rc<Guard>,
-    (keepalive, signs): (Option<ConnectionKeepalive>, Rc<Signs>),
-    (changed, told): (Rc<Notify>, Rc<Notify>),
+    (keepalive, signs): (Option<ConnectionKeepalive>, Rc<IoActivity>),
+    (changed, settings_received): (Rc<Notify>, Rc<Notify>),
     _counted: (Permit, OpenConnection),
 ) {
     let pings = connection.ping_pong();
-    let silent = silence(pings, keepalive, signs);
-    let mut untold = true;
+    let silent = ping_timeout(pings, keepalive, signs);
+    let mut awaits_settings = true;
     let ended = poll_fn(|cx| {
         guard.resume();
         let ended = Pin::new(&mut connection).poll(cx);
-        if untold && connection.max_concurrent_send_streams() != UNTOLD {
-            untold = false;
+        if awaits_settings && connection.max_concurrent_send_streams() != UNKNOWN_MAX_STREAMS {
+            awaits_settings = false;
             changed.notify_waiters();
-            told.notify_waiters();
+            settings_received.notify_waiters();
         }
         ended
     });
@@ -482,5 +483,5 @@ async fn drive(
     // What is on it hears that it broke.
     drop(connection);
     changed.notify_waiters();
-    told.notify_waiters();
+    settings_received.notify_waiters();
 }

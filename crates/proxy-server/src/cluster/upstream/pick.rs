@@ -6,46 +6,46 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proxy_balance::{Ask, Load};
+use proxy_balance::{Load, PickContext};
 use proxy_config::compiled::{Balance, Labels};
 use rand::rngs::SmallRng;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::Upstream;
-use crate::cluster::endpoint_set::Members;
-use crate::cluster::outlier::counters::Seen;
+use crate::cluster::endpoint_set::EndpointSet;
+use crate::cluster::outlier::counters::AttemptOutcome;
 
 /// So many endpoints that cannot be reached are passed by one after the other.
-const PASSED_BY_MAX: usize = 8;
+const SKIP_ONE_BY_ONE_MAX: usize = 8;
 /// And then so many at once; a balancer compares each endpoint with each of them.
 const AVOIDED_MAX: usize = 64;
 
 impl Upstream {
     /// Takes over what changed about who may be chosen, if anything did. Where the endpoints
     /// themselves changed: what serves by them from now on.
-    pub(crate) fn follow(&self) -> Option<Self> {
-        let version = self.shared.members.version();
+    pub(crate) fn refresh(&self) -> Option<Self> {
+        let version = self.shared.endpoint_set.version();
         if version == self.version.get() {
             return None;
         }
-        let members = self.shared.members.newest()?;
-        if !Arc::ptr_eq(&members.origin, &self.origin) {
+        let endpoint_set = self.shared.endpoint_set.newest()?;
+        if !Arc::ptr_eq(&endpoint_set.configured, &self.configured) {
             // They are of a config that this worker is about to get.
             return None;
         }
-        if !Arc::ptr_eq(&members.cluster, &self.cluster) {
-            return Some(self.with(&members, version));
+        if !Arc::ptr_eq(&endpoint_set.cluster, &self.cluster) {
+            return Some(self.with_endpoint_set(&endpoint_set, version));
         }
         self.version.set(version);
-        *self.groups.borrow_mut() = members.groups.clone();
-        self.take_ages(&members);
+        *self.groups.borrow_mut() = endpoint_set.groups.clone();
+        self.update_ages(&endpoint_set);
         None
     }
 
     /// Notes since when each endpoint may be chosen.
-    pub(crate) fn take_ages(&self, members: &Members) {
-        let since = members.eligible_since.iter();
+    pub(crate) fn update_ages(&self, endpoint_set: &EndpointSet) {
+        let since = endpoint_set.eligible_since.iter();
         let since = since.map(|since| since.map(Instant::from_std));
         for (endpoint, since) in self.endpoints.iter().zip(since.clone()) {
             endpoint.eligible_since.set(since);
@@ -58,7 +58,7 @@ impl Upstream {
     pub(crate) fn eligible_now(&self) -> Vec<usize> {
         let groups = self.groups.borrow();
         groups
-            .group(proxy_balance::Groups::WHOLE)
+            .group(proxy_balance::EndpointGroups::ALL)
             .unwrap()
             .indices()
             .collect()
@@ -67,80 +67,85 @@ impl Upstream {
     /// The group of endpoints for requests that want this subset, if any; `None`: there is no
     /// endpoint for them.
     pub(crate) fn group(&self, subset: Option<&Labels>) -> Option<usize> {
-        self.groups.borrow().number(subset)
+        self.groups.borrow().index_of(subset)
     }
 
     /// The endpoint for the next try, of the group of this number, if any can be used. One that could not
     /// be reached a moment ago is chosen only if nothing else is left: it is never busy, and would get most
     /// requests from balancers that look at that.
-    pub(crate) fn pick(&self, rng: &mut SmallRng, group: usize, ask: Ask<'_>) -> Option<usize> {
-        let first = self.draw(rng, group, ask)?;
-        if !self.endpoints[first].reach.is_passed_by() {
+    pub(crate) fn pick(
+        &self,
+        rng: &mut SmallRng,
+        group: usize,
+        context: PickContext<'_>,
+    ) -> Option<usize> {
+        let first = self.draw(rng, group, context)?;
+        if !self.endpoints[first].backoff.should_skip() {
             return Some(first);
         }
-        let mut avoid: SmallVec<[usize; PASSED_BY_MAX]> = ask.avoid.into();
+        let mut avoid: SmallVec<[usize; SKIP_ONE_BY_ONE_MAX]> = context.avoid.into();
         avoid.push(first);
-        for _ in 0..PASSED_BY_MAX {
-            let ask = Ask {
+        for _ in 0..SKIP_ONE_BY_ONE_MAX {
+            let context = PickContext {
                 avoid: &avoid,
-                ..ask
+                ..context
             };
-            let other = self.draw(rng, group, ask)?;
+            let other = self.draw(rng, group, context)?;
             if avoid.contains(&other) {
                 return Some(first);
             }
-            if !self.endpoints[other].reach.is_passed_by() {
+            if !self.endpoints[other].backoff.should_skip() {
                 return Some(other);
             }
             avoid.push(other);
         }
         // They are many: more of them at once.
         let now = Instant::now();
-        let places = self.endpoints.iter().enumerate();
-        let unreached = places.filter_map(|(at, one)| one.reach.has_just_failed(now).then_some(at));
-        avoid.extend(unreached.take(AVOIDED_MAX));
+        let indexed = self.endpoints.iter().enumerate();
+        let in_backoff = indexed.filter_map(|(at, one)| one.backoff.is_active(now).then_some(at));
+        avoid.extend(in_backoff.take(AVOIDED_MAX));
         let avoid = &avoid;
-        let other = self.draw(rng, group, Ask { avoid, ..ask })?;
+        let other = self.draw(rng, group, PickContext { avoid, ..context })?;
         Some(if avoid.contains(&other) { first } else { other })
     }
 
     /// Whether the group of this number has an endpoint to choose but those at these places.
-    pub(crate) fn has_other_than(&self, group: usize, places: &[usize]) -> bool {
+    pub(crate) fn has_other_than(&self, group: usize, indices: &[usize]) -> bool {
         let groups = self.groups.borrow();
         let group = groups.group(group);
-        group.is_some_and(|group| group.indices().any(|at| !places.contains(&at)))
+        group.is_some_and(|group| group.indices().any(|at| !indices.contains(&at)))
     }
 
-    fn draw(&self, rng: &mut SmallRng, group: usize, ask: Ask<'_>) -> Option<usize> {
-        let timed = self.is_measured() || self.cluster.slow_start.is_some();
-        let load = LoadNow {
+    fn draw(&self, rng: &mut SmallRng, group: usize, context: PickContext<'_>) -> Option<usize> {
+        let timed = self.tracks_latency() || self.cluster.slow_start.is_some();
+        let load = LoadView {
             upstream: self,
             now: timed.then(Instant::now),
         };
         let (groups, mut balancers) = (self.groups.borrow(), self.balancers.borrow_mut());
         let balancer = balancers.get_mut(group)?;
-        balancer.pick(groups.group(group)?, &load, rng, ask)
+        balancer.pick(groups.group(group)?, &load, rng, context)
     }
 
     /// Whether the balancer wants to know how long answers take.
-    fn is_measured(&self) -> bool {
+    fn tracks_latency(&self) -> bool {
         self.cluster.balance == Balance::PeakEwma
     }
 
-    fn see(&self, endpoint: usize, seen: Seen) {
+    fn record_outcome(&self, endpoint: usize, seen: AttemptOutcome) {
         if let Some(policy) = &self.cluster.outlier
-            && let Some(marks) = self.marks.get(endpoint)
+            && let Some(counters) = self.outlier_counters.get(endpoint)
         {
-            marks.see(self.worker, policy, seen);
+            counters.record(self.worker, policy, seen);
         }
     }
 
     /// An endpoint's answer to what was sent then has begun, and means what this status does; 200 stands for
     /// what has none.
-    pub(crate) fn answered(&self, endpoint: usize, status: u16, sent: Instant) {
-        self.endpoints[endpoint].reach.note(true);
-        self.see(endpoint, Seen::Status(status));
-        if self.is_measured() {
+    pub(crate) fn record_response(&self, endpoint: usize, status: u16, sent: Instant) {
+        self.endpoints[endpoint].backoff.record(true);
+        self.record_outcome(endpoint, AttemptOutcome::Status(status));
+        if self.tracks_latency() {
             let now = Instant::now();
             let cell = &self.endpoints[endpoint].ewma;
             let mut ewma = cell.get();
@@ -153,24 +158,29 @@ impl Upstream {
     }
 
     /// An endpoint gave no answer, which was known after `took`.
-    pub(crate) fn failed(&self, endpoint: usize, seen: Seen, took: impl FnOnce() -> Duration) {
-        self.see(endpoint, seen);
-        if self.is_measured() {
+    pub(crate) fn record_failure(
+        &self,
+        endpoint: usize,
+        seen: AttemptOutcome,
+        elapsed: impl FnOnce() -> Duration,
+    ) {
+        self.record_outcome(endpoint, seen);
+        if self.tracks_latency() {
             let cell = &self.endpoints[endpoint].ewma;
             let mut ewma = cell.get();
-            ewma.fail(took(), Instant::now().into_std());
+            ewma.fail(elapsed(), Instant::now().into_std());
             cell.set(ewma);
         }
     }
 }
 
 /// The endpoints of an upstream at one instant, which is not looked up where time plays no part.
-struct LoadNow<'a> {
+struct LoadView<'a> {
     upstream: &'a Upstream,
     now: Option<Instant>,
 }
 
-impl LoadNow<'_> {
+impl LoadView<'_> {
     fn since(&self, then: Option<Instant>) -> Duration {
         match (self.now, then) {
             (Some(now), Some(then)) => now.saturating_duration_since(then),
@@ -179,7 +189,7 @@ impl LoadNow<'_> {
     }
 }
 
-impl Load for LoadNow<'_> {
+impl Load for LoadView<'_> {
     fn active(&self, index: usize) -> u32 {
         self.upstream.endpoints[index].active()
     }

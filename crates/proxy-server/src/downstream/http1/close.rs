@@ -7,13 +7,13 @@ use std::rc::Rc;
 use tokio::time::Instant;
 
 use super::{Downstream, LINGER, Next};
-use crate::downstream::http2::{self, Peer};
+use crate::downstream::http2::{self, Http2Connection};
 use crate::downstream::linger::linger;
 use crate::http::forward::headers::ConnectionOption;
 use crate::http::request::record::Record;
-use crate::net::io::{reset, whole};
-use crate::net::proxy_protocol::Ends;
-use crate::stats::flags::Flag;
+use crate::net::io::{reset, reunite};
+use crate::net::proxy_protocol::AddressPair;
+use crate::stats::flags::ResponseFlag;
 
 impl Downstream {
     /// Ends the connection so that the client gets what was sent last.
@@ -24,21 +24,21 @@ impl Downstream {
                 self.linger().await;
             }
             // Without a word, what was sent last could have been cut short on the way.
-            Next::Request | Next::Rest(_) | Next::Close if self.writer.says_its_end() => {
+            Next::Request | Next::Rest(_) | Next::Close if self.writer.needs_close_notify() => {
                 let limit = Instant::now() + LINGER;
-                let finish = self.writer.finish();
+                let finish = self.writer.shutdown();
                 let _ = self.timer.until(|| Some(limit), finish).await;
             }
             Next::Request | Next::Rest(_) | Next::Close => {}
             Next::Streams => {
                 let about = (self.worker, self.slot);
-                let ends = Ends {
+                let ends = AddressPair {
                     client: self.peer,
-                    local: self.reader.local_end(about.1.serving().address),
+                    local: self.reader.local_address(about.1.active().address),
                 };
                 let who = (ends, self.peer_text, self.is_tls, self.identity);
-                let peer = Peer::new(about, who, accepted);
-                let io = whole(self.reader, self.writer);
+                let peer = Http2Connection::new(about, who, accepted);
+                let io = reunite(self.reader, self.writer);
                 http2::serve(Rc::new(peer), io, &mut self.timer).await;
             }
             Next::Reset => reset(self.reader, self.writer),
@@ -56,7 +56,7 @@ impl Downstream {
 /// tells of an end.
 pub(super) fn after(record: &Record<'_>, may_send: bool) -> Next {
     if record.broken_off {
-        return if record.flag == Some(Flag::DownstreamTermination) {
+        return if record.flag == Some(ResponseFlag::DownstreamTermination) {
             Next::Close
         } else {
             Next::Reset
@@ -65,6 +65,6 @@ pub(super) fn after(record: &Record<'_>, may_send: bool) -> Next {
     match record.connection {
         ConnectionOption::Close if may_send => Next::Linger,
         ConnectionOption::Close => Next::Close,
-        ConnectionOption::Kept | ConnectionOption::KeptOld => Next::Request,
+        ConnectionOption::KeepAlive | ConnectionOption::KeepAliveHttp10 => Next::Request,
     }
 }

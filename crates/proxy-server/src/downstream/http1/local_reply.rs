@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{Downstream, LINGER, Next};
 use crate::http::forward::headers::ConnectionOption;
 use crate::http::pipeline::asked_connection;
-use crate::http::reply::reason::{Reason, write_answer};
+use crate::http::reply::reason::{ReplyReason, write_answer};
 use crate::http::request::forwarded::new_request_id;
 use crate::http::request::record::{Record, log};
 use crate::protocol::http1::RequestHead;
@@ -19,14 +19,14 @@ impl Downstream {
     /// Sends an answer of our own; what comes next.
     pub(super) async fn answer(
         &mut self,
-        reason: Reason,
+        reason: ReplyReason,
         received: bool,
         record: &mut Record<'_>,
     ) -> Next {
         let refusal = reason.refusal();
         if let Some(refusal) = refusal {
-            let serving = self.slot.serving();
-            serving.counters(self.slot.worker).refused[refusal.index()].increment();
+            let serving = self.slot.active();
+            serving.counters(self.slot.worker).rejected[refusal.index()].increment();
         }
         // Behind a CONNECT that failed comes perhaps what is no request.
         let is_plain = refusal.is_none() && self.head.method != Method::CONNECT;
@@ -92,8 +92,8 @@ impl Downstream {
     }
 
     /// Answers what is no request.
-    pub(super) async fn refuse(&mut self, reason: Reason) {
-        let serving = self.slot.serving();
+    pub(super) async fn refuse(&mut self, reason: ReplyReason) {
+        let serving = self.slot.active();
         let counters = serving.counters(self.slot.worker);
         counters.requests.increment();
         let mut record = Record::new(Instant::now());

@@ -12,23 +12,23 @@ use super::{PREFACE, builder};
 use crate::cluster::http2_client;
 use crate::protocol::http1::{FIELDS_MAX, RequestHead, ResponseHead};
 use crate::protocol::http2::head::request_head;
-use crate::protocol::http2::{Guard, Guarded, Opener, ResponseLimits, Role};
-use crate::protocol::io::{Asked, FromUpstream as _};
+use crate::protocol::http2::{Guard, Guarded, ResponseLimits, Role, StreamOpener};
+use crate::protocol::io::{Http2ResponseReader, ResponseReader as _};
 
 const HEAD_BYTES_MAX: usize = 4096;
 /// So much comes at a time.
-const PIECE: usize = 700;
+const READ_BYTES: usize = 700;
 
 /// Somebody who has sent all that it ever will, and takes everything.
-struct Wire(Bytes);
+struct ScriptedPeer(Bytes);
 
-impl AsyncRead for Wire {
+impl AsyncRead for ScriptedPeer {
     fn poll_read(
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let count = self.0.len().min(buffer.remaining()).min(PIECE);
+        let count = self.0.len().min(buffer.remaining()).min(READ_BYTES);
         if count == 0 {
             return Poll::Pending;
         }
@@ -38,7 +38,7 @@ impl AsyncRead for Wire {
     }
 }
 
-impl AsyncWrite for Wire {
+impl AsyncWrite for ScriptedPeer {
     fn poll_write(
         self: Pin<&mut Self>,
         _: &mut Context<'_>,
@@ -60,7 +60,7 @@ impl AsyncWrite for Wire {
 pub(crate) fn requests(frames: &[u8], check: impl Fn(&RequestHead)) {
     let cx = &mut Context::from_waker(Waker::noop());
     let bytes = [PREFACE, frames].concat();
-    let handshake = builder(HEAD_BYTES_MAX).handshake::<_, Bytes>(Wire(bytes.into()));
+    let handshake = builder(HEAD_BYTES_MAX).handshake::<_, Bytes>(ScriptedPeer(bytes.into()));
     let Poll::Ready(Ok(mut connection)) = std::pin::pin!(handshake).poll(cx) else {
         return;
     };
@@ -68,8 +68,8 @@ pub(crate) fn requests(frames: &[u8], check: impl Fn(&RequestHead)) {
         let (parts, mut body) = request.into_parts();
         let (head, checked) = request_head(parts, body.is_end_stream(), HEAD_BYTES_MAX);
         // One without a host is refused later on.
-        let goes_on = checked.is_ok() && head.headers.contains_key(header::HOST);
-        if goes_on && head.method != Method::CONNECT {
+        let is_forwarded = checked.is_ok() && head.headers.contains_key(header::HOST);
+        if is_forwarded && head.method != Method::CONNECT {
             check(&head);
         }
         while let Poll::Ready(Some(Ok(data))) = body.poll_data(cx) {
@@ -81,11 +81,11 @@ pub(crate) fn requests(frames: &[u8], check: impl Fn(&RequestHead)) {
 }
 
 /// Whatever answers a request ends, at the latest, when its bytes do.
-pub(crate) fn answers(frames: &[u8]) {
+pub(crate) fn responses(frames: &[u8]) {
     let cx = &mut Context::from_waker(Waker::noop());
     let bytes = Bytes::copy_from_slice(frames);
     let guard = Guard::new(Role::Client, HEAD_BYTES_MAX);
-    let io = Guarded::new(Wire(bytes), guard.clone());
+    let io = Guarded::new(ScriptedPeer(bytes), guard.clone());
     let handshake = http2_client(HEAD_BYTES_MAX).handshake::<_, Bytes>(io);
     let Poll::Ready(Ok((send, mut connection))) = std::pin::pin!(handshake).poll(cx) else {
         return;
@@ -96,19 +96,22 @@ pub(crate) fn answers(frames: &[u8]) {
         bytes: HEAD_BYTES_MAX,
         fields: FIELDS_MAX,
     };
-    let opener = Opener {
+    let opener = StreamOpener {
         send,
         guard: guard.clone(),
         limits,
     };
-    let Ok((mut asked, _body)) = Asked::new(opener, request, true, &mut sent) else {
+    let Ok((mut reader, _body)) =
+        Http2ResponseReader::send_request(opener, request, true, &mut sent)
+    else {
         return;
     };
     let mut head = ResponseHead::default();
     for _ in 0..=frames.len() {
         guard.resume();
         let _ = Pin::new(&mut connection).poll(cx);
-        let Poll::Ready(framing) = std::pin::pin!(asked.head(&Method::GET, &mut head)).poll(cx)
+        let Poll::Ready(framing) =
+            std::pin::pin!(reader.read_head(&Method::GET, &mut head)).poll(cx)
         else {
             return;
         };

@@ -14,12 +14,12 @@ use proxy_config::compiled::{AccessLog, Protocol};
 use rand::RngExt as _;
 use tokio::time::Instant;
 
-use super::{Fate, LINGER_MAX, Peer, SOON};
-use crate::downstream::http1::{DRAIN_IDLE, LINGER};
+use super::{Http2Connection, LINGER_MAX, RAPID_RESET_WINDOW, StreamOutcome};
+use crate::downstream::http1::{DRAIN_IDLE_TIMEOUT, LINGER};
 use crate::http::filter::header_edits::make;
 use crate::http::forward::attempt::Client;
 use crate::http::pipeline::{Outcome, Scene, exchange, flag_of};
-use crate::http::reply::reason::{Reason, answer_fields};
+use crate::http::reply::reason::{ReplyReason, answer_fields};
 use crate::http::request::forwarded::{Vouched, new_request_id};
 use crate::http::request::record::{Record, log};
 use crate::http::request::upload::{Standing, Upload};
@@ -28,24 +28,24 @@ use crate::protocol::grpc;
 use crate::protocol::http1::{Framing, RequestHead, ResponseHead};
 use crate::protocol::http2::Body;
 use crate::protocol::http2::head::request_head;
-use crate::protocol::io::{Responding, Sink as _, Streamed};
-use crate::stats::counters::Active;
-use crate::stats::flags::Flag;
-use crate::stats::rejection::Refusal;
+use crate::protocol::io::{BodySink as _, Http2BodyReader, Http2ResponseWriter};
+use crate::stats::counters::GaugeGuard;
+use crate::stats::flags::ResponseFlag;
+use crate::stats::rejection::RejectReason;
 
 /// Answers one request.
 pub(super) async fn serve(
-    peer: Rc<Peer>,
+    peer: Rc<Http2Connection>,
     request: Request<Body>,
     respond: SendResponse<Bytes>,
-) -> Fate {
+) -> StreamOutcome {
     let started = Instant::now();
-    let mut to = Responding::new(respond);
+    let mut to = Http2ResponseWriter::new(respond);
     // Some clients begin streams although they were told to leave; that is not to go on for as long as a drain.
-    let drain = peer.slot.drain_began();
-    if drain.is_some_and(|began| began.max(peer.accepted) + DRAIN_IDLE < started) {
+    let drain = peer.slot.drain_started();
+    if drain.is_some_and(|began| began.max(peer.accepted) + DRAIN_IDLE_TIMEOUT < started) {
         to.reset(Code::REFUSED_STREAM);
-        return Fate::Unserved;
+        return StreamOutcome::Refused;
     }
     let mut timer = peer.take_timer(started);
     let mut unread = None;
@@ -71,7 +71,12 @@ enum Discard {
 }
 
 impl Discard {
-    fn of(head: &RequestHead, body: &Streamed, outcome: Outcome, record: &Record<'_>) -> Self {
+    fn of(
+        head: &RequestHead,
+        body: &Http2BodyReader,
+        outcome: Outcome,
+        record: &Record<'_>,
+    ) -> Self {
         // gRPC clients expect the reset when a call ends early.
         if !body.is_arriving() || grpc::is_call(head) {
             return Self::Never;
@@ -87,36 +92,36 @@ impl Discard {
 }
 
 /// Drops the rest of an upload, until the client is silent for [`LINGER`] or [`LINGER_MAX`] passes.
-async fn discard(peer: &Peer, body: &mut Streamed, timer: &mut Timer) {
+async fn discard(peer: &Http2Connection, body: &mut Http2BodyReader, timer: &mut Timer) {
     let began = Instant::now();
     let heard = Progress::new(began);
     let limit = || {
-        let own = heard.limit(LINGER).min(began + LINGER_MAX);
-        earlier(peer.slot.cut_at(), Some(own))
+        let own = heard.deadline(LINGER).min(began + LINGER_MAX);
+        earlier(peer.slot.drain_deadline(), Some(own))
     };
     let _ = timer.until(limit, body.discard(&heard)).await;
 }
 
 /// Leaves the request's body in `unread` if the client should be allowed to finish sending it.
 async fn answer(
-    peer: &Peer,
+    peer: &Http2Connection,
     request: Request<Body>,
-    mut to: Responding,
+    mut to: Http2ResponseWriter,
     timer: &mut Timer,
-    unread: &mut Option<Streamed>,
-) -> Fate {
+    unread: &mut Option<Http2BodyReader>,
+) -> StreamOutcome {
     let started = Instant::now();
     // The newest config decides, whatever it was when the connection was made.
     let routing = peer.worker.routing_of(&peer.slot);
     let defaults = &routing.config.defaults;
-    let serving = peer.slot.serving();
-    let Protocol::Http(http) = &serving.listener.protocol else {
+    let serving = peer.slot.active();
+    let Protocol::Http(http) = &serving.config.protocol else {
         to.reset(Code::REFUSED_STREAM);
-        return Fate::Unserved;
+        return StreamOutcome::Refused;
     };
     let counters = serving.counters(peer.slot.worker);
     counters.requests.increment();
-    let _active = Active::count(&counters.requests_active);
+    let _active = GaugeGuard::new(&counters.requests_active);
     let mut record = Record::new(started);
 
     let (parts, body) = request.into_parts();
@@ -127,8 +132,8 @@ async fn answer(
     let mut upload = Upload::new(body, &standing);
     let (outcome, is_reset) = match checked {
         // A request that was cancelled before it was accepted must cost no upstream anything.
-        Ok(_) if to.is_reset() => (Outcome::Gone, upload.body.broke_rules()),
-        Err(fault) => (Outcome::Answer(Reason::Head(fault)), false),
+        Ok(_) if to.is_reset() => (Outcome::Gone, upload.body.has_protocol_error()),
+        Err(error) => (Outcome::Answer(ReplyReason::Head(error)), false),
         Ok(_) => {
             let scene = Scene {
                 worker: &peer.worker,
@@ -138,7 +143,7 @@ async fn answer(
                 peer: &peer.text,
                 ends: peer.ends,
                 is_tls: peer.is_tls,
-                vouched: Vouched::new(&serving.listener, peer.identity.as_deref()),
+                vouched: Vouched::new(&serving.config, peer.identity.as_deref()),
                 framing,
                 standing: &standing,
             };
@@ -146,13 +151,16 @@ async fn answer(
             let to = &mut to;
             let mut client = Client { to, timer, answer };
             let outcome = exchange(&scene, http, &mut client, &mut upload, &mut record).await;
-            let ended = matches!(outcome, Outcome::Gone | Outcome::Answer(Reason::Body(_)));
-            (outcome, ended && upload.body.broke_rules())
+            let ended = matches!(
+                outcome,
+                Outcome::Gone | Outcome::Answer(ReplyReason::Body(_))
+            );
+            (outcome, ended && upload.body.has_protocol_error())
         }
     };
     record.received = standing.received.get();
     if let Some(refusal) = refusal_of(outcome, is_reset) {
-        counters.refused[refusal.index()].increment();
+        counters.rejected[refusal.index()].increment();
     }
     let (outcome, by_client) = blame(&mut record, (outcome, &mut to), is_reset, peer);
     let discarding = Discard::of(&head, &upload.body, outcome, &record);
@@ -160,7 +168,7 @@ async fn answer(
         discard(peer, &mut upload.body, timer).await;
     }
     conclude(peer, &head, outcome, &mut to, timer, &mut record).await;
-    record.sent = to.sent;
+    record.sent = to.body_bytes;
     let ended = record.ended.filter(|_| outcome == Outcome::Answered);
     let ended = ended.unwrap_or_else(Instant::now);
     record.count(counters, ended);
@@ -169,19 +177,19 @@ async fn answer(
         log(&peer.worker, &peer.slot, peer.ends.client, told);
     }
     *unread = (discarding == Discard::AfterResponse).then_some(upload.body);
-    let wasted = record.status == 0 && ended - started < SOON;
+    let wasted = record.status == 0 && ended - started < RAPID_RESET_WINDOW;
     match by_client {
-        true => Fate::Reset { wasted },
-        false => Fate::Ended,
+        true => StreamOutcome::Reset { wasted },
+        false => StreamOutcome::Completed,
     }
 }
 
 /// Sends the local reply or the reset that an outcome calls for.
 async fn conclude(
-    peer: &Peer,
+    peer: &Http2Connection,
     head: &RequestHead,
     outcome: Outcome,
-    to: &mut Responding,
+    to: &mut Http2ResponseWriter,
     timer: &mut Timer,
     record: &mut Record<'_>,
 ) {
@@ -193,9 +201,9 @@ async fn conclude(
     }
 }
 
-fn refusal_of(outcome: Outcome, is_reset: bool) -> Option<Refusal> {
+fn refusal_of(outcome: Outcome, is_reset: bool) -> Option<RejectReason> {
     match outcome {
-        _ if is_reset => Some(Refusal::MalformedBody),
+        _ if is_reset => Some(RejectReason::MalformedBody),
         Outcome::Answer(reason) => reason.refusal(),
         Outcome::Answered | Outcome::Own | Outcome::Gone => None,
     }
@@ -205,9 +213,9 @@ fn refusal_of(outcome: Outcome, is_reset: bool) -> Option<Refusal> {
 /// went away, or was sent away as it had broken the rules.
 fn blame(
     record: &mut Record<'_>,
-    (outcome, to): (Outcome, &mut Responding),
+    (outcome, to): (Outcome, &mut Http2ResponseWriter),
     is_reset: bool,
-    peer: &Peer,
+    peer: &Http2Connection,
 ) -> (Outcome, bool) {
     if is_reset {
         // Unless `h2` has done so.
@@ -218,31 +226,31 @@ fn blame(
     if let Some((flag, details)) = flag_of(outcome) {
         record.blame(flag, details);
     }
-    let by_client = record.flag == Some(Flag::DownstreamTermination);
-    if by_client && (is_reset || peer.standing.broken.get()) {
-        record.flag = Some(Flag::DownstreamProtocolError);
+    let by_client = record.flag == Some(ResponseFlag::DownstreamTermination);
+    if by_client && (is_reset || peer.state.has_protocol_error.get()) {
+        record.flag = Some(ResponseFlag::DownstreamProtocolError);
         record.details = "the client broke the rules of HTTP/2";
     } else if by_client && to.is_reset() {
-        record.flag = Some(Flag::DownstreamReset);
+        record.flag = Some(ResponseFlag::DownstreamReset);
     }
     (outcome, by_client)
 }
 
 /// Whether a request has no body, and what arrives of it. That of CONNECT is none, and waits.
-fn arriving(method: &Method, body: Body) -> (bool, Streamed) {
+fn arriving(method: &Method, body: Body) -> (bool, Http2BodyReader) {
     let whole = body.is_end_stream();
     match *method {
-        Method::CONNECT => (whole, Streamed::held(body)),
-        _ => (whole, Streamed::new(body)),
+        Method::CONNECT => (whole, Http2BodyReader::paused(body)),
+        _ => (whole, Http2BodyReader::new(body)),
     }
 }
 
 /// Sends an answer of our own to what cannot be answered otherwise.
 async fn answer_refused(
-    peer: &Peer,
+    peer: &Http2Connection,
     head: &RequestHead,
-    reason: Reason,
-    client: (&mut Responding, &mut Timer),
+    reason: ReplyReason,
+    client: (&mut Http2ResponseWriter, &mut Timer),
     record: &mut Record<'_>,
 ) {
     if record.request_id.is_empty() {
@@ -272,9 +280,9 @@ async fn answer_refused(
 
 /// Sends what the route answers by itself.
 async fn answer_own(
-    peer: &Peer,
+    peer: &Http2Connection,
     head: &RequestHead,
-    client: (&mut Responding, &mut Timer),
+    client: (&mut Http2ResponseWriter, &mut Timer),
     record: &mut Record<'_>,
 ) {
     let Some(own) = &record.own else { return };
@@ -296,13 +304,13 @@ async fn answer_own(
 }
 
 async fn send(
-    (to, timer): (&mut Responding, &mut Timer),
+    (to, timer): (&mut Http2ResponseWriter, &mut Timer),
     head: &RequestHead,
     (status, headers): (StatusCode, HeaderMap),
     body: Bytes,
 ) {
     let whole = body.is_empty() || head.method == Method::HEAD;
-    let mut sink = to.head(status, headers, whole);
+    let mut sink = to.send_head(status, headers, whole);
     if !whole {
         let limit = Instant::now() + LINGER;
         let _ = timer.until(|| Some(limit), sink.send(&body, true)).await;

@@ -11,19 +11,19 @@ use std::task::{Context, Poll, Wake, Waker};
 use futures_util::task::AtomicWaker;
 
 /// As many places have one word for who was woken.
-const GROUP: usize = u64::BITS as usize;
+const GROUP_SLOTS: usize = u64::BITS as usize;
 
 /// Futures that end in any order.
 #[derive(Debug)]
-pub(crate) struct Streams<F> {
-    places: Vec<Place<F>>,
+pub(crate) struct StreamSet<F> {
+    slots: Vec<Slot<F>>,
     free: Vec<usize>,
     groups: Vec<Arc<Group>>,
     connection: Arc<AtomicWaker>,
 }
 
 #[derive(Debug)]
-struct Place<F> {
+struct Slot<F> {
     stream: Option<Pin<Box<F>>>,
     waker: Waker,
 }
@@ -37,12 +37,12 @@ struct Group {
 
 /// Wakes one place.
 #[derive(Debug)]
-struct Bell {
+struct SlotWaker {
     group: Arc<Group>,
     bit: u64,
 }
 
-impl Wake for Bell {
+impl Wake for SlotWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -55,10 +55,10 @@ impl Wake for Bell {
     }
 }
 
-impl<F: Future> Streams<F> {
+impl<F: Future> StreamSet<F> {
     pub(crate) fn new() -> Self {
         Self {
-            places: Vec::new(),
+            slots: Vec::new(),
             free: Vec::new(),
             groups: Vec::new(),
             connection: Arc::default(),
@@ -66,7 +66,7 @@ impl<F: Future> Streams<F> {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.places.len() - self.free.len()
+        self.slots.len() - self.free.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -75,49 +75,51 @@ impl<F: Future> Streams<F> {
 
     /// Adds one, which the next [`Self::poll`] polls; nobody is woken for that.
     pub(crate) fn push(&mut self, stream: Pin<Box<F>>) {
-        let place = self.free.pop().unwrap_or_else(|| self.add_place());
-        let group = &self.groups[place / GROUP];
-        group.woken.fetch_or(1 << (place % GROUP), Ordering::AcqRel);
-        self.places[place].stream = Some(stream);
+        let slot = self.free.pop().unwrap_or_else(|| self.add_slot());
+        let group = &self.groups[slot / GROUP_SLOTS];
+        group
+            .woken
+            .fetch_or(1 << (slot % GROUP_SLOTS), Ordering::AcqRel);
+        self.slots[slot].stream = Some(stream);
     }
 
-    fn add_place(&mut self) -> usize {
-        let place = self.places.len();
-        if place.is_multiple_of(GROUP) {
+    fn add_slot(&mut self) -> usize {
+        let slot = self.slots.len();
+        if slot.is_multiple_of(GROUP_SLOTS) {
             self.groups.push(Arc::new(Group {
                 woken: AtomicU64::default(),
                 connection: Arc::clone(&self.connection),
             }));
         }
-        let bell = Bell {
-            group: Arc::clone(&self.groups[place / GROUP]),
-            bit: 1 << (place % GROUP),
+        let waker = SlotWaker {
+            group: Arc::clone(&self.groups[slot / GROUP_SLOTS]),
+            bit: 1 << (slot % GROUP_SLOTS),
         };
-        self.places.push(Place {
+        self.slots.push(Slot {
             stream: None,
-            waker: Arc::new(bell).into(),
+            waker: Arc::new(waker).into(),
         });
-        place
+        slot
     }
 
     /// Polls each one that was woken, once, and gives what those came to that ended. Who is woken meanwhile
     /// is polled the next time, for which the task is woken too.
-    pub(crate) fn poll(&mut self, cx: &Context<'_>, mut ended: impl FnMut(F::Output)) {
+    pub(crate) fn poll(&mut self, cx: &Context<'_>, mut on_complete: impl FnMut(F::Output)) {
         // First, so that no one is missed who is woken from here on.
         self.connection.register(cx.waker());
         for (at, group) in self.groups.iter().enumerate() {
             let mut woken = group.woken.swap(0, Ordering::AcqRel);
             while woken != 0 {
-                let place = at * GROUP + woken.trailing_zeros() as usize;
+                let slot = at * GROUP_SLOTS + woken.trailing_zeros() as usize;
                 woken &= woken - 1;
-                let Place { stream, waker } = &mut self.places[place];
+                let Slot { stream, waker } = &mut self.slots[slot];
                 // A waker may be kept for longer than its stream lives.
                 let Some(running) = stream else { continue };
                 if let Poll::Ready(output) = running.as_mut().poll(&mut Context::from_waker(waker))
                 {
                     *stream = None;
-                    self.free.push(place);
-                    ended(output);
+                    self.free.push(slot);
+                    on_complete(output);
                 }
             }
         }
@@ -134,9 +136,9 @@ mod tests {
 
     /// Counts how often it was woken.
     #[derive(Default)]
-    struct Task(AtomicU64);
+    struct WakeCounter(AtomicU64);
 
-    impl Wake for Task {
+    impl Wake for WakeCounter {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
@@ -144,37 +146,37 @@ mod tests {
 
     #[test]
     fn only_who_was_woken_is_polled() {
-        let task = Arc::new(Task::default());
+        let task = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&task));
         let cx = Context::from_waker(&waker);
-        let count = GROUP + 10;
+        let count = GROUP_SLOTS + 10;
         let polls: Vec<Cell<u32>> = (0..count).map(|_| Cell::default()).collect();
         let wakers: Vec<Mutex<Option<Waker>>> = (0..count).map(|_| Mutex::default()).collect();
         // It ends when it was polled so often.
-        let stream = |at: usize, most: u32| {
+        let stream = |at: usize, polls_max: u32| {
             let (polls, kept) = (&polls[at], &wakers[at]);
             Box::pin(poll_fn(move |cx| {
                 polls.set(polls.get() + 1);
                 *kept.lock().unwrap() = Some(cx.waker().clone());
-                if polls.get() == most {
+                if polls.get() == polls_max {
                     Poll::Ready(at)
                 } else {
                     Poll::Pending
                 }
             }))
         };
-        let mut streams = Streams::new();
+        let mut streams = StreamSet::new();
         (0..count).for_each(|at| streams.push(stream(at, 2)));
         let mut ended = Vec::new();
         streams.poll(&cx, |at| ended.push(at));
         assert!(ended.is_empty() && polls.iter().all(|polls| polls.get() == 1));
         let wake = |at: usize| wakers[at].lock().unwrap().as_ref().unwrap().wake_by_ref();
-        for at in [3, GROUP + 1, 3] {
+        for at in [3, GROUP_SLOTS + 1, 3] {
             wake(at);
         }
         assert_eq!(task.0.load(Ordering::Relaxed), 1, "once is enough");
         streams.poll(&cx, |at| ended.push(at));
-        assert_eq!(ended, [3, GROUP + 1]);
+        assert_eq!(ended, [3, GROUP_SLOTS + 1]);
         assert_eq!(streams.len(), count - 2);
         assert_eq!(polls.iter().map(Cell::get).sum::<u32>() as usize, count + 2);
 
@@ -182,16 +184,16 @@ mod tests {
         wake(3);
         streams.poll(&cx, |_| panic!("nobody ended"));
         streams.push(stream(3, 3));
-        assert_eq!(streams.places.len(), count);
+        assert_eq!(streams.slots.len(), count);
         streams.poll(&cx, |at| ended.push(at));
-        assert_eq!(ended, [3, GROUP + 1, 3]);
+        assert_eq!(ended, [3, GROUP_SLOTS + 1, 3]);
     }
 
     #[test]
     fn who_wakes_itself_does_not_hold_up_the_others() {
-        let task = Arc::new(Task::default());
+        let task = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&task));
-        let mut streams = Streams::new();
+        let mut streams = StreamSet::new();
         for polls_max in [u32::MAX, 3] {
             let mut polls = 0;
             streams.push(Box::pin(poll_fn(move |cx| {

@@ -15,35 +15,35 @@ use tokio::io::Interest;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::{ARRIVED, BATCH, Front, Path};
-use crate::cluster::{Datagrams, Endpoint, Seen, Upstream};
-use crate::downstream::tcp::see_it_go;
+use super::{BATCH, Flow, RECEIVE_BUFFER, UdpListener};
+use crate::cluster::{AttemptOutcome, Endpoint, Upstream, UpstreamSocket};
+use crate::downstream::tcp::track_drain_deadline;
 use crate::net::clock::timestamp;
 use crate::net::timer::{Progress, Timer, earlier};
 use crate::stats::access_log::Line;
-use crate::stats::counters::Active;
-use crate::stats::flags::Flag;
+use crate::stats::counters::GaugeGuard;
+use crate::stats::flags::ResponseFlag;
 
 /// While the listener drains, a session that is silent for so long is over.
 const DRAIN_IDLE: Duration = Duration::from_secs(1);
 
 /// What is waited for: answers, and that the other host says that nobody is there.
-const WANTED: Interest = Interest::READABLE.add(Interest::ERROR);
+const INTERESTS: Interest = Interest::READABLE.add(Interest::ERROR);
 
 #[derive(Debug)]
 pub(super) struct Session {
-    pub(super) path: Path,
-    datagrams: Datagrams,
+    pub(super) path: Flow,
+    upstream_socket: UpstreamSocket,
     upstream: Rc<Upstream>,
     /// The place of the endpoint, and itself: places change with the config.
-    number: usize,
+    endpoint_index: usize,
     endpoint: Rc<Endpoint>,
-    began: Instant,
+    started: Instant,
     progress: Progress,
     /// Why it is over, once it is: the flag, if there is one.
-    over: RefCell<Option<Option<Flag>>>,
+    outcome: RefCell<Option<Option<ResponseFlag>>>,
     ended: Notify,
-    answered: Cell<bool>,
+    has_response: Cell<bool>,
     /// Datagrams and bytes, from the client and to it.
     received: Cell<(u64, u64)>,
     sent: Cell<(u64, u64)>,
@@ -51,22 +51,22 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new(
-        path: Path,
-        (upstream, number): (&Rc<Upstream>, usize),
-        datagrams: Datagrams,
+        path: Flow,
+        (upstream, endpoint_index): (&Rc<Upstream>, usize),
+        upstream_socket: UpstreamSocket,
     ) -> Rc<Self> {
-        let began = Instant::now();
+        let started = Instant::now();
         Rc::new(Self {
             path,
-            datagrams,
+            upstream_socket,
             upstream: upstream.clone(),
-            number,
-            endpoint: upstream.endpoints[number].clone(),
-            began,
-            progress: Progress::new(began),
-            over: RefCell::default(),
+            endpoint_index,
+            endpoint: upstream.endpoints[endpoint_index].clone(),
+            started,
+            progress: Progress::new(started),
+            outcome: RefCell::default(),
             ended: Notify::new(),
-            answered: Cell::new(false),
+            has_response: Cell::new(false),
             received: Cell::default(),
             sent: Cell::default(),
         })
@@ -75,8 +75,8 @@ impl Session {
     /// Whether more can be sent on it. After the cluster lost its endpoint, that is so for the time that drains have.
     pub(super) fn is_usable(&self, drain: impl FnOnce() -> Duration) -> bool {
         let retired = self.endpoint.retired_since();
-        self.over.borrow().is_none()
-            && self.endpoint.may_be_chosen()
+        self.outcome.borrow().is_none()
+            && self.endpoint.is_eligible()
             && retired.is_none_or(|since| since.elapsed() < drain())
     }
 
@@ -85,8 +85,8 @@ impl Session {
         self.end_with(None);
     }
 
-    fn end_with(&self, flag: Option<Flag>) {
-        self.over.borrow_mut().get_or_insert(flag);
+    fn end_with(&self, flag: Option<ResponseFlag>) {
+        self.outcome.borrow_mut().get_or_insert(flag);
         self.ended.notify_one();
     }
 
@@ -94,15 +94,15 @@ impl Session {
     pub(super) fn send(&self, datagram: &[u8]) -> bool {
         self.progress.mark();
         // The runtime's own way would wait until it heard that there is room.
-        match SockRef::from(&self.datagrams.socket).send(datagram) {
+        match SockRef::from(&self.upstream_socket.socket).send(datagram) {
             Ok(_) => {
                 let (count, bytes) = self.received.get();
                 self.received
                     .set((count + 1, bytes + datagram.len() as u64));
                 true
             }
-            Err(error) if is_refusal(&error) => {
-                self.refused();
+            Err(error) if is_unreachable(&error) => {
+                self.record_unreachable();
                 false
             }
             // There is no room now, or it is too large for the way: it is lost.
@@ -114,62 +114,73 @@ impl Session {
     }
 
     /// The endpoint's host said that nobody is there.
-    fn refused(&self) {
-        self.endpoint.reach.note(false);
+    fn record_unreachable(&self) {
+        self.endpoint.backoff.record(false);
         self.upstream.counters().connect_failures.increment();
-        let since = || self.began.elapsed();
-        self.upstream.failed(self.number, Seen::Local, since);
-        self.end_with(Some(Flag::UpstreamConnectFailure));
+        let since = || self.started.elapsed();
+        self.upstream
+            .record_failure(self.endpoint_index, AttemptOutcome::LocalFailure, since);
+        self.end_with(Some(ResponseFlag::UpstreamConnectFailure));
     }
 
     /// Passes answers on until it is over.
-    pub(super) async fn run(self: Rc<Self>, front: &Front) {
-        let serving = front.slot.serving();
-        let counters = serving.counters(front.slot.worker);
+    pub(super) async fn run(self: Rc<Self>, udp: &UdpListener) {
+        let active = udp.listener.active();
+        let counters = active.counters(udp.listener.worker);
         let upstream = self.upstream.counters();
         counters.connections.increment();
         upstream.requests.increment();
-        let _active = Active::count(&counters.connections_active);
+        let _active = GaugeGuard::new(&counters.connections_active);
         let _in_use = (
-            Active::count(&upstream.requests_active),
+            GaugeGuard::new(&upstream.requests_active),
             self.endpoint.enter(),
         );
-        let tidy = Tidy(&self, front);
-        let mut timer = Timer::new(self.began);
-        let left = Cell::new(None);
+        let cleanup = Cleanup(&self, udp);
+        let mut timer = Timer::new(self.started);
+        let drain_deadline = Cell::new(None);
         let cluster = &self.upstream.cluster.key;
-        let mut going = pin!(see_it_go(&front.worker, &front.slot, cluster, &left));
-        let limit = || {
-            let serving = front.slot.serving();
-            let Protocol::Udp(listener) = &serving.listener.protocol else {
-                return Some(self.began);
+        let mut tracking = pin!(track_drain_deadline(
+            &udp.worker,
+            &udp.listener,
+            cluster,
+            &drain_deadline
+        ));
+        let deadline = || {
+            let active = udp.listener.active();
+            let Protocol::Udp(listener) = &active.config.protocol else {
+                return Some(self.started);
             };
-            let idle = listener.idle_timeout.map(|idle| self.progress.limit(idle));
+            let idle = listener
+                .idle_timeout
+                .map(|idle| self.progress.deadline(idle));
             // Nobody says that a session is over: while the listener drains, silence does sooner.
-            let drained = front.slot.drain_began().map(|began| {
-                let rests = self.progress.limit(DRAIN_IDLE);
-                rests.max(began + DRAIN_IDLE)
+            let drained = udp.listener.drain_started().map(|started| {
+                let idle_at = self.progress.deadline(DRAIN_IDLE);
+                idle_at.max(started + DRAIN_IDLE)
             });
-            earlier(earlier(idle, drained), left.get())
+            earlier(earlier(idle, drained), drain_deadline.get())
         };
-        while self.over.borrow().is_none() {
-            let stirs = async {
+        while self.outcome.borrow().is_none() {
+            let activity = async {
                 tokio::select! {
-                    ready = self.datagrams.socket.ready(WANTED) => {
+                    ready = self.upstream_socket.socket.ready(INTERESTS) => {
                         if ready.is_ok_and(|ready| ready.is_error()) {
-                            self.hear_error();
+                            self.take_socket_error();
                         }
-                        self.pass_answers(front);
+                        self.relay_responses(udp);
                     }
                     () = self.ended.notified() => {}
-                    () = front.slot.drain.notified() => {}
-                    never = &mut going => match never {},
+                    () = udp.listener.drain_changed.notified() => {}
+                    never = &mut tracking => match never {},
                 }
                 tokio::task::yield_now().await;
             };
-            if timer.until(limit, stirs).await.is_err() {
-                match left.get().is_some_and(|end| end <= Instant::now()) {
-                    true => self.end_with(Some(Flag::DrainTimeout)),
+            if timer.until(deadline, activity).await.is_err() {
+                match drain_deadline
+                    .get()
+                    .is_some_and(|end| end <= Instant::now())
+                {
+                    true => self.end_with(Some(ResponseFlag::DrainTimeout)),
                     false => {
                         counters.udp.idle.increment();
                         self.end();
@@ -177,24 +188,24 @@ impl Session {
                 }
             }
         }
-        let flag = self.over.take().flatten();
+        let flag = self.outcome.take().flatten();
         if let Some(flag) = flag {
             counters.flags[flag.index()].increment();
         }
-        counters.time.record(self.began.elapsed());
-        drop(tidy);
-        if front.worker.routing().config.defaults.access_log == AccessLog::Json {
-            front.worker.log.write(self.line(&serving.label, flag));
+        counters.time.record(self.started.elapsed());
+        drop(cleanup);
+        if udp.worker.routing().config.defaults.access_log == AccessLog::Json {
+            udp.worker.log.write(self.line(&active.label, flag));
         }
     }
 
     /// Takes what the system heard of an earlier datagram: that nobody is there, perhaps.
-    fn hear_error(&self) {
-        let socket = &self.datagrams.socket;
+    fn take_socket_error(&self) {
+        let socket = &self.upstream_socket.socket;
         if let Ok(Some(error)) = socket.take_error()
-            && is_refusal(&error)
+            && is_unreachable(&error)
         {
-            self.refused();
+            self.record_unreachable();
         }
         // It was heard; the next one will be told anew.
         let _ = socket.try_io(Interest::ERROR, || -> io::Result<()> {
@@ -202,40 +213,41 @@ impl Session {
         });
     }
 
-    fn pass_answers(&self, front: &Front) {
-        ARRIVED.with_borrow_mut(|room| {
+    fn relay_responses(&self, udp: &UdpListener) {
+        RECEIVE_BUFFER.with_borrow_mut(|buffer| {
             for _ in 0..BATCH {
-                match self.datagrams.socket.try_recv(room) {
+                match self.upstream_socket.socket.try_recv(buffer) {
                     Ok(count) => {
                         self.progress.mark();
-                        if !self.answered.replace(true) {
-                            self.upstream.answered(self.number, 200, self.began);
+                        if !self.has_response.replace(true) {
+                            self.upstream
+                                .record_response(self.endpoint_index, 200, self.started);
                         }
-                        if front.answer(self.path, &room[..count]) {
+                        if udp.send_to_client(self.path, &buffer[..count]) {
                             let (datagrams, bytes) = self.sent.get();
                             self.sent.set((datagrams + 1, bytes + count as u64));
                         }
                     }
-                    Err(error) if is_refusal(&error) => return self.refused(),
+                    Err(error) if is_unreachable(&error) => return self.record_unreachable(),
                     Err(_) => return,
                 }
             }
         });
     }
 
-    fn line(&self, listener: &str, flag: Option<Flag>) -> Line {
-        let (wall, took) = (SystemTime::now(), self.began.elapsed());
-        let mut line = Line::new(&timestamp(wall.checked_sub(took).unwrap_or(wall)));
+    fn line(&self, listener: &str, flag: Option<ResponseFlag>) -> Line {
+        let (wall, duration) = (SystemTime::now(), self.started.elapsed());
+        let mut line = Line::new(&timestamp(wall.checked_sub(duration).unwrap_or(wall)));
         line.text("listener", listener);
         line.text("protocol", "UDP");
-        line.text("flags", flag.map_or("-", Flag::short));
+        line.text("flags", flag.map_or("-", ResponseFlag::code));
         let [(received, received_bytes), (sent, sent_bytes)] =
             [self.received.get(), self.sent.get()];
         line.number("datagrams_received", received);
         line.number("datagrams_sent", sent);
         line.number("bytes_received", received_bytes);
         line.number("bytes_sent", sent_bytes);
-        line.millis("duration_ms", took);
+        line.millis("duration_ms", duration);
         line.text("peer", &self.path.client.to_string());
         line.text("cluster", &self.upstream.cluster.name.to_string());
         line.text("upstream", &self.endpoint.label);
@@ -244,17 +256,17 @@ impl Session {
 }
 
 /// Forgets a session however it ends.
-struct Tidy<'a>(&'a Rc<Session>, &'a Front);
+struct Cleanup<'a>(&'a Rc<Session>, &'a UdpListener);
 
-impl Drop for Tidy<'_> {
+impl Drop for Cleanup<'_> {
     fn drop(&mut self) {
-        self.1.forget(self.0);
+        self.1.remove(self.0);
         self.0.upstream.wake_one();
     }
 }
 
 /// Whether the other host said that nobody is there, which the system tells with a later call.
-fn is_refusal(error: &io::Error) -> bool {
+fn is_unreachable(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::ConnectionRefused

@@ -7,73 +7,77 @@ use bytes::Bytes;
 use h2::RecvStream;
 use http::{HeaderMap, Request, header};
 
-use super::{ProbeFault, http2};
+use super::{HealthCheckError, http2};
 use crate::net::io::Stream;
 
 /// An answer is a handful of bytes.
-const ANSWER_BYTES_MAX: usize = 1024;
+const RESPONSE_BYTES_MAX: usize = 1024;
 /// `status = SERVING`, the one field of the answer.
 const SERVING: &[u8] = &[0x08, 0x01];
 
 /// Asks for a service, empty for the whole server.
-pub(super) async fn ask(stream: Stream, service: &str, host: &str) -> Result<(), ProbeFault> {
+pub(super) async fn check(
+    stream: Stream,
+    service: &str,
+    host: &str,
+) -> Result<(), HealthCheckError> {
     let url = http2::url(&stream, host, "/grpc.health.v1.Health/Check");
-    http2::on(stream, |send| call(send, service, &url)).await
+    http2::with_connection(stream, |send| call(send, service, &url)).await
 }
 
 async fn call(
     send: h2::client::SendRequest<Bytes>,
     service: &str,
     url: &str,
-) -> Result<(), ProbeFault> {
+) -> Result<(), HealthCheckError> {
     let request = Request::post(url)
         .header(header::CONTENT_TYPE, "application/grpc")
         .header(header::TE, "trailers")
         .header(header::USER_AGENT, "skein-probe")
         .body(())
-        .map_err(|_| ProbeFault::NotHttp)?;
+        .map_err(|_| HealthCheckError::NotHttp)?;
     let mut send = send.ready().await?;
     let (response, mut body) = send.send_request(request, false)?;
     body.send_data(message(service), true)?;
     let (head, mut body) = response.await?.into_parts();
     if head.status != 200 {
-        return Err(ProbeFault::Status(head.status.as_u16()));
+        return Err(HealthCheckError::Status(head.status.as_u16()));
     }
-    passed(&head.headers)?;
+    check_status(&head.headers)?;
     let answer = read(&mut body).await?;
     if let Some(trailers) = body.trailers().await? {
-        passed(&trailers)?;
+        check_status(&trailers)?;
     }
     // A flag, four bytes of length, the message.
     match answer.get(5..) {
         Some(SERVING) => Ok(()),
-        Some(_) => Err(ProbeFault::NotServing),
-        None => Err(ProbeFault::Closed),
+        Some(_) => Err(HealthCheckError::NotServing),
+        None => Err(HealthCheckError::Closed),
     }
 }
 
 /// Not a status other than OK.
-fn passed(fields: &HeaderMap) -> Result<(), ProbeFault> {
+fn check_status(fields: &HeaderMap) -> Result<(), HealthCheckError> {
     match fields.get("grpc-status") {
         Some(status) if status != "0" => {
             let status = String::from_utf8_lossy(status.as_bytes());
-            Err(ProbeFault::Grpc(status.into_owned()))
+            Err(HealthCheckError::Grpc(status.into_owned()))
         }
         _ => Ok(()),
     }
 }
 
-async fn read(body: &mut RecvStream) -> Result<Vec<u8>, ProbeFault> {
-    let mut answer = Vec::new();
+async fn read(body: &mut RecvStream) -> Result<Vec<u8>, HealthCheckError> {
+    let mut response = Vec::new();
     while let Some(data) = body.data().await {
         let data = data?;
-        if answer.len() + data.len() > ANSWER_BYTES_MAX {
-            return Err(ProbeFault::NotServing);
+        if response.len() + data.len() > RESPONSE_BYTES_MAX {
+            return Err(HealthCheckError::NotServing);
         }
-        answer.extend_from_slice(&data);
+        response.extend_from_slice(&data);
         body.flow_control().release_capacity(data.len())?;
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// `service`, the one field of the question, in gRPC's framing.
@@ -100,15 +104,18 @@ mod tests {
     use std::time::Duration;
 
     use http::Response;
-    use proxy_config::compiled::{Probe, ProbeKind, UpstreamHttp};
+    use proxy_config::compiled::{HealthCheck, HealthCheckKind, UpstreamHttp};
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::health_check::check::observe;
-    use crate::health_check::connectors::Callers;
+    use crate::health_check::check::check;
+    use crate::health_check::connectors::Connectors;
 
     /// Probes a server that answers like this; what it was asked.
-    async fn probe(data: &'static [u8], status: &'static str) -> (Result<(), ProbeFault>, Vec<u8>) {
+    async fn probe(
+        data: &'static [u8],
+        status: &'static str,
+    ) -> (Result<(), HealthCheckError>, Vec<u8>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let server = tokio::spawn(async move {
@@ -117,22 +124,22 @@ mod tests {
             let (request, mut respond) = connection.accept().await.unwrap().unwrap();
             assert_eq!(request.uri().path(), "/grpc.health.v1.Health/Check");
             tokio::spawn(async move { while connection.accept().await.is_some() {} });
-            let asked = read(&mut request.into_body()).await.unwrap();
+            let received = read(&mut request.into_body()).await.unwrap();
             let mut stream = respond.send_response(Response::new(()), false).unwrap();
             stream.send_data(Bytes::from_static(data), false).unwrap();
             let mut trailers = HeaderMap::new();
             trailers.insert("grpc-status", status.parse().unwrap());
             stream.send_trailers(trailers).unwrap();
-            asked
+            received
         });
-        let probe = Probe {
+        let probe = HealthCheck {
             http: UpstreamHttp::H1,
             tls: None,
             socket: None,
             hostname: None,
             proxy_protocol: None,
             is_shared: true,
-            kind: ProbeKind::Grpc {
+            kind: HealthCheckKind::Grpc {
                 service: "a.B".into(),
                 host: None,
             },
@@ -144,21 +151,24 @@ mod tests {
             hold_new_endpoints: false,
         };
         (
-            observe(address, &probe, &Callers::default()).await,
+            check(address, &probe, &Connectors::default()).await,
             server.await.unwrap(),
         )
     }
 
     #[tokio::test]
     async fn serving_is_healthy_and_nothing_else() {
-        let (result, asked) = probe(&[0, 0, 0, 0, 2, 8, 1], "0").await;
+        let (result, received) = probe(&[0, 0, 0, 0, 2, 8, 1], "0").await;
         assert!(result.is_ok(), "{result:?}");
-        assert_eq!(asked, b"\0\0\0\0\x05\x0a\x03a.B");
+        assert_eq!(received, b"\0\0\0\0\x05\x0a\x03a.B");
         let (result, _) = probe(&[0, 0, 0, 0, 2, 8, 2], "0").await;
-        assert!(matches!(result, Err(ProbeFault::NotServing)), "{result:?}");
+        assert!(
+            matches!(result, Err(HealthCheckError::NotServing)),
+            "{result:?}"
+        );
         let (result, _) = probe(&[], "5").await;
         assert!(
-            matches!(&result, Err(ProbeFault::Grpc(code)) if code == "5"),
+            matches!(&result, Err(HealthCheckError::Grpc(code)) if code == "5"),
             "{result:?}"
         );
     }

@@ -8,19 +8,23 @@ use bytes::Bytes;
 use h2::client::SendRequest;
 use http::{Request, header};
 
-use super::ProbeFault;
+use super::HealthCheckError;
 use crate::net::io::Stream;
 
 /// `GET path`; returns the status of the response.
-pub(super) async fn ask(stream: Stream, path: &str, host: &str) -> Result<u16, ProbeFault> {
+pub(super) async fn get_status(
+    stream: Stream,
+    path: &str,
+    host: &str,
+) -> Result<u16, HealthCheckError> {
     let url = url(&stream, host, path);
-    on(stream, |send| get(send, url)).await
+    with_connection(stream, |send| get(send, url)).await
 }
 
-async fn get(send: SendRequest<Bytes>, url: String) -> Result<u16, ProbeFault> {
+async fn get(send: SendRequest<Bytes>, url: String) -> Result<u16, HealthCheckError> {
     let request = Request::get(url).header(header::USER_AGENT, "skein-probe");
     let request = request.header(header::ACCEPT, "*/*").body(());
-    let request = request.map_err(|_| ProbeFault::NotHttp)?;
+    let request = request.map_err(|_| HealthCheckError::NotHttp)?;
     let (response, _) = send.ready().await?.send_request(request, true)?;
     Ok(response.await?.status().as_u16())
 }
@@ -32,22 +36,22 @@ pub(super) fn url(stream: &Stream, host: &str, path: &str) -> String {
 }
 
 /// Makes one call on this connection.
-pub(super) async fn on<T, F: Future<Output = Result<T, ProbeFault>>>(
+pub(super) async fn with_connection<T, F: Future<Output = Result<T, HealthCheckError>>>(
     stream: Stream,
     call: impl FnOnce(SendRequest<Bytes>) -> F,
-) -> Result<T, ProbeFault> {
+) -> Result<T, HealthCheckError> {
     let (send, connection) = h2::client::handshake(stream).await?;
     let mut call = pin!(call(send));
     let ended = tokio::select! {
-        asked = &mut call => return asked,
+        result = &mut call => return result,
         ended = connection => ended,
     };
     // The answer may have come together with the end.
     match call.await {
-        Err(ProbeFault::Http2(_)) => {
-            Err(ended.map_or_else(ProbeFault::Http2, |()| ProbeFault::Closed))
+        Err(HealthCheckError::Http2(_)) => {
+            Err(ended.map_or_else(HealthCheckError::Http2, |()| HealthCheckError::Closed))
         }
-        asked => asked,
+        result => result,
     }
 }
 
@@ -59,7 +63,7 @@ mod tests {
     use super::*;
 
     /// Settings; an answer to stream 1 that is a head alone, with `:status: 200`; GOAWAY without an error.
-    const ANSWER: &[u8] = b"\0\0\0\x04\0\0\0\0\0\
+    const RESPONSE: &[u8] = b"\0\0\0\x04\0\0\0\0\0\
         \0\0\x01\x01\x05\0\0\0\x01\x88\
         \0\0\x08\x07\0\0\0\0\0\0\0\0\x01\0\0\0\0";
 
@@ -70,7 +74,7 @@ mod tests {
         for _ in 0..20 {
             let stream = TcpStream::connect(address).await.unwrap();
             let (mut server, _) = listener.accept().await.unwrap();
-            let answering = tokio::spawn(async move {
+            let responder = tokio::spawn(async move {
                 let mut preface = [0; 24];
                 server.read_exact(&mut preface).await.unwrap();
                 let mut frame = [0; 9];
@@ -80,12 +84,12 @@ mod tests {
                     let mut content = vec![0; usize::from(frame[2])];
                     server.read_exact(&mut content).await.unwrap();
                 }
-                server.write_all(ANSWER).await.unwrap();
+                server.write_all(RESPONSE).await.unwrap();
                 server.shutdown().await.unwrap();
                 let _ = server.read_to_end(&mut Vec::new()).await;
             });
-            ask(stream.into(), "/", "a.example").await.unwrap();
-            answering.abort();
+            get_status(stream.into(), "/", "a.example").await.unwrap();
+            responder.abort();
         }
     }
 }

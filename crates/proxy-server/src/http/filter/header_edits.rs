@@ -16,12 +16,12 @@ use rand::Rng;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use crate::http::forward::affinity::{Affinity, Subject};
+use crate::http::forward::affinity::{Affinity, HashInput};
 use crate::http::request::forwarded::{
     Vouched, X_FORWARDED_CLIENT_CERT, X_REQUEST_ID, client_address,
 };
 use crate::http::request::target::Target;
-use crate::http::request::trusted_headers::{Believed, SUPPLIED};
+use crate::http::request::trusted_headers::{SUPPLIED, TrustedHeaders};
 use crate::http::route::route;
 use crate::net::clock::timestamp;
 use crate::protocol::http1::{RequestHead, connection_tokens, remove_lookalikes};
@@ -40,7 +40,7 @@ pub(crate) struct Edits<'a> {
     /// As the client sent it.
     pub(crate) head: &'a RequestHead,
     pub(crate) target: &'a Target<'a>,
-    pub(crate) subject: Subject<'a>,
+    pub(crate) subject: HashInput<'a>,
     /// How the peer came.
     pub(crate) scheme: &'static str,
     /// What is known of the client's certificate.
@@ -58,8 +58,8 @@ pub(crate) struct Answered<'a> {
 
 impl<'a> Edits<'a> {
     /// The client's headers, as far as they count.
-    pub(crate) fn believed(&self) -> Believed<'a> {
-        Believed {
+    pub(crate) fn believed(&self) -> TrustedHeaders<'a> {
+        TrustedHeaders {
             headers: &self.head.headers,
             host: self.target.host,
             scheme: self.scheme,
@@ -111,11 +111,11 @@ impl<'a> Edits<'a> {
         let changes = self.levels().flat_map(|level| &level.request);
         let sets = changes.filter(|change| matches!(change, HeaderChange::Set(..)));
         let set: SmallVec<[_; 8]> = sets.map(|change| change.name().as_str()).collect();
-        let subject = Subject {
-            set: &set,
+        let subject = HashInput {
+            overwritten: &set,
             ..self.subject
         };
-        Affinity::of(cluster, &self.route.hash, &subject, rng)
+        Affinity::for_cluster(cluster, &self.route.hash, &subject, rng)
     }
 
     /// Changes the headers of an answer.
@@ -137,7 +137,7 @@ impl<'a> Edits<'a> {
         };
         self.levels()
             .flat_map(|level| &level.response)
-            .filter_map(|change| change.settled(&tell))
+            .filter_map(|change| change.resolved(&tell))
             .collect()
     }
 
@@ -158,7 +158,7 @@ impl<'a> Edits<'a> {
             Variable::ClientAddress => match self.subject.peer.parse::<IpAddr>() {
                 Ok(peer) if self.subject.trusted_hops > 0 => {
                     let client =
-                        client_address(self.subject.headers, peer, self.subject.trusted_hops);
+                        client_address(self.subject.received, peer, self.subject.trusted_hops);
                     put(out, format_args!("{}", client.to_canonical()));
                 }
                 _ => out.extend_from_slice(self.subject.peer.as_bytes()),
@@ -200,7 +200,7 @@ impl<'a> Edits<'a> {
                     .vouched
                     .seen
                     .iter()
-                    .flat_map(|seen| tls::said(seen, key));
+                    .flat_map(|seen| tls::xfcc_values(seen, key));
                 for (index, value) in said.enumerate() {
                     out.extend_from_slice(if index > 0 { b"," } else { b"" });
                     out.extend_from_slice(value.as_bytes());

@@ -28,13 +28,13 @@ pub(crate) struct Affinity {
 
 /// What of a request can be hashed.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Subject<'a> {
+pub(crate) struct HashInput<'a> {
     /// As they came.
-    pub(crate) headers: &'a HeaderMap,
+    pub(crate) received: &'a HeaderMap,
     /// As the config leaves them.
-    pub(crate) edited: &'a HeaderMap,
+    pub(crate) forwarded: &'a HeaderMap,
     /// Those that the config sets, if only to nothing.
-    pub(crate) set: &'a [&'a str],
+    pub(crate) overwritten: &'a [&'a str],
     /// With its question mark; empty if there is none.
     pub(crate) query: &'a str,
     /// The address of whom the request came from.
@@ -44,38 +44,38 @@ pub(crate) struct Subject<'a> {
 
 impl Affinity {
     /// What `cluster` chooses by. Nothing is looked at where it does not hash.
-    pub(crate) fn of(
+    pub(crate) fn for_cluster(
         cluster: &Cluster,
         policies: &[HashPolicy],
-        subject: &Subject<'_>,
+        input: &HashInput<'_>,
         rng: &mut impl Rng,
     ) -> Self {
         match cluster.balance {
             Balance::IpHash => Self {
-                key: subject.source_ip(),
+                key: input.source_ip(),
                 cookie: None,
             },
-            Balance::RingHash | Balance::Maglev => Self::by(policies, subject, rng),
+            Balance::RingHash | Balance::Maglev => Self::from_policies(policies, input, rng),
             _ => Self::default(),
         }
     }
 
-    fn by(policies: &[HashPolicy], subject: &Subject<'_>, rng: &mut impl Rng) -> Self {
+    fn from_policies(policies: &[HashPolicy], input: &HashInput<'_>, rng: &mut impl Rng) -> Self {
         let mut affinity = Self::default();
         for policy in policies {
-            let found = match &policy.on {
-                HashOn::Header(name) => subject.header(name),
-                HashOn::SourceIp => subject.source_ip(),
-                HashOn::QueryParameter(name) => subject.query_parameter(name),
-                HashOn::Cookie { name, new } => match (subject.cookie(name), new) {
+            let policy_hash = match &policy.on {
+                HashOn::Header(name) => input.header(name),
+                HashOn::SourceIp => input.source_ip(),
+                HashOn::QueryParameter(name) => input.query_parameter(name),
+                HashOn::Cookie { name, new } => match (input.cookie(name), new) {
                     (Some(value), _) => Some(hash(value, 0)),
-                    (None, Some(new)) => affinity.make_cookie(name, new, rng),
+                    (None, Some(new)) => affinity.generate_cookie(name, new, rng),
                     (None, None) => None,
                 },
             };
-            if let Some(found) = found {
-                let before = affinity.key.unwrap_or_default();
-                affinity.key = Some(before.rotate_left(1) ^ found);
+            if let Some(found) = policy_hash {
+                let previous = affinity.key.unwrap_or_default();
+                affinity.key = Some(previous.rotate_left(1) ^ found);
             }
             if policy.terminal && affinity.key.is_some() {
                 break;
@@ -84,7 +84,7 @@ impl Affinity {
         affinity
     }
 
-    fn make_cookie(&mut self, name: &str, new: &NewCookie, rng: &mut impl Rng) -> Option<u64> {
+    fn generate_cookie(&mut self, name: &str, new: &NewCookie, rng: &mut impl Rng) -> Option<u64> {
         // There is one response head, and room for one more field in it.
         if self.cookie.is_some() {
             return None;
@@ -107,12 +107,17 @@ impl Affinity {
     }
 }
 
-impl Subject<'_> {
+impl HashInput<'_> {
     /// Of several values the order does not matter: proxies on the way may change it.
     fn header(&self, name: &str) -> Option<u64> {
         // What the config takes away is hashed as it came: nothing else could be meant.
-        let is_left = self.edited.contains_key(name) || self.set.contains(&name);
-        let values = if is_left { self.edited } else { self.headers }.get_all(name);
+        let is_forwarded = self.forwarded.contains_key(name) || self.overwritten.contains(&name);
+        let values = if is_forwarded {
+            self.forwarded
+        } else {
+            self.received
+        }
+        .get_all(name);
         let mut values: SmallVec<[&[u8]; 4]> = values.iter().map(HeaderValue::as_bytes).collect();
         if values.is_empty() && name == X_FORWARDED_FOR {
             values.push(self.peer.as_bytes());
@@ -126,7 +131,7 @@ impl Subject<'_> {
 
     /// The value of the first cookie of this name, without quotes around it.
     fn cookie(&self, name: &str) -> Option<&[u8]> {
-        let lists = self.headers.get_all(header::COOKIE).iter();
+        let lists = self.received.get_all(header::COOKIE).iter();
         let mut pairs = lists.flat_map(|list| list.as_bytes().split(|byte| *byte == b';'));
         let value = pairs.find_map(|pair| {
             let pair = pair.trim_ascii();
@@ -154,7 +159,7 @@ impl Subject<'_> {
         }
         let peer = self.peer.parse().ok()?;
         Some(address_key(client_address(
-            self.headers,
+            self.received,
             peer,
             self.trusted_hops,
         )))
@@ -172,7 +177,7 @@ pub(crate) fn address_key(address: IpAddr) -> u64 {
 /// What a client says of itself is only ever cut out of its own words, and cannot change what a trusted proxy
 /// adds: claims for `fuzz/`.
 #[cfg(any(test, fuzzing))]
-pub(crate) fn is_known_by(bytes: &[u8]) {
+pub(crate) fn check_client_identity(bytes: &[u8]) {
     let mut headers = HeaderMap::new();
     let lines = bytes.split(|byte| *byte == b'\n');
     for value in lines.filter_map(|line| HeaderValue::from_bytes(line).ok()) {
@@ -180,19 +185,19 @@ pub(crate) fn is_known_by(bytes: &[u8]) {
         headers.append(X_FORWARDED_FOR, value);
     }
     headers.append(X_FORWARDED_FOR, HeaderValue::from_static("192.0.2.7"));
-    let subject = Subject {
-        headers: &headers,
-        edited: &headers,
-        set: &[],
+    let input = HashInput {
+        received: &headers,
+        forwarded: &headers,
+        overwritten: &[],
         query: &String::from_utf8_lossy(bytes),
         peer: "10.0.0.1",
         trusted_hops: 2,
     };
-    assert!(subject.cookie("id").is_none_or(|it| !it.contains(&b';')));
-    assert!(subject.query_parameter("id").is_none() || subject.query.contains("id"));
-    assert!(subject.source_ip().is_some());
-    let seen = client_address(&headers, [10, 0, 0, 1].into(), 1);
-    assert_eq!(seen, IpAddr::from([192, 0, 2, 7]));
+    assert!(input.cookie("id").is_none_or(|it| !it.contains(&b';')));
+    assert!(input.query_parameter("id").is_none() || input.query.contains("id"));
+    assert!(input.source_ip().is_some());
+    let client = client_address(&headers, [10, 0, 0, 1].into(), 1);
+    assert_eq!(client, IpAddr::from([192, 0, 2, 7]));
 }
 
 #[cfg(test)]

@@ -17,18 +17,21 @@ use tokio::time::Instant;
 
 use super::exchange::{End, Flow, Late, Sending};
 use super::headers::{ConnectionOption, write_request};
-use super::retry_policy::Failure;
+use super::retry_policy::AttemptFailure;
 use super::retry_state::Retries;
-use super::reuse::ReuseUpstream;
-use crate::cluster::{ConnectFault, Connection, Place, Seen, Upstream};
-use crate::http::reply::reason::Reason;
+use super::reuse::UpstreamReuse;
+use crate::cluster::{AttemptOutcome, ConnectError, Connection, StreamSlot, Upstream};
+use crate::http::reply::reason::ReplyReason;
 use crate::http::request::deadlines::Job;
 use crate::http::request::record::Record;
 use crate::http::request::upload::Upload;
 use crate::http::route::told_host;
 use crate::net::timer::Timer;
-use crate::protocol::http1::{Framing, HeadFault, ResponseHead, restore_case};
-use crate::protocol::io::{Asked, FromClient, HeadEnd, Responses, Sent, ToClient};
+use crate::protocol::http1::{Framing, HeadError, ResponseHead, restore_case};
+use crate::protocol::io::{
+    Http1BodyWriter, Http1ResponseReader, Http2ResponseReader, RequestBody, ResponseError,
+    ResponseWriter,
+};
 use http2_request::request;
 use open::{Opened, open};
 
@@ -47,19 +50,19 @@ pub(crate) enum Tried {
     /// A response was relayed, whole or not.
     Answered(ConnectionOption),
     /// No response was begun; another try may be made. If not, this is the reason.
-    Failed(Failure, Reason),
+    Failed(AttemptFailure, ReplyReason),
     /// An idle connection turned out to be closed; nothing was lost.
-    Stale(Failure, Reason),
+    Stale(AttemptFailure, ReplyReason),
     /// Another try was already claimed because of the status.
     Again,
     /// No response was begun and none will be but this one.
-    Refused(Reason),
+    Refused(ReplyReason),
     /// The client is gone.
     Gone,
 }
 
 /// One try at the endpoint of this number.
-pub(crate) async fn attempt<C: ToClient, B: FromClient>(
+pub(crate) async fn attempt<C: ResponseWriter, B: RequestBody>(
     job: &Job<'_>,
     client: &mut Client<'_, C>,
     upload: &mut Upload<'_, B>,
@@ -80,14 +83,14 @@ pub(crate) async fn attempt<C: ToClient, B: FromClient>(
     let opened = match opened {
         None => return Tried::Gone,
         Some(Ok(opened)) => opened,
-        Some(Err(fault)) => {
-            note_unopened(job, (upstream, endpoint), &fault, retries);
-            return connect_failed(job, &fault);
+        Some(Err(error)) => {
+            note_unopened(job, (upstream, endpoint), &error, retries);
+            return connect_failed(job, &error);
         }
     };
     let invites = job.expects_continue && !job.additions.forwards_expect;
     if invites && !job.standing.invited.replace(true) && upload.is_untouched() {
-        let go_on = client.to.go_on();
+        let go_on = client.to.send_continue();
         let told = client.timer.until(|| job.relay_limit(), go_on).await;
         if !matches!(told, Ok(Ok(()))) {
             // It does not even take so few bytes.
@@ -127,7 +130,7 @@ pub(crate) async fn attempt<C: ToClient, B: FromClient>(
         && !retries.is_told_slow()
         && !job.is_callers_fault(seen, began)
     {
-        upstream.failed(endpoint, seen, || now - began);
+        upstream.record_failure(endpoint, seen, || now - began);
     }
     let Some(tried) = tried else {
         return Tried::Answered(record.connection);
@@ -139,8 +142,8 @@ pub(crate) async fn attempt<C: ToClient, B: FromClient>(
 
 /// Waits for `work`, unless the client leaves meanwhile.
 pub(crate) async fn unless_gone<W: Future>(
-    to: &mut impl ToClient,
-    from: &mut impl FromClient,
+    to: &mut impl ResponseWriter,
+    from: &mut impl RequestBody,
     work: W,
 ) -> Option<W::Output> {
     let mut work = pin!(work);
@@ -148,7 +151,7 @@ pub(crate) async fn unless_gone<W: Future>(
         if let Poll::Ready(done) = work.as_mut().poll(cx) {
             return Poll::Ready(Some(done));
         }
-        let is_gone = to.poll_gone(cx).is_ready() || from.poll_gone(cx).is_ready();
+        let is_gone = to.poll_disconnect(cx).is_ready() || from.poll_disconnect(cx).is_ready();
         if is_gone {
             Poll::Ready(None)
         } else {
@@ -167,7 +170,7 @@ struct Before {
     reused: bool,
 }
 
-async fn over_http1<C: ToClient, B: FromClient>(
+async fn over_http1<C: ResponseWriter, B: RequestBody>(
     flow: Flow<'_, '_, '_, '_, C, ()>,
     upload: &mut Upload<'_, B>,
     mut connection: Connection,
@@ -183,8 +186,8 @@ async fn over_http1<C: ToClient, B: FromClient>(
         restore_case(pending, &job.head.raw);
     }
     let (reader, writer) = (&mut connection.reader, &mut connection.writer);
-    let mut sent = Sent::new(writer, job.additions.framing);
-    let mut responses = Responses { reader, options };
+    let mut sent = Http1BodyWriter::new(writer, job.additions.framing);
+    let mut responses = Http1ResponseReader { reader, options };
     let mut flow = flow.with(&mut responses);
     let (mut end, now) = {
         let upload = pin!(upload.run(&mut sent));
@@ -202,7 +205,7 @@ async fn over_http1<C: ToClient, B: FromClient>(
         reused: connection.reused,
     };
     let is_clean = job.standing.delivered.get() && connection.reader.buffer.is_empty();
-    if let End::Whole(ReuseUpstream::Yes { until }) = end
+    if let End::Whole(UpstreamReuse::Yes { until }) = end
         && is_clean
     {
         connection.reusable_until = until;
@@ -218,10 +221,10 @@ async fn over_http1<C: ToClient, B: FromClient>(
     (end, before)
 }
 
-async fn over_http2<C: ToClient, B: FromClient>(
+async fn over_http2<C: ResponseWriter, B: RequestBody>(
     flow: Flow<'_, '_, '_, '_, C, ()>,
     upload: &mut Upload<'_, B>,
-    place: Place,
+    place: StreamSlot,
     began: Instant,
 ) -> (End, Before) {
     let job = flow.job;
@@ -230,7 +233,7 @@ async fn over_http2<C: ToClient, B: FromClient>(
         reused: place.reused,
     };
     if job.additions.switching.is_some() {
-        let told = place.takes_protocols();
+        let told = place.supports_extended_connect();
         match flow
             .client
             .timer
@@ -247,14 +250,14 @@ async fn over_http2<C: ToClient, B: FromClient>(
     let host = told_host(job, &flow.upstream.endpoints[flow.endpoint]);
     let Some(request) = request(job, &flow.upstream.cluster, host) else {
         let details = "the request target has a character that no URI has";
-        return (End::BadUpload(Reason::Body(details)), before);
+        return (End::BadUpload(ReplyReason::Body(details)), before);
     };
     let switching = job.additions.switching.as_ref();
     let whole = job.additions.framing == Framing::Empty && switching.is_none();
     let mut sent = 0;
-    let asked = Asked::new(place.send(), request, whole, &mut sent);
+    let asked = Http2ResponseReader::send_request(place.opener(), request, whole, &mut sent);
     let Ok((mut asked, mut body)) = asked else {
-        return (End::NoHead(HeadEnd::Unsent), before);
+        return (End::NoHead(ResponseError::NotProcessed), before);
     };
     // From here on nobody tells whether it was written before the connection broke.
     let before = Before {
@@ -262,7 +265,7 @@ async fn over_http2<C: ToClient, B: FromClient>(
         ..before
     };
     if switching.is_some() {
-        body.hold();
+        body.keep_open();
     }
     let mut flow = flow.with(&mut asked);
     let (mut end, _) = {
@@ -278,21 +281,21 @@ async fn over_http2<C: ToClient, B: FromClient>(
 }
 
 /// A client's bytes to an endpoint, as they are.
-async fn over_bytes<C: ToClient, B: FromClient>(
+async fn over_bytes<C: ResponseWriter, B: RequestBody>(
     flow: Flow<'_, '_, '_, '_, C, ()>,
     upload: &mut Upload<'_, B>,
     mut connection: Connection,
     began: Instant,
 ) -> (End, Before) {
     let (job, upstream) = (flow.job, flow.upstream);
-    upstream.answered(flow.endpoint, 200, began);
+    upstream.record_response(flow.endpoint, 200, began);
     upstream.tunnel_established(&mut connection._permit);
     let Connection { reader, writer, .. } = &mut connection;
     let end = match &job.additions.switching {
         Some(switching) => {
-            let mut sent = Sent::new(writer, Framing::UntilClose);
+            let mut sent = Http1BodyWriter::new(writer, Framing::UntilClose);
             let options = &upstream.cluster.http_options;
-            let mut responses = Responses { reader, options };
+            let mut responses = Http1ResponseReader { reader, options };
             let mut flow = flow.with(&mut responses);
             flow.switched(switching, &mut upload.body, &mut sent).await
         }
@@ -308,12 +311,11 @@ async fn over_bytes<C: ToClient, B: FromClient>(
 }
 
 /// What a try without an answer says about its endpoint.
-fn fault_of(tried: Tried) -> Option<Seen> {
+fn fault_of(tried: Tried) -> Option<AttemptOutcome> {
     match tried {
-        Tried::Failed(Failure::TimedOut, _) | Tried::Refused(Reason::ResponseTimeout) => {
-            Some(Seen::Local)
-        }
-        Tried::Failed(..) => Some(Seen::Broken),
+        Tried::Failed(AttemptFailure::TimedOut, _)
+        | Tried::Refused(ReplyReason::ResponseTimeout) => Some(AttemptOutcome::LocalFailure),
+        Tried::Failed(..) => Some(AttemptOutcome::Broken),
         _ => None,
     }
 }
@@ -322,39 +324,46 @@ fn fault_of(tried: Tried) -> Option<Seen> {
 fn note_unopened(
     job: &Job<'_>,
     (upstream, endpoint): (&Upstream, usize),
-    fault: &ConnectFault,
+    error: &ConnectError,
     retries: &Retries<'_>,
 ) {
-    if matches!(fault, ConnectFault::Late | ConnectFault::Unanswered(_)) {
+    if matches!(
+        error,
+        ConnectError::DeadlineExceeded | ConnectError::DeadlineWhileConnecting(_)
+    ) {
         upstream.counters().timeouts.increment();
     }
-    match *fault {
-        ConnectFault::Name(_) | ConnectFault::Overflow | ConnectFault::Late => return,
-        ConnectFault::Unanswered(since) if !job.has_waited_fairly(since) => return,
-        ConnectFault::Unanswered(_) => upstream.endpoints[endpoint].reach.note(false),
-        ConnectFault::Failed(_) | ConnectFault::Tls(_) | ConnectFault::TimedOut => {}
+    match *error {
+        ConnectError::SniMismatch(_) | ConnectError::Overflow | ConnectError::DeadlineExceeded => {
+            return;
+        }
+        ConnectError::DeadlineWhileConnecting(since) if !job.has_waited_fairly(since) => return,
+        ConnectError::DeadlineWhileConnecting(_) => {
+            upstream.endpoints[endpoint].backoff.record(false)
+        }
+        ConnectError::Failed(_) | ConnectError::Tls(_) | ConnectError::TimedOut => {}
     }
     if !retries.is_told_slow() {
-        upstream.failed(endpoint, Seen::Local, Duration::default);
+        upstream.record_failure(endpoint, AttemptOutcome::LocalFailure, Duration::default);
     }
 }
 
-fn connect_failed(job: &Job<'_>, fault: &ConnectFault) -> Tried {
+fn connect_failed(job: &Job<'_>, fault: &ConnectError) -> Tried {
     let reason = match fault {
-        ConnectFault::Failed(error) => {
+        ConnectError::Failed(error) => {
             tracing::debug!(%error, "connecting to an upstream failed");
-            Reason::ConnectFailed
+            ReplyReason::ConnectFailed
         }
-        ConnectFault::Tls(class) => Reason::ConnectTls(*class),
+        ConnectError::Tls(class) => ReplyReason::ConnectTls(*class),
         // It is tried elsewhere, too: another endpoint may have the name.
-        ConnectFault::Name(fault) => return connect_failed(job, fault),
-        ConnectFault::TimedOut => Reason::ConnectTimedOut,
-        ConnectFault::Overflow => return Tried::Refused(Reason::Overflow),
-        ConnectFault::Late | ConnectFault::Unanswered(_) => {
+        ConnectError::SniMismatch(fault) => return connect_failed(job, fault),
+        ConnectError::TimedOut => ReplyReason::ConnectTimedOut,
+        ConnectError::Overflow => return Tried::Refused(ReplyReason::Overflow),
+        ConnectError::DeadlineExceeded | ConnectError::DeadlineWhileConnecting(_) => {
             return Tried::Refused(job.waited_in_vain());
         }
     };
-    Tried::Failed(Failure::Unsent, reason)
+    Tried::Failed(AttemptFailure::NotSent, reason)
 }
 
 /// What an end means for the request; `None`: it is answered.
@@ -369,52 +378,56 @@ fn judge(
         End::Whole(_) => return None,
         End::Cut => return None,
         End::Again => Tried::Again,
-        End::Switch | End::Declined => Tried::Refused(Reason::UpgradeDeclined),
-        End::NoHead(HeadEnd::Reset) => {
+        End::Switch | End::Declined => Tried::Refused(ReplyReason::UpgradeDeclined),
+        End::NoHead(ResponseError::ConnectionClosed) => {
             counters.resets_received.increment();
             let failure = if unsent {
-                Failure::Unsent
+                AttemptFailure::NotSent
             } else {
-                Failure::Reset
+                AttemptFailure::Reset
             };
             if reused && job.standing.kept.get() {
-                Tried::Stale(failure, Reason::Terminated)
+                Tried::Stale(failure, ReplyReason::Terminated)
             } else {
-                Tried::Failed(failure, Reason::Terminated)
+                Tried::Failed(failure, ReplyReason::Terminated)
             }
         }
         // The connection goes away in good order: another one will do.
-        End::NoHead(HeadEnd::Unsent) if reused => {
-            Tried::Stale(Failure::Unsent, Reason::UpstreamRefused)
+        End::NoHead(ResponseError::NotProcessed) if reused => {
+            Tried::Stale(AttemptFailure::NotSent, ReplyReason::UpstreamRefused)
         }
-        End::NoHead(HeadEnd::Unsent) => Tried::Failed(Failure::Unsent, Reason::UpstreamRefused),
-        End::NoHead(HeadEnd::Refused) => Tried::Failed(Failure::Refused, Reason::UpstreamRefused),
-        End::NoHead(HeadEnd::StreamReset) => {
+        End::NoHead(ResponseError::NotProcessed) => {
+            Tried::Failed(AttemptFailure::NotSent, ReplyReason::UpstreamRefused)
+        }
+        End::NoHead(ResponseError::Refused) => {
+            Tried::Failed(AttemptFailure::Refused, ReplyReason::UpstreamRefused)
+        }
+        End::NoHead(ResponseError::StreamReset) => {
             counters.resets_received.increment();
-            Tried::Failed(Failure::Reset, Reason::UpstreamReset)
+            Tried::Failed(AttemptFailure::Reset, ReplyReason::UpstreamReset)
         }
         // Another attempt would get the same response, and the endpoint is not at fault.
-        End::NoHead(HeadEnd::Malformed(HeadFault::TooLarge)) => {
-            Tried::Refused(Reason::ResponseHeadTooLarge)
+        End::NoHead(ResponseError::Malformed(HeadError::TooLarge)) => {
+            Tried::Refused(ReplyReason::ResponseHeadTooLarge)
         }
-        End::NoHead(HeadEnd::Malformed(fault)) => {
-            tracing::debug!(%fault, "an upstream's answer is malformed");
-            Tried::Failed(Failure::Reset, Reason::UpstreamProtocol)
+        End::NoHead(ResponseError::Malformed(error)) => {
+            tracing::debug!(fault = %error, "an upstream's answer is malformed");
+            Tried::Failed(AttemptFailure::Reset, ReplyReason::UpstreamProtocol)
         }
         End::Late(Late::Drain) => {
             counters.resets_sent.increment();
-            Tried::Refused(Reason::Drained)
+            Tried::Refused(ReplyReason::Drained)
         }
         End::Late(Late::Route) => {
             counters.timeouts.increment();
-            Tried::Refused(Reason::ResponseTimeout)
+            Tried::Refused(ReplyReason::ResponseTimeout)
         }
         End::Late(Late::Try) => {
             counters.per_try_timeouts.increment();
-            Tried::Failed(Failure::TimedOut, Reason::ResponseTimeout)
+            Tried::Failed(AttemptFailure::TimedOut, ReplyReason::ResponseTimeout)
         }
-        End::Late(Late::Client) if job.is_overdue() => Tried::Refused(Reason::RequestTimeout),
-        End::Late(Late::Client) => Tried::Refused(Reason::BodyTimeout),
+        End::Late(Late::Client) if job.is_overdue() => Tried::Refused(ReplyReason::RequestTimeout),
+        End::Late(Late::Client) => Tried::Refused(ReplyReason::BodyTimeout),
         End::BadUpload(reason) => Tried::Refused(reason),
         End::Gone => {
             counters.resets_sent.increment();

@@ -15,31 +15,31 @@ use tokio::time::Instant;
 
 use super::attempt::Client;
 use super::connection_auth::has_challenge;
-use super::headers::{Closing, ConnectionOption};
-use super::relay::{RelayFault, relay};
+use super::headers::{ConnectionOption, ResponseOptions};
+use super::relay::{RelayError, relay};
 use super::retry_state::Retries;
-use super::reuse::{ReuseUpstream, reuse_after};
+use super::reuse::{UpstreamReuse, reuse_after};
 use crate::cluster::Upstream;
 use crate::http::filter::header_edits::Answered;
-use crate::http::reply::reason::Reason;
+use crate::http::reply::reason::ReplyReason;
 use crate::http::request::deadlines::{DRAINED, Job};
 use crate::http::request::record::{Record, class_of};
 use crate::http::request::upload::UploadFault;
 use crate::net::timer::Elapsed;
 use crate::protocol::grpc;
-use crate::protocol::http1::{BodyFault, Framing, HeadFault};
-use crate::protocol::io::{FromUpstream, HeadEnd, Sink, ToClient};
-use crate::stats::flags::Flag;
+use crate::protocol::http1::{BodyError, Framing, HeadError};
+use crate::protocol::io::{BodySink, ResponseError, ResponseReader, ResponseWriter};
+use crate::stats::flags::ResponseFlag;
 
 /// How the flow between the connections ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum End {
     /// The response came through.
-    Whole(ReuseUpstream),
+    Whole(UpstreamReuse),
     /// The response was begun and broke off.
     Cut,
     /// There was no response head.
-    NoHead(HeadEnd),
+    NoHead(ResponseError),
     /// A limit passed before there was one.
     Late(Late),
     /// The response is not relayed, for another try was claimed.
@@ -49,7 +49,7 @@ pub(crate) enum End {
     /// It does not, and its answer would say the contrary.
     Declined,
     /// The client's body is no body.
-    BadUpload(Reason),
+    BadUpload(ReplyReason),
     /// The client is gone, and no response was begun.
     Gone,
 }
@@ -91,11 +91,11 @@ impl<U: Future<Output = UploadFault>> Sending<'_, U> {
         let mut work = pin!(work);
         poll_fn(|cx| {
             if !self.stopped
-                && let Poll::Ready(fault) = self.upload.as_mut().poll(cx)
+                && let Poll::Ready(error) = self.upload.as_mut().poll(cx)
             {
-                match fault {
+                match error {
                     UploadFault::Upstream => self.stopped = true,
-                    fault => return Poll::Ready(Err(fault)),
+                    error => return Poll::Ready(Err(error)),
                 }
             }
             if let Poll::Ready(output) = work.as_mut().poll(cx) {
@@ -137,7 +137,7 @@ impl<'f, 'c, 'r, 'l, C> Flow<'f, 'c, 'r, 'l, C, ()> {
     }
 }
 
-impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
+impl<C: ResponseWriter, A: ResponseReader> Flow<'_, '_, '_, '_, C, A> {
     /// Runs one try that began then; how and when it ended.
     pub(crate) async fn run<U>(
         &mut self,
@@ -185,12 +185,12 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
         let asked = arrived.map_or(began, |arrived| arrived.max(began));
         let status = self.client.answer.status.as_u16();
         let meant = match grpc::is_call(self.job.head) {
-            true => grpc::meant_status(status, &self.client.answer.headers),
+            true => grpc::effective_status(status, &self.client.answer.headers),
             false => status,
         };
         // A good answer counts for the endpoint, however late.
         if !(meant >= 500 && self.retries.is_told_slow()) {
-            self.upstream.answered(self.endpoint, meant, asked);
+            self.upstream.record_response(self.endpoint, meant, asked);
         }
         if let Some(class) = class_of(status) {
             self.upstream.counters().responses[class].increment();
@@ -211,17 +211,17 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
             let Client { to, timer, answer } = &mut *self.client;
             let limit = || job.head_limit(began);
             let read = {
-                let reading = pin!(self.from.head(&job.head.method, answer));
-                let work = pin!(sending.beside(reading, |cx| to.poll_gone(cx)));
+                let reading = pin!(self.from.read_head(&job.head.method, answer));
+                let work = pin!(sending.beside(reading, |cx| to.poll_disconnect(cx)));
                 timer.until(limit, work).await
             };
             let framing = match read {
                 Ok(Ok(Ok(framing))) => framing,
-                Ok(Ok(Err(HeadEnd::StreamReset))) if job.has_ended() => {
+                Ok(Ok(Err(ResponseError::StreamReset))) if job.has_ended() => {
                     return Err(End::Late(self.whose_time(began)));
                 }
                 Ok(Ok(Err(end))) => return Err(End::NoHead(end)),
-                Ok(Err(UploadFault::Client(fault))) => return Err(bad_upload(fault)),
+                Ok(Err(UploadFault::Client(error))) => return Err(bad_upload(error)),
                 Ok(Err(_)) => return Err(End::Gone),
                 Err(_) => return Err(End::Late(self.whose_time(began))),
             };
@@ -236,18 +236,18 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
             }
             job.standing.progress.mark();
             if answer.status == StatusCode::SWITCHING_PROTOCOLS {
-                let unasked = HeadFault::Malformed("an upgrade nobody asked for");
-                return Err(End::NoHead(HeadEnd::Malformed(unasked)));
+                let unasked = HeadError::Malformed("an upgrade nobody asked for");
+                return Err(End::NoHead(ResponseError::Malformed(unasked)));
             }
             self.has_continued |= answer.status == StatusCode::CONTINUE;
-            // Unless `Expect` is forwarded, a client that waits for 100 Continue has had ours.
+            // Unless `BootstrapExpect` is forwarded, a client that waits for 100 Continue has had ours.
             let is_due = answer.status != StatusCode::CONTINUE
                 || (job.additions.forwards_expect
                     && job.expects_continue
                     && !job.standing.invited.replace(true));
             if is_due && job.head.version != Version::HTTP_10 {
                 let Client { to, timer, answer } = &mut *self.client;
-                let sent = to.interim(answer);
+                let sent = to.send_interim(answer);
                 match timer.until(|| job.relay_limit(), sent).await {
                     Ok(Ok(())) => {}
                     _ => return Err(End::Gone),
@@ -274,7 +274,7 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
             Late::Client
         } else {
             let details = "the upstream was silent for the idle timeout";
-            self.record.blame(Flag::StreamIdleTimeout, details);
+            self.record.blame(ResponseFlag::StreamIdleTimeout, details);
             Late::Route
         }
     }
@@ -289,26 +289,26 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
             && !self.has_continued
             && job.head.headers.contains_key(http::header::EXPECT)
         {
-            true => ReuseUpstream::No,
+            true => UpstreamReuse::No,
             false => reuse_after(self.client.answer, incoming),
         };
         let (framing, connection) = self.outgoing(incoming);
         let relayed = {
             let Client { to, timer, answer } = &mut *self.client;
             let mut client = {
-                let closing = Closing {
+                let closing = ResponseOptions {
                     framing,
                     connection,
                     clock: &mut job.worker.clock(),
                 };
-                to.begin(job.head, answer, closing)
+                to.start_response(job.head, answer, closing)
             };
             let mut body = self.from.body(incoming);
             let relayed = {
                 let relaying = pin!(relay(&mut body, &mut client, &job.standing.progress));
                 let work = pin!(sending.beside(relaying, |_| Poll::Pending));
                 match timer.until(|| job.body_limit(), work).await {
-                    Ok(Ok(Err(RelayFault::Reset))) if job.has_ended() => Err(Elapsed),
+                    Ok(Ok(Err(RelayError::UpstreamReset))) if job.has_ended() => Err(Elapsed),
                     relayed => relayed,
                 }
             };
@@ -326,26 +326,26 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
             Ok(Ok(Ok(_))) if job.standing.finished.get().is_none() => {
                 // The client still sends what nobody reads.
                 self.record.connection = ConnectionOption::Close;
-                End::Whole(ReuseUpstream::No)
+                End::Whole(UpstreamReuse::No)
             }
             Ok(Ok(Ok(_))) => End::Whole(reuse),
-            Ok(Ok(Err(fault @ (RelayFault::Upstream | RelayFault::Reset)))) => {
+            Ok(Ok(Err(error @ (RelayError::Upstream | RelayError::UpstreamReset)))) => {
                 self.upstream.counters().resets_received.increment();
-                let flag = match fault {
-                    RelayFault::Reset => Flag::UpstreamReset,
-                    _ => Flag::UpstreamTermination,
+                let flag = match error {
+                    RelayError::UpstreamReset => ResponseFlag::UpstreamReset,
+                    _ => ResponseFlag::UpstreamTermination,
                 };
                 self.cut(flag, "the upstream broke off its answer")
             }
-            Ok(Ok(Err(RelayFault::Client))) => self.give_up(None),
-            Ok(Err(UploadFault::Client(fault))) => self.give_up(Reason::of_body(fault)),
+            Ok(Ok(Err(RelayError::Client))) => self.give_up(None),
+            Ok(Err(UploadFault::Client(error))) => self.give_up(ReplyReason::of_body(error)),
             Ok(Err(_)) => self.give_up(None),
             Err(_) => match late_answer(job) {
-                (Flag::DrainTimeout, details) => {
+                (ResponseFlag::DrainTimeout, details) => {
                     self.upstream.counters().resets_sent.increment();
-                    self.cut(Flag::DrainTimeout, details)
+                    self.cut(ResponseFlag::DrainTimeout, details)
                 }
-                _ if job.is_overdue() => self.give_up(Some(Reason::RequestTimeout)),
+                _ if job.is_overdue() => self.give_up(Some(ReplyReason::RequestTimeout)),
                 (flag, details) => {
                     self.upstream.counters().timeouts.increment();
                     self.cut(flag, details)
@@ -355,15 +355,15 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
     }
 
     /// Ends a request whose answer was begun, for what is wrong with its body; `None`: the client went away.
-    fn give_up(&mut self, reason: Option<Reason>) -> End {
+    fn give_up(&mut self, reason: Option<ReplyReason>) -> End {
         self.upstream.counters().resets_sent.increment();
         let Some(reason) = reason else {
-            return self.cut(Flag::DownstreamTermination, "the client went away");
+            return self.cut(ResponseFlag::DownstreamTermination, "the client went away");
         };
         if let Some(refusal) = reason.refusal() {
             let slot = self.job.slot;
-            let serving = slot.serving();
-            serving.counters(slot.worker).refused[refusal.index()].increment();
+            let serving = slot.active();
+            serving.counters(slot.worker).rejected[refusal.index()].increment();
         }
         self.cut(reason.flag(), reason.details())
     }
@@ -402,7 +402,7 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
         }
     }
 
-    pub(crate) fn cut(&mut self, flag: Flag, details: &'static str) -> End {
+    pub(crate) fn cut(&mut self, flag: ResponseFlag, details: &'static str) -> End {
         self.record.blame(flag, details);
         self.record.broken_off = true;
         self.record.connection = ConnectionOption::Close;
@@ -411,36 +411,37 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
 }
 
 /// Whose time is over, for an answer that was begun.
-fn late_answer(job: &Job<'_>) -> (Flag, &'static str) {
+fn late_answer(job: &Job<'_>) -> (ResponseFlag, &'static str) {
     let passed = |limit: Option<Instant>| limit.is_some_and(|at| at <= Instant::now());
     if passed(job.cut_at()) {
-        (Flag::DrainTimeout, DRAINED)
+        (ResponseFlag::DrainTimeout, DRAINED)
     } else if job.is_overdue() {
         (
-            Reason::RequestTimeout.flag(),
-            Reason::RequestTimeout.details(),
+            ReplyReason::RequestTimeout.flag(),
+            ReplyReason::RequestTimeout.details(),
         )
     } else if is_outlived(job.edits.route, job.edits.started) {
-        (Flag::StreamDuration, OUTLIVED)
+        (ResponseFlag::StreamDuration, OUTLIVED)
     } else if passed(job.callers_end) {
         (
-            Flag::UpstreamTimeout,
+            ResponseFlag::UpstreamTimeout,
             "the caller's time was over mid-answer",
         )
     } else if passed(job.route_body_limit()) {
         (
-            Flag::UpstreamTimeout,
+            ResponseFlag::UpstreamTimeout,
             "the route's time was over mid-answer",
         )
     } else {
-        (Flag::StreamIdleTimeout, "the answer stood still")
+        (ResponseFlag::StreamIdleTimeout, "the answer stood still")
     }
 }
 
 /// Ends a call whose time is over by a status, which it gives; `None`: its caller has no room for what goes before.
-fn end_call(job: &Job<'_>, client: &mut impl Sink) -> Option<u16> {
+fn end_call(job: &Job<'_>, client: &mut impl BodySink) -> Option<u16> {
     let (flag, details) = late_answer(job);
-    let is_deadline = flag == Flag::UpstreamTimeout && grpc::timeout(&job.head.headers).is_some();
+    let is_deadline =
+        flag == ResponseFlag::UpstreamTimeout && grpc::timeout(&job.head.headers).is_some();
     let (trailers, code) = grpc::late_trailers(is_deadline, details);
     client.finish(Some(trailers)).now_or_never()?.ok()?;
     Some(code)
@@ -455,6 +456,6 @@ pub(crate) fn is_outlived(route: &Route, started: Instant) -> bool {
     most.is_some_and(|most| started + most <= Instant::now())
 }
 
-fn bad_upload(fault: BodyFault) -> End {
-    Reason::of_body(fault).map_or(End::Gone, End::BadUpload)
+fn bad_upload(error: BodyError) -> End {
+    ReplyReason::of_body(error).map_or(End::Gone, End::BadUpload)
 }

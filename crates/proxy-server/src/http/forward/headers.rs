@@ -8,14 +8,16 @@
 use http::{HeaderMap, HeaderName, Method, header};
 use smallvec::SmallVec;
 
-use super::upgrade::{Switch, Switching};
+use super::upgrade::{Switching, Upgrade};
 use crate::http::request::forwarded::{
     Vouched, X_FORWARDED_CLIENT_CERT, X_FORWARDED_FOR, X_FORWARDED_PROTO, X_REQUEST_ID,
 };
 use crate::http::request::target::Target;
 use crate::net::clock::WallClock;
-use crate::protocol::fields::Fields;
-use crate::protocol::http1::{Framing, RequestHead, ResponseHead, is_length, unusual_tokens};
+use crate::protocol::fields::FieldSink;
+use crate::protocol::http1::{
+    Framing, RequestHead, ResponseHead, is_valid_length, tokens_except_keep_alive,
+};
 
 /// What a rewritten path was before (Envoy's name).
 const X_ORIGINAL_PATH: &str = "x-envoy-original-path";
@@ -36,7 +38,7 @@ pub(crate) struct Additions<'a> {
     /// What is told of the client's certificate.
     pub(crate) vouched: Vouched<'a>,
     pub(crate) request_id: &'a str,
-    /// `Expect` is for the upstream to respond to.
+    /// `BootstrapExpect` is for the upstream to respond to.
     pub(crate) forwards_expect: bool,
     /// What the client goes over to, if it asks for that and may.
     pub(crate) switching: Option<Switching<'a>>,
@@ -44,7 +46,7 @@ pub(crate) struct Additions<'a> {
 
 impl Additions<'_> {
     /// Whether that is what the client goes over to.
-    pub(crate) fn switches_to(&self, to: Switch<'_>) -> bool {
+    pub(crate) fn switches_to(&self, to: Upgrade<'_>) -> bool {
         let switching = self.switching.as_ref();
         switching.is_some_and(|switching| switching.to == to)
     }
@@ -71,7 +73,7 @@ pub(crate) fn write_request(
     let trailers = request_fields(out, head, add, has_key);
     if let Some(switching) = &add.switching {
         switching.ask(out);
-    } else if trailers == Trailers::Taken {
+    } else if trailers == TrailerSupport::Accepted {
         out.extend_from_slice(b"te: trailers\r\nconnection: te\r\n");
     }
     match add.framing {
@@ -84,7 +86,7 @@ pub(crate) fn write_request(
                 out.extend_from_slice(b"content-length: 0\r\n");
             }
         }
-        framing => out.framing(framing),
+        framing => out.add_framing(framing),
     }
     out.extend_from_slice(b"\r\n");
 }
@@ -92,42 +94,42 @@ pub(crate) fn write_request(
 /// The fields of a request for an upstream that speaks HTTP/2.
 pub(crate) fn request_map(head: &RequestHead, add: &Additions<'_>) -> HeaderMap {
     let mut map = HeaderMap::with_capacity(head.headers.len() + 4);
-    if request_fields(&mut map, head, add, add.switching.is_some()) == Trailers::Taken {
+    if request_fields(&mut map, head, add, add.switching.is_some()) == TrailerSupport::Accepted {
         map.add("te", b"trailers");
     }
-    map.framing(add.framing);
+    map.add_framing(add.framing);
     // On an extended CONNECT a length would limit the tunnel.
     let is_empty = add.framing == Framing::Empty && add.switching.is_none();
     if is_empty && head.headers.contains_key(header::CONTENT_LENGTH) {
-        map.framing(Framing::Length(0));
+        map.add_framing(Framing::Length(0));
     }
     map
 }
 
 /// Whether whoever asks takes trailers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Trailers {
-    Taken,
+enum TrailerSupport {
+    Accepted,
     Dropped,
 }
 
 /// Writes a request's fields for an upstream, but for Host, TE and the framing; and, if it is hidden,
 /// the key of WebSocket.
 fn request_fields(
-    out: &mut impl Fields,
+    out: &mut impl FieldSink,
     head: &RequestHead,
     add: &Additions<'_>,
     hides_key: bool,
-) -> Trailers {
+) -> TrailerSupport {
     let named = named_by_connection(&head.headers);
-    let mut trailers = Trailers::Dropped;
+    let mut trailers = TrailerSupport::Dropped;
     let mut proto_kept = false;
     let mut forwarded = ForwardedFor::default();
     for (name, value) in &head.headers {
         if *name == header::TE && accepts_trailers(value.as_bytes()) {
-            trailers = Trailers::Taken;
+            trailers = TrailerSupport::Accepted;
         }
-        if stays_here(name, &named)
+        if is_hop_by_hop(name, &named)
             || matches!(*name, header::HOST | header::CONTENT_LENGTH)
             || (*name == header::EXPECT && !add.forwards_expect)
             || (*name == header::SEC_WEBSOCKET_KEY && hides_key)
@@ -142,11 +144,11 @@ fn request_fields(
             X_FORWARDED_CLIENT_CERT if !add.vouched.came => {}
             text => {
                 proto_kept |= text == X_FORWARDED_PROTO;
-                out.pass(name, value);
+                out.forward(name, value);
             }
         }
     }
-    out.list(X_FORWARDED_FOR, &forwarded.0, add.peer);
+    out.add_list(X_FORWARDED_FOR, &forwarded.0, add.peer);
     if !proto_kept {
         out.add(X_FORWARDED_PROTO, add.scheme.as_bytes());
     }
@@ -164,7 +166,7 @@ fn request_fields(
 
 /// What our response adds to the upstream's.
 #[derive(Debug)]
-pub(crate) struct Closing<'a> {
+pub(crate) struct ResponseOptions<'a> {
     /// How the body is framed towards the client.
     pub(crate) framing: Framing,
     pub(crate) connection: ConnectionOption,
@@ -176,9 +178,9 @@ pub(crate) struct Closing<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ConnectionOption {
     /// It stays, which HTTP/1.1 need not say.
-    Kept,
+    KeepAlive,
     /// It stays, which an HTTP/1.0 client must be told.
-    KeptOld,
+    KeepAliveHttp10,
     /// It ends after this response.
     Close,
 }
@@ -188,17 +190,17 @@ pub(crate) fn write_response(
     out: &mut Vec<u8>,
     method: &Method,
     head: &ResponseHead,
-    closing: Closing<'_>,
+    options: ResponseOptions<'_>,
 ) {
     write_status(out, head);
-    let (framing, connection) = (closing.framing, closing.connection);
-    response_fields(out, method, head, closing);
+    let (framing, connection) = (options.framing, options.connection);
+    response_fields(out, method, head, options);
     if is_empty_body(method, head, framing) && !head.headers.contains_key(header::CONTENT_LENGTH) {
-        out.framing(Framing::Length(0));
+        out.add_framing(Framing::Length(0));
     }
     out.extend_from_slice(match connection {
-        ConnectionOption::Kept => b"\r\n",
-        ConnectionOption::KeptOld => b"connection: keep-alive\r\n\r\n",
+        ConnectionOption::KeepAlive => b"\r\n",
+        ConnectionOption::KeepAliveHttp10 => b"connection: keep-alive\r\n\r\n",
         ConnectionOption::Close => b"connection: close\r\n\r\n",
     });
 }
@@ -213,39 +215,39 @@ fn write_status(out: &mut Vec<u8>, head: &ResponseHead) {
 
 /// Writes a response's fields for a client.
 pub(crate) fn response_fields(
-    out: &mut impl Fields,
+    out: &mut impl FieldSink,
     method: &Method,
     head: &ResponseHead,
-    closing: Closing<'_>,
+    options: ResponseOptions<'_>,
 ) {
     let named = named_by_connection(&head.headers);
     // Without a body the length tells what a GET would get (RFC 9110, 8.6), but for 204.
-    let length_passes =
-        closing.framing == Framing::Empty && (method == Method::HEAD || head.status == 304);
-    let mut dated = false;
+    let forwards_length =
+        options.framing == Framing::Empty && (method == Method::HEAD || head.status == 304);
+    let mut has_date = false;
     let mut length_written = false;
     for (name, value) in &head.headers {
-        if stays_here(name, &named) {
+        if is_hop_by_hop(name, &named) {
             continue;
         }
         if *name == header::CONTENT_LENGTH {
-            if length_passes && !length_written && is_length(value.as_bytes()) {
+            if forwards_length && !length_written && is_valid_length(value.as_bytes()) {
                 length_written = true;
-                out.pass(name, value);
+                out.forward(name, value);
             }
             continue;
         }
-        dated |= *name == header::DATE;
-        out.pass(name, value);
+        has_date |= *name == header::DATE;
+        out.forward(name, value);
     }
-    if !dated {
-        out.add("date", closing.clock.date().as_bytes());
+    if !has_date {
+        out.add("date", options.clock.date().as_bytes());
     }
-    out.framing(closing.framing);
-    if is_empty_body(method, head, closing.framing)
+    out.add_framing(options.framing);
+    if is_empty_body(method, head, options.framing)
         && head.headers.contains_key(header::CONTENT_LENGTH)
     {
-        out.framing(Framing::Length(0));
+        out.add_framing(Framing::Length(0));
     }
 }
 
@@ -257,8 +259,8 @@ fn is_empty_body(method: &Method, head: &ResponseHead, framing: Framing) -> bool
 }
 
 /// Writes the head of an answer that goes over to something else, for HTTP/1.
-pub(crate) fn write_switch(out: &mut Vec<u8>, head: &ResponseHead, to: Switch<'_>) {
-    let Switch::Protocol(name) = to else {
+pub(crate) fn write_upgrade_response(out: &mut Vec<u8>, head: &ResponseHead, upgrade: Upgrade<'_>) {
+    let Upgrade::Protocol(name) = upgrade else {
         out.extend_from_slice(b"HTTP/1.1 200 OK\r\n");
         interim_fields(out, head);
         return out.extend_from_slice(b"\r\n");
@@ -278,17 +280,17 @@ pub(crate) fn write_interim(out: &mut Vec<u8>, head: &ResponseHead) {
 }
 
 /// Writes an interim response's fields.
-pub(crate) fn interim_fields(out: &mut impl Fields, head: &ResponseHead) {
+pub(crate) fn interim_fields(out: &mut impl FieldSink, head: &ResponseHead) {
     let named = named_by_connection(&head.headers);
     for (name, value) in &head.headers {
-        if !stays_here(name, &named) && *name != header::CONTENT_LENGTH {
-            out.pass(name, value);
+        if !is_hop_by_hop(name, &named) && *name != header::CONTENT_LENGTH {
+            out.forward(name, value);
         }
     }
 }
 
 /// Whether a client takes trailers (TE: trailers); otherwise they are dropped (RFC 9110, 6.5.1).
-pub(crate) fn takes_trailers(headers: &HeaderMap) -> bool {
+pub(crate) fn wants_trailers(headers: &HeaderMap) -> bool {
     let mut values = headers.get_all(header::TE).iter();
     values.any(|value| accepts_trailers(value.as_bytes()))
 }
@@ -301,7 +303,7 @@ fn accepts_trailers(te: &[u8]) -> bool {
 /// The field names in Connection, beyond the usual options.
 fn named_by_connection(headers: &HeaderMap) -> SmallVec<[&str; 4]> {
     let mut named = SmallVec::new();
-    unusual_tokens(headers)
+    tokens_except_keep_alive(headers)
         .filter(|token| !token.eq_ignore_ascii_case("close"))
         .filter(|token| !token.eq_ignore_ascii_case("keep-alive"))
         .for_each(|token| named.push(token));
@@ -309,7 +311,7 @@ fn named_by_connection(headers: &HeaderMap) -> SmallVec<[&str; 4]> {
 }
 
 /// Whether a field is for the next hop only.
-fn stays_here(name: &HeaderName, named: &[&str]) -> bool {
+fn is_hop_by_hop(name: &HeaderName, named: &[&str]) -> bool {
     matches!(
         *name,
         header::CONNECTION

@@ -11,24 +11,24 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use proxy_balance::Ask;
+use proxy_balance::PickContext;
 use tokio::time::{Instant, sleep_until};
 
 use super::affinity::Affinity;
 use super::attempt::{Client, Tried, attempt};
-use super::headers::{Additions, Closing};
+use super::headers::{Additions, ResponseOptions};
 use super::mirror::{Again, Kept};
-use super::retry_policy::Failure;
+use super::retry_policy::AttemptFailure;
 use super::retry_state::Retries;
-use super::upgrade::Switch;
-use crate::cluster::{Seen, Upstream};
-use crate::http::reply::reason::Reason;
+use super::upgrade::Upgrade;
+use crate::cluster::{AttemptOutcome, Upstream};
+use crate::http::reply::reason::ReplyReason;
 use crate::http::request::deadlines::Job;
 use crate::http::request::record::Record;
 use crate::http::request::upload::{Standing, Upload, UploadFault};
 use crate::net::timer::{Timer, earlier};
 use crate::protocol::http1::{RequestHead, ResponseHead};
-use crate::protocol::io::{FromClient, ToClient};
+use crate::protocol::io::{RequestBody, ResponseWriter};
 
 /// What the tries of a race know of each other.
 #[derive(Debug, Default)]
@@ -87,7 +87,7 @@ type Tries<F> = [Option<Pin<Box<F>>>; 2];
 
 /// One try at the endpoint of this number; where the route wants it and it is safe, with another one beside
 /// it.
-pub(crate) async fn try_at<C: ToClient, B: FromClient>(
+pub(crate) async fn try_at<C: ResponseWriter, B: RequestBody>(
     job: &Job<'_>,
     client: &mut Client<'_, C>,
     upload: &mut Upload<'_, B>,
@@ -112,7 +112,7 @@ pub(crate) async fn try_at<C: ToClient, B: FromClient>(
 /// As [`attempt`] at the endpoint of this number. If that has not answered when a try's time is over,
 /// another endpoint of the group is asked, too, and so whenever a slow try is left alone; the first good answer
 /// is relayed.
-async fn race<C: ToClient, B: FromClient>(
+async fn race<C: ResponseWriter, B: RequestBody>(
     job: &Job<'_>,
     client: &mut Client<'_, C>,
     upload: &mut Upload<'_, B>,
@@ -172,7 +172,7 @@ async fn race<C: ToClient, B: FromClient>(
             continue;
         }
         // One that finds no room leaves the other one alone, and so would the next.
-        let is_shut_out = ended.tried == Tried::Refused(Reason::Overflow);
+        let is_shut_out = ended.tried == Tried::Refused(ReplyReason::Overflow);
         let failed = matches!(
             ended.tried,
             Tried::Failed(..) | Tried::Stale(..) | Tried::Again
@@ -190,7 +190,7 @@ async fn race<C: ToClient, B: FromClient>(
 
 /// All of the body: what cannot be kept whole cannot be sent twice at a time. `None`: it is too large, or
 /// still on its way when a try's time is over. Whoever sends it may wait for an answer to what there is.
-async fn gather<B: FromClient>(
+async fn gather<B: RequestBody>(
     job: &Job<'_>,
     timer: &mut Timer,
     upload: &mut Upload<'_, B>,
@@ -201,13 +201,13 @@ async fn gather<B: FromClient>(
     match timer.until(limit, upload.gather()).await {
         Ok(Ok(true)) => Ok(upload.kept()),
         Ok(Ok(false)) => Ok(None),
-        Ok(Err(UploadFault::Client(fault))) => {
-            Err(Reason::of_body(fault).map_or(Tried::Gone, Tried::Refused))
+        Ok(Err(UploadFault::Client(error))) => {
+            Err(ReplyReason::of_body(error).map_or(Tried::Gone, Tried::Refused))
         }
         Ok(Err(_)) => Err(Tried::Gone),
-        Err(_) if is_passed(job.cut_at()) => Err(Tried::Refused(Reason::Drained)),
-        Err(_) if job.is_overdue() => Err(Tried::Refused(Reason::RequestTimeout)),
-        Err(_) if is_passed(job.relay_limit()) => Err(Tried::Refused(Reason::BodyTimeout)),
+        Err(_) if is_passed(job.cut_at()) => Err(Tried::Refused(ReplyReason::Drained)),
+        Err(_) if job.is_overdue() => Err(Tried::Refused(ReplyReason::RequestTimeout)),
+        Err(_) if is_passed(job.relay_limit()) => Err(Tried::Refused(ReplyReason::BodyTimeout)),
         Err(_) => Ok(None),
     }
 }
@@ -225,7 +225,7 @@ struct Track<'t, 'c, C, B> {
     started: Instant,
 }
 
-impl<C: ToClient, B: FromClient> Track<'_, '_, C, B> {
+impl<C: ResponseWriter, B: RequestBody> Track<'_, '_, C, B> {
     /// Waits until the time of the try of this number is over, if there is one, and so is the pause after the last
     /// failure; its number.
     async fn slow(&self, number: Option<usize>, paused: Instant) -> usize {
@@ -255,7 +255,8 @@ impl<C: ToClient, B: FromClient> Track<'_, '_, C, B> {
                 .map(|since| since.elapsed())
                 .unwrap_or_default()
         };
-        self.upstream.failed(entrant.endpoint, Seen::Local, took);
+        self.upstream
+            .record_failure(entrant.endpoint, AttemptOutcome::LocalFailure, took);
         self.race.entrants[number].set(Entrant {
             is_told_slow: true,
             ..entrant
@@ -277,7 +278,7 @@ impl<C: ToClient, B: FromClient> Track<'_, '_, C, B> {
         self.tell_slow(number);
         let slow = self.race.entrants[number].get().endpoint;
         retries.fail_at(slow);
-        let ask = Ask {
+        let ask = PickContext {
             key: job.affinity.key,
             // Where all have had their turn, one that failed is better than none.
             avoid: match upstream.has_other_than(group, &retries.failed) {
@@ -291,7 +292,7 @@ impl<C: ToClient, B: FromClient> Track<'_, '_, C, B> {
             return None;
         }
         let mut own = retries.beside(&self.race, 1 - number);
-        if !own.claim(Failure::TimedOut, job.standing) {
+        if !own.claim(AttemptFailure::TimedOut, job.standing) {
             return None;
         }
         retries.made = own.made;
@@ -331,7 +332,7 @@ impl<C: ToClient, B: FromClient> Track<'_, '_, C, B> {
             timer: &mut timer,
             answer: &mut answer,
         };
-        let gone = |cx: &mut Context<'_>| self.from.borrow_mut().poll_gone(cx);
+        let gone = |cx: &mut Context<'_>| self.from.borrow_mut().poll_disconnect(cx);
         let mut upload = Upload::new(Again::new(self.body.clone(), gone), &standing);
         let mut record = Record::new(self.started);
         record.tries = tries;
@@ -432,36 +433,36 @@ impl<'c, C> Lane<'_, 'c, C> {
     }
 }
 
-impl<C: ToClient> ToClient for Lane<'_, '_, C> {
+impl<C: ResponseWriter> ResponseWriter for Lane<'_, '_, C> {
     type Body<'a>
         = C::Body<'a>
     where
         Self: 'a;
 
-    async fn go_on(&mut self) -> io::Result<()> {
+    async fn send_continue(&mut self) -> io::Result<()> {
         Ok(())
     }
 
-    async fn interim(&mut self, _: &ResponseHead) -> io::Result<()> {
+    async fn send_interim(&mut self, _: &ResponseHead) -> io::Result<()> {
         Ok(())
     }
 
-    fn begin(
+    fn start_response(
         &mut self,
         request: &RequestHead,
         head: &mut ResponseHead,
-        closing: Closing<'_>,
+        closing: ResponseOptions<'_>,
     ) -> Self::Body<'_> {
-        self.take().begin(request, head, closing)
+        self.take().start_response(request, head, closing)
     }
 
-    fn switch(&mut self, head: &ResponseHead, to: Switch<'_>) -> Self::Body<'_> {
-        self.take().switch(head, to)
+    fn start_tunnel(&mut self, head: &ResponseHead, to: Upgrade<'_>) -> Self::Body<'_> {
+        self.take().start_tunnel(head, to)
     }
 
-    fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_disconnect(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match self.shared.borrow_mut().as_mut() {
-            Some(client) => client.poll_gone(cx),
+            Some(client) => client.poll_disconnect(cx),
             None => Poll::Pending,
         }
     }

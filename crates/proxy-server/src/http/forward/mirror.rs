@@ -21,23 +21,23 @@ use rand::RngExt as _;
 use tokio::task::spawn_local;
 use tokio::time::Instant;
 
-use super::affinity::Subject;
+use super::affinity::HashInput;
 use super::attempt::Client;
-use super::headers::Closing;
+use super::headers::ResponseOptions;
 use super::retry_state::Retries;
-use super::upgrade::Switch;
+use super::upgrade::Upgrade;
 use crate::cluster::Upstream;
-use crate::context::{Routing, Slot, Worker};
+use crate::context::{Routing, Worker, WorkerListener};
 use crate::http::filter::header_edits::Edits;
 use crate::http::pipeline::{Scene, job, run};
 use crate::http::request::forwarded::Vouched;
 use crate::http::request::record::Record;
 use crate::http::request::target::Target;
 use crate::http::request::upload::{Standing, Upload};
-use crate::net::proxy_protocol::Ends;
+use crate::net::proxy_protocol::AddressPair;
 use crate::net::timer::Timer;
-use crate::protocol::http1::{BodyFault, Framing, RequestHead, ResponseHead, Step};
-use crate::protocol::io::{FromClient, Sink, Source, ToClient};
+use crate::protocol::http1::{BodyError, Framing, RequestHead, ResponseHead, Step};
+use crate::protocol::io::{BodySink, BodySource, RequestBody, ResponseWriter};
 
 /// A worker has at most so many copies under way; no more are begun then.
 const COPIES_MAX: usize = 128;
@@ -60,7 +60,7 @@ pub(crate) struct Kept {
 /// A copy in the making.
 struct Copy {
     worker: Rc<Worker>,
-    slot: Rc<Slot>,
+    slot: Rc<WorkerListener>,
     routing: Rc<Routing>,
     upstream: Rc<Upstream>,
     route: Arc<Route>,
@@ -72,7 +72,7 @@ struct Copy {
     /// The path and the query that the client asked for, where the route changes the path.
     original: Option<(String, String)>,
     peer: String,
-    ends: Ends,
+    ends: AddressPair,
     is_tls: bool,
     /// What is told of the client's certificate: whether what came along is, and what was seen here.
     vouched: (bool, Option<String>),
@@ -92,7 +92,7 @@ pub(crate) fn copy(
         let Some(upstream) = scene.routing.upstream(&mirror.cluster) else {
             continue;
         };
-        if !mirror.takes(draw) {
+        if !mirror.is_sampled(draw) {
             continue;
         }
         let counters = upstream.counters();
@@ -146,7 +146,7 @@ fn host(mirror: &Mirror, sent: &Target<'_>) -> String {
 fn target<'a>(host: &'a str, path: &'a str, query: &'a str) -> Target<'a> {
     Target {
         host,
-        path: RequestPath::made(path.into()),
+        path: RequestPath::from_normalized(path.into()),
         query,
     }
 }
@@ -191,10 +191,10 @@ impl Copy {
             cluster: Some(&self.upstream.cluster),
             head: &self.head,
             target: &target,
-            subject: Subject {
-                headers: &self.head.headers,
-                edited: &self.head.headers,
-                set: &[],
+            subject: HashInput {
+                received: &self.head.headers,
+                forwarded: &self.head.headers,
+                overwritten: &[],
                 query: &self.query,
                 peer: &self.peer,
                 trusted_hops: self.slot.trusted_hops(defaults),
@@ -238,36 +238,41 @@ impl Copy {
 #[derive(Debug)]
 pub(crate) struct Nobody;
 
-impl ToClient for Nobody {
+impl ResponseWriter for Nobody {
     type Body<'a> = Self;
 
-    async fn go_on(&mut self) -> io::Result<()> {
+    async fn send_continue(&mut self) -> io::Result<()> {
         Ok(())
     }
 
-    async fn interim(&mut self, _: &ResponseHead) -> io::Result<()> {
+    async fn send_interim(&mut self, _: &ResponseHead) -> io::Result<()> {
         Ok(())
     }
 
-    fn begin(&mut self, _: &RequestHead, _: &mut ResponseHead, _: Closing<'_>) -> Self {
+    fn start_response(
+        &mut self,
+        _: &RequestHead,
+        _: &mut ResponseHead,
+        _: ResponseOptions<'_>,
+    ) -> Self {
         Self
     }
 
-    fn switch(&mut self, _: &ResponseHead, _: Switch<'_>) -> Self {
+    fn start_tunnel(&mut self, _: &ResponseHead, _: Upgrade<'_>) -> Self {
         Self
     }
 
-    fn poll_gone(&mut self, _: &mut Context<'_>) -> Poll<()> {
+    fn poll_disconnect(&mut self, _: &mut Context<'_>) -> Poll<()> {
         Poll::Pending
     }
 }
 
-impl Sink for Nobody {
+impl BodySink for Nobody {
     async fn send(&mut self, _: &[u8], _: bool) -> io::Result<()> {
         Ok(())
     }
 
-    async fn pass(&mut self, body: &mut impl Source, count: usize) -> io::Result<()> {
+    async fn forward(&mut self, body: &mut impl BodySource, count: usize) -> io::Result<()> {
         body.consume(count);
         Ok(())
     }
@@ -281,9 +286,9 @@ impl Sink for Nobody {
     }
 
     /// A copy asks for nothing of that kind.
-    fn switch(&mut self) {}
+    fn upgrade(&mut self) {}
 
-    fn poll_broken(&mut self, _: &mut Context<'_>) -> Poll<()> {
+    fn poll_closed(&mut self, _: &mut Context<'_>) -> Poll<()> {
         Poll::Pending
     }
 }
@@ -303,15 +308,15 @@ impl<G> Again<G> {
     }
 }
 
-impl<G> Source for Again<G> {
-    fn step(&mut self) -> Result<Step, BodyFault> {
+impl<G> BodySource for Again<G> {
+    fn step(&mut self) -> Result<Step, BodyError> {
         Ok(match self.body.bytes.len() - self.at {
             0 => Step::End,
             left => Step::Data(left),
         })
     }
 
-    async fn more(&mut self) -> Result<(), BodyFault> {
+    async fn fill(&mut self) -> Result<(), BodyError> {
         Ok(())
     }
 
@@ -329,7 +334,7 @@ impl<G> Source for Again<G> {
         bytes
     }
 
-    fn is_over(&self) -> bool {
+    fn is_finished(&self) -> bool {
         self.at == self.body.bytes.len() && self.body.trailers.is_none()
     }
 
@@ -338,14 +343,14 @@ impl<G> Source for Again<G> {
     }
 }
 
-impl<G: FnMut(&mut Context<'_>) -> Poll<()>> FromClient for Again<G> {
-    fn switch(&mut self) {}
+impl<G: FnMut(&mut Context<'_>) -> Poll<()>> RequestBody for Again<G> {
+    fn upgrade(&mut self) {}
 
     fn is_untouched(&self) -> bool {
         false
     }
 
-    fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_disconnect(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         (self.gone)(cx)
     }
 }

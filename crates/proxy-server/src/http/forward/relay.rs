@@ -8,24 +8,24 @@ use std::task::Poll;
 
 use crate::net::timer::Progress;
 use crate::protocol::grpc;
-use crate::protocol::http1::{BodyFault, Step};
-use crate::protocol::io::{Sink, Source};
+use crate::protocol::http1::{BodyError, Step};
+use crate::protocol::io::{BodySink, BodySource};
 
 /// Why a response body did not come through.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RelayFault {
+pub(crate) enum RelayError {
     /// The upstream broke off.
     Upstream,
     /// It reset the stream.
-    Reset,
+    UpstreamReset,
     /// The client takes no more.
     Client,
 }
 
-impl From<BodyFault> for RelayFault {
-    fn from(fault: BodyFault) -> Self {
-        match fault {
-            BodyFault::Reset => Self::Reset,
+impl From<BodyError> for RelayError {
+    fn from(error: BodyError) -> Self {
+        match error {
+            BodyError::Reset => Self::UpstreamReset,
             _ => Self::Upstream,
         }
     }
@@ -34,48 +34,48 @@ impl From<BodyFault> for RelayFault {
 /// Copies a response body; what is pending at the client (the head) goes with its first bytes. Tells
 /// the status that the trailers of a call of gRPC have.
 pub(crate) async fn relay(
-    upstream: &mut impl Source,
-    client: &mut impl Sink,
+    upstream: &mut impl BodySource,
+    client: &mut impl BodySink,
     progress: &Progress,
-) -> Result<Option<u16>, RelayFault> {
+) -> Result<Option<u16>, RelayError> {
     loop {
         match upstream.step() {
             Ok(Step::Data(count)) => {
-                let sent = client.pass(upstream, count).await;
-                sent.map_err(|_| RelayFault::Client)?;
+                let sent = client.forward(upstream, count).await;
+                sent.map_err(|_| RelayError::Client)?;
                 // Where more is always at hand, this alone tells that it flows.
-                if !upstream.is_over() {
+                if !upstream.is_finished() {
                     progress.mark();
                 }
             }
-            Ok(Step::More) => {
-                client.flush().await.map_err(|_| RelayFault::Client)?;
+            Ok(Step::Pending) => {
+                client.flush().await.map_err(|_| RelayError::Client)?;
                 progress.mark();
-                more(upstream, client).await?;
+                wait_for_data(upstream, client).await?;
                 progress.mark();
             }
             Ok(Step::End) => break,
-            Err(fault) => return Err(fault.into()),
+            Err(error) => return Err(error.into()),
         }
     }
     let trailers = upstream.take_trailers();
     let status = trailers.as_ref().and_then(grpc::status);
     let finished = client.finish(trailers).await;
-    finished.map_err(|_| RelayFault::Client)?;
+    finished.map_err(|_| RelayError::Client)?;
     Ok(status)
 }
 
 /// Waits for more of the body, or for the client to take no more.
-pub(crate) async fn more(
-    upstream: &mut impl Source,
-    client: &mut impl Sink,
-) -> Result<(), RelayFault> {
-    let mut more = pin!(upstream.more());
+pub(crate) async fn wait_for_data(
+    upstream: &mut impl BodySource,
+    client: &mut impl BodySink,
+) -> Result<(), RelayError> {
+    let mut more = pin!(upstream.fill());
     poll_fn(|cx| {
         if let Poll::Ready(more) = more.as_mut().poll(cx) {
-            return Poll::Ready(more.map_err(RelayFault::from));
+            return Poll::Ready(more.map_err(RelayError::from));
         }
-        client.poll_broken(cx).map(|()| Err(RelayFault::Client))
+        client.poll_closed(cx).map(|()| Err(RelayError::Client))
     })
     .await
 }
@@ -92,17 +92,17 @@ mod tests {
     use crate::http::forward::mirror::Nobody;
 
     /// A body of which more is always at hand.
-    struct AtHand(usize);
+    struct AlwaysReady(usize);
 
-    impl Source for AtHand {
-        fn step(&mut self) -> Result<Step, BodyFault> {
+    impl BodySource for AlwaysReady {
+        fn step(&mut self) -> Result<Step, BodyError> {
             Ok(match self.0 {
                 0 => Step::End,
                 _ => Step::Data(1),
             })
         }
 
-        async fn more(&mut self) -> Result<(), BodyFault> {
+        async fn fill(&mut self) -> Result<(), BodyError> {
             unreachable!("nobody has to wait for it")
         }
 
@@ -119,7 +119,7 @@ mod tests {
             Bytes::from_static(b"x")
         }
 
-        fn is_over(&self) -> bool {
+        fn is_finished(&self) -> bool {
             self.0 == 0
         }
 
@@ -132,7 +132,9 @@ mod tests {
     async fn what_never_has_to_be_waited_for_does_not_stand_still() {
         let began = Instant::now();
         let progress = Progress::new(began);
-        relay(&mut AtHand(2), &mut Nobody, &progress).await.unwrap();
-        assert!(progress.limit(Duration::ZERO) > began);
+        relay(&mut AlwaysReady(2), &mut Nobody, &progress)
+            .await
+            .unwrap();
+        assert!(progress.deadline(Duration::ZERO) > began);
     }
 }

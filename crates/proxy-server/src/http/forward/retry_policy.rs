@@ -6,17 +6,17 @@
 use std::time::Duration;
 
 use http::{Method, header};
-use proxy_config::compiled::{AnswerVerdict, BackOff, RetryPolicy};
+use proxy_config::compiled::{BackOff, RetryDecision, RetryPolicy};
 use rand::{Rng, RngExt as _};
 
-use crate::http::request::trusted_headers::listed;
+use crate::http::request::trusted_headers::joined_values;
 use crate::protocol::http1::ResponseHead;
 
 /// How a try failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Failure {
+pub(crate) enum AttemptFailure {
     /// Nothing of the request was sent.
-    Unsent,
+    NotSent,
     /// The upstream refused it before it looked at it.
     Refused,
     /// The connection broke, or what came was no HTTP, before a response head.
@@ -24,59 +24,69 @@ pub(crate) enum Failure {
     /// The try's own time was over.
     TimedOut,
     /// The upstream's answer fulfils a condition.
-    Answer,
+    RetriableResponse,
     /// The upstream's answer to a gRPC call does, by a status that the config names: it says itself
     /// that the call may be made again.
-    Grpc,
+    RetriableGrpcStatus,
 }
 
 /// What of a request matters for trying again.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Replayable {
+pub(crate) struct RetrySafety {
     /// Sending it twice is as good as once.
     pub(crate) idempotent: bool,
     /// Its body can be sent from the start again.
-    pub(crate) body_kept: bool,
+    pub(crate) body_buffered: bool,
 }
 
 /// Whether `policy` wants another try after `failure`, and it is safe.
-pub(crate) fn wants_retry(policy: &RetryPolicy, failure: Failure, request: Replayable) -> bool {
+pub(crate) fn should_retry(
+    policy: &RetryPolicy,
+    failure: AttemptFailure,
+    request: RetrySafety,
+) -> bool {
     let never = policy.times == 0;
     let repeatable = request.idempotent
         || policy.non_idempotent
-        || matches!(failure, Failure::Unsent | Failure::Refused | Failure::Grpc);
-    if never || !request.body_kept || !repeatable {
+        || matches!(
+            failure,
+            AttemptFailure::NotSent | AttemptFailure::Refused | AttemptFailure::RetriableGrpcStatus
+        );
+    if never || !request.body_buffered || !repeatable {
         return false;
     }
     let when = &policy.when;
     match failure {
-        Failure::Answer | Failure::Grpc => true,
+        AttemptFailure::RetriableResponse | AttemptFailure::RetriableGrpcStatus => true,
         // No answer came, by whatever end of the try: to Envoy, too, each of them is a reset.
         _ if when.reset || when.server_error || when.gateway_error => true,
-        Failure::Unsent => when.connect_failure || when.reset_before_request,
+        AttemptFailure::NotSent => when.connect_failure || when.reset_before_request,
         // As good as never sent, so what is asked for that holds here too.
-        Failure::Refused => when.refused_stream || when.connect_failure,
-        Failure::Reset | Failure::TimedOut => false,
+        AttemptFailure::Refused => when.refused_stream || when.connect_failure,
+        AttemptFailure::Reset | AttemptFailure::TimedOut => false,
     }
 }
 
 /// What an answer fails by, if it does.
-pub(crate) fn failure_of(policy: &RetryPolicy, answer: &ResponseHead) -> Option<Failure> {
-    let header = |name: &str| listed(&answer.headers, name);
-    match policy.answer(answer.status.as_u16(), &header) {
-        AnswerVerdict::Good => None,
-        AnswerVerdict::Failed => Some(Failure::Answer),
-        AnswerVerdict::FailedGrpc => Some(Failure::Grpc),
+pub(crate) fn classify_response(
+    policy: &RetryPolicy,
+    response: &ResponseHead,
+) -> Option<AttemptFailure> {
+    let header = |name: &str| joined_values(&response.headers, name);
+    match policy.classify_response(response.status.as_u16(), &header) {
+        RetryDecision::NoRetry => None,
+        RetryDecision::Retry => Some(AttemptFailure::RetriableResponse),
+        RetryDecision::RetryGrpc => Some(AttemptFailure::RetriableGrpcStatus),
     }
 }
 
 /// How long an answer asks to wait, if the policy wants to know and finds it bearable. A date is
 /// not understood, as in Envoy.
-pub(crate) fn retry_after(policy: &RetryPolicy, answer: &ResponseHead) -> Option<Duration> {
-    let longest = policy.retry_after?;
-    let value = answer.headers.get(header::RETRY_AFTER)?.to_str().ok()?;
+pub(crate) fn retry_after(policy: &RetryPolicy, response: &ResponseHead) -> Option<Duration> {
+    let wait_max = policy.retry_after?;
+    let value = response.headers.get(header::RETRY_AFTER)?.to_str().ok()?;
     let wait = Duration::from_secs(value.trim().parse().ok()?);
-    (wait <= longest).then_some(wait)
+    (wait <= wait_max).then_some(wait)
 }
 
 /// RFC 9110, 9.2.2.
@@ -89,9 +99,9 @@ pub(crate) fn is_idempotent(method: &Method) -> bool {
 
 /// The pause before retry number `retry` (from 1): uniform below (2^retry − 1) × base, so that
 /// those who failed together do not return together.
-pub(crate) fn back_off(pauses: BackOff, retry: u32, rng: &mut impl Rng) -> Duration {
+pub(crate) fn back_off(policy: BackOff, retry: u32, rng: &mut impl Rng) -> Duration {
     let factor = 2_u32.saturating_pow(retry) - 1;
-    let bound = pauses.base.saturating_mul(factor).min(pauses.max);
+    let bound = policy.base.saturating_mul(factor).min(policy.max);
     bound.mul_f64(rng.random_range(0.0..1.0))
 }
 
@@ -103,34 +113,46 @@ mod tests {
 
     use super::*;
 
-    const SAFE: Replayable = Replayable {
+    const SAFE: RetrySafety = RetrySafety {
         idempotent: true,
-        body_kept: true,
+        body_buffered: true,
     };
 
     #[test]
     fn what_was_sent_is_only_repeated_if_it_is_idempotent() {
-        let post = Replayable {
+        let post = RetrySafety {
             idempotent: false,
             ..SAFE
         };
-        assert!(wants_retry(&RetryPolicy::BUILT_IN, Failure::Unsent, post));
-        assert!(!wants_retry(&RetryPolicy::BUILT_IN, Failure::Reset, post));
-        assert!(wants_retry(&RetryPolicy::BUILT_IN, Failure::Reset, SAFE));
-        let half_read = Replayable {
-            body_kept: false,
+        assert!(should_retry(
+            &RetryPolicy::BUILT_IN,
+            AttemptFailure::NotSent,
+            post
+        ));
+        assert!(!should_retry(
+            &RetryPolicy::BUILT_IN,
+            AttemptFailure::Reset,
+            post
+        ));
+        assert!(should_retry(
+            &RetryPolicy::BUILT_IN,
+            AttemptFailure::Reset,
+            SAFE
+        ));
+        let half_read = RetrySafety {
+            body_buffered: false,
             ..SAFE
         };
-        assert!(!wants_retry(
+        assert!(!should_retry(
             &RetryPolicy::BUILT_IN,
-            Failure::Unsent,
+            AttemptFailure::NotSent,
             half_read
         ));
         let off = RetryPolicy {
             times: 0,
             ..RetryPolicy::BUILT_IN
         };
-        assert!(!wants_retry(&off, Failure::Unsent, SAFE));
+        assert!(!should_retry(&off, AttemptFailure::NotSent, SAFE));
     }
 
     #[test]
@@ -142,15 +164,19 @@ mod tests {
             },
             ..RetryPolicy::BUILT_IN
         };
-        assert!(wants_retry(&unsent, Failure::Unsent, SAFE));
-        for sent in [Failure::Refused, Failure::Reset, Failure::TimedOut] {
-            assert!(!wants_retry(&unsent, sent, SAFE), "{sent:?}");
+        assert!(should_retry(&unsent, AttemptFailure::NotSent, SAFE));
+        for sent in [
+            AttemptFailure::Refused,
+            AttemptFailure::Reset,
+            AttemptFailure::TimedOut,
+        ] {
+            assert!(!should_retry(&unsent, sent, SAFE), "{sent:?}");
         }
     }
 
     #[test]
     fn what_may_have_had_its_effect_is_repeated_only_if_the_config_says_so() {
-        let post = Replayable {
+        let post = RetrySafety {
             idempotent: false,
             ..SAFE
         };
@@ -161,7 +187,7 @@ mod tests {
             },
             ..RetryPolicy::BUILT_IN
         };
-        let bold = RetryPolicy {
+        let non_idempotent = RetryPolicy {
             non_idempotent: true,
             ..any.clone()
         };
@@ -180,16 +206,28 @@ mod tests {
             ..RetryPolicy::BUILT_IN
         };
         // The client would get a 502 or 503 for each of them.
-        for failure in [Failure::Unsent, Failure::Reset, Failure::TimedOut] {
-            assert!(wants_retry(&gateway, failure, SAFE), "{failure:?}");
+        for failure in [
+            AttemptFailure::NotSent,
+            AttemptFailure::Reset,
+            AttemptFailure::TimedOut,
+        ] {
+            assert!(should_retry(&gateway, failure, SAFE), "{failure:?}");
         }
-        assert!(wants_retry(&refused, Failure::Refused, post));
-        assert!(!wants_retry(&refused, Failure::Unsent, SAFE));
-        for failure in [Failure::Reset, Failure::TimedOut, Failure::Answer] {
-            assert!(wants_retry(&any, failure, SAFE) && !wants_retry(&any, failure, post));
-            assert!(wants_retry(&bold, failure, post));
+        assert!(should_retry(&refused, AttemptFailure::Refused, post));
+        assert!(!should_retry(&refused, AttemptFailure::NotSent, SAFE));
+        for failure in [
+            AttemptFailure::Reset,
+            AttemptFailure::TimedOut,
+            AttemptFailure::RetriableResponse,
+        ] {
+            assert!(should_retry(&any, failure, SAFE) && !should_retry(&any, failure, post));
+            assert!(should_retry(&non_idempotent, failure, post));
         }
-        assert!(wants_retry(&any, Failure::Grpc, post));
+        assert!(should_retry(
+            &any,
+            AttemptFailure::RetriableGrpcStatus,
+            post
+        ));
     }
 
     #[test]
@@ -201,18 +239,18 @@ mod tests {
             },
             ..RetryPolicy::BUILT_IN
         };
-        let post = Replayable {
+        let post = RetrySafety {
             idempotent: false,
             ..SAFE
         };
         for (failure, had_no_effect) in [
-            (Failure::Unsent, true),
-            (Failure::Refused, true),
-            (Failure::Reset, false),
-            (Failure::TimedOut, false),
+            (AttemptFailure::NotSent, true),
+            (AttemptFailure::Refused, true),
+            (AttemptFailure::Reset, false),
+            (AttemptFailure::TimedOut, false),
         ] {
-            assert!(wants_retry(&reset, failure, SAFE), "{failure:?}");
-            let repeated = wants_retry(&reset, failure, post);
+            assert!(should_retry(&reset, failure, SAFE), "{failure:?}");
+            let repeated = should_retry(&reset, failure, post);
             assert_eq!(repeated, had_no_effect, "{failure:?}");
         }
     }
@@ -231,10 +269,10 @@ mod tests {
             (Some(10), "Wed, 21 Oct 2015 07:28:00 GMT", None),
             (None, "3", None),
         ] {
-            let mut answer = ResponseHead::default();
-            let headers = &mut answer.headers;
+            let mut response = ResponseHead::default();
+            let headers = &mut response.headers;
             headers.insert(header::RETRY_AFTER, value.parse().unwrap());
-            let found = retry_after(&policy(longest), &answer);
+            let found = retry_after(&policy(longest), &response);
             assert_eq!(found, wait.map(Duration::from_secs), "{value}");
         }
     }

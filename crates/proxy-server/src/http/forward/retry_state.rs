@@ -11,12 +11,14 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::hedge::Race;
-use super::retry_policy::{Failure, Replayable, back_off, failure_of, retry_after, wants_retry};
+use super::retry_policy::{
+    AttemptFailure, RetrySafety, back_off, classify_response, retry_after, should_retry,
+};
 use crate::cluster::{Permit, Upstream};
 use crate::http::request::deadlines::Job;
 use crate::http::request::upload::Standing;
 use crate::protocol::http1::ResponseHead;
-use crate::stats::flags::Flag;
+use crate::stats::flags::ResponseFlag;
 
 /// The retries of one request.
 #[derive(Debug)]
@@ -28,7 +30,7 @@ pub(crate) struct Retries<'a> {
     /// It was sent on an idle connection that ended without an answer. The others may be as dead.
     pub(crate) was_lost: bool,
     /// Why there was no other try where one was wanted.
-    pub(crate) denied: Option<Flag>,
+    pub(crate) denied: Option<ResponseFlag>,
     /// The endpoints that it failed at: others are asked first.
     pub(crate) failed: SmallVec<[usize; 4]>,
     /// How long the last answer asks to wait.
@@ -120,8 +122,8 @@ impl<'a> Retries<'a> {
 
     /// Decides for sending the request again, after an idle connection turned out to be closed; that is no retry. What
     /// may have arrived goes again only once, for it may be what ended the connection, and not where retries are off.
-    pub(crate) fn resend(&mut self, failure: Failure, standing: &Standing) -> bool {
-        let is_harmless = failure == Failure::Unsent || {
+    pub(crate) fn resend(&mut self, failure: AttemptFailure, standing: &Standing) -> bool {
+        let is_harmless = failure == AttemptFailure::NotSent || {
             let is_first = !std::mem::replace(&mut self.was_lost, true);
             is_first && self.idempotent && self.policy.times > 0
         };
@@ -129,7 +131,7 @@ impl<'a> Retries<'a> {
     }
 
     /// As [`Retries::resend`], once, and on a new connection.
-    pub(crate) fn resend_anew(&mut self, failure: Failure, standing: &Standing) -> bool {
+    pub(crate) fn resend_anew(&mut self, failure: AttemptFailure, standing: &Standing) -> bool {
         let goes = !self.was_lost && self.resend(failure, standing);
         self.was_lost = true;
         goes
@@ -138,7 +140,7 @@ impl<'a> Retries<'a> {
     /// As [`Retries::claim`], after an answer. It is relayed if it asks to wait for longer than there
     /// is time.
     pub(crate) fn claim_answer(&mut self, answer: &ResponseHead, job: &Job<'_>) -> bool {
-        let failure = failure_of(self.policy, answer);
+        let failure = classify_response(self.policy, answer);
         if let Some((race, number)) = self.race.clone() {
             if race.leaves(failure.is_some()) {
                 self.after = retry_after(self.policy, answer);
@@ -155,7 +157,12 @@ impl<'a> Retries<'a> {
         failure.is_some_and(|failure| self.claim_after(failure, answer, job))
     }
 
-    fn claim_after(&mut self, failure: Failure, answer: &ResponseHead, job: &Job<'_>) -> bool {
+    fn claim_after(
+        &mut self,
+        failure: AttemptFailure,
+        answer: &ResponseHead,
+        job: &Job<'_>,
+    ) -> bool {
         let after = retry_after(self.policy, answer);
         let late = after.is_some_and(|after| {
             // The wait would begin now.
@@ -170,26 +177,29 @@ impl<'a> Retries<'a> {
 
     /// Decides for another try: the policy wants it, it is safe, tries are left and the budget has
     /// room. Counts it as begun.
-    pub(crate) fn claim(&mut self, failure: Failure, standing: &Standing) -> bool {
-        let request = Replayable {
+    pub(crate) fn claim(&mut self, failure: AttemptFailure, standing: &Standing) -> bool {
+        let request = RetrySafety {
             idempotent: self.idempotent,
-            body_kept: standing.kept.get(),
+            body_buffered: standing.kept.get(),
         };
-        if !wants_retry(self.policy, failure, request) {
+        if !should_retry(self.policy, failure, request) {
             return false;
         }
         let counters = self.upstream.counters();
         if self.made >= self.policy.times {
             counters.retry_limits_exceeded.increment();
-            self.denied = Some(Flag::RetriesUsedUp);
+            self.denied = Some(ResponseFlag::RetryLimitExceeded);
             return false;
         }
         self.after = None;
         self.permit = None;
-        self.permit = self.upstream.shared.retry(&self.upstream.cluster.limits);
+        self.permit = self
+            .upstream
+            .shared
+            .retry_permit(&self.upstream.cluster.limits);
         if self.permit.is_none() {
             counters.retry_overflows.increment();
-            self.denied = Some(Flag::UpstreamOverflow);
+            self.denied = Some(ResponseFlag::UpstreamOverflow);
             return false;
         }
         self.made += 1;

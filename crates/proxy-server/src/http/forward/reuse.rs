@@ -13,7 +13,7 @@ const KEEP_ALIVE_MARGIN: Duration = Duration::from_secs(1);
 
 /// Whether the upstream's connection can serve another request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ReuseUpstream {
+pub(crate) enum UpstreamReuse {
     Yes {
         /// Shortly before the time at which the upstream announced to close it.
         until: Option<Instant>,
@@ -22,30 +22,30 @@ pub(crate) enum ReuseUpstream {
 }
 
 /// Whether the upstream's connection can be reused after a response whose head has just arrived.
-pub(crate) fn reuse_after(response: &ResponseHead, framing: Framing) -> ReuseUpstream {
+pub(crate) fn reuse_after(response: &ResponseHead, framing: Framing) -> UpstreamReuse {
     let reusable = response.version == Version::HTTP_11
         && !response.is_repaired
         && framing != Framing::UntilClose
-        && (matches!(framing, Framing::Length(_)) || !is_doubtful(response))
+        && (matches!(framing, Framing::Length(_)) || !has_ambiguous_framing(response))
         && !wants_close(&response.headers);
     if !reusable {
-        return ReuseUpstream::No;
+        return UpstreamReuse::No;
     }
     // Counted from the head: the upstream's timer starts when it has written the response, which can
     // be long before a slow client has read it.
     let until = keep_alive_timeout(&response.headers).and_then(|timeout| {
         Instant::now().checked_add(timeout - KEEP_ALIVE_MARGIN.min(timeout / 2))
     });
-    ReuseUpstream::Yes { until }
+    UpstreamReuse::Yes { until }
 }
 
 /// Whether the upstream may think that the answer ends elsewhere, so that more of it would pass for the next one: it
 /// has both framings at once, or is a 204 that announces a body.
-fn is_doubtful(answer: &ResponseHead) -> bool {
+fn has_ambiguous_framing(response: &ResponseHead) -> bool {
     use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
-    let is_coded = answer.headers.contains_key(TRANSFER_ENCODING);
-    let lengths = || answer.headers.get_all(CONTENT_LENGTH).into_iter();
-    match answer.status {
+    let is_coded = response.headers.contains_key(TRANSFER_ENCODING);
+    let lengths = || response.headers.get_all(CONTENT_LENGTH).into_iter();
+    match response.status {
         StatusCode::NO_CONTENT => is_coded || lengths().any(|length| length != "0"),
         _ => is_coded && lengths().next().is_some(),
     }

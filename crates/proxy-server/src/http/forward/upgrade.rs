@@ -15,17 +15,17 @@ use proxy_config::compiled::Route;
 use rand::Rng;
 
 use super::exchange::End;
-use crate::http::reply::reason::Reason;
+use crate::http::reply::reason::ReplyReason;
 use crate::http::request::deadlines::Job;
-use crate::protocol::http1::{HeadFault, RequestHead, ResponseHead, connection_tokens};
-use crate::protocol::io::HeadEnd;
+use crate::protocol::http1::{HeadError, RequestHead, ResponseHead, connection_tokens};
+use crate::protocol::io::ResponseError;
 
 /// The name of WebSocket (RFC 6455, 11.2).
 const WEBSOCKET: &str = "websocket";
 
 /// What a client goes over to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Switch<'a> {
+pub(crate) enum Upgrade<'a> {
     /// This protocol.
     Protocol(&'a str),
     /// Bytes to an endpoint, by the method CONNECT.
@@ -35,7 +35,7 @@ pub(crate) enum Switch<'a> {
 /// A switch that a request asks for, and may.
 #[derive(Debug)]
 pub(crate) struct Switching<'a> {
-    pub(crate) to: Switch<'a>,
+    pub(crate) to: Upgrade<'a>,
     /// What a server of HTTP/1.1 shall prove that it knows WebSocket by, where the client, of
     /// HTTP/2, has none (RFC 8441, 5).
     key: Option<Box<str>>,
@@ -46,8 +46,8 @@ pub(crate) struct Switching<'a> {
 pub(crate) enum Wish<'a> {
     /// It has none, or none that matters.
     None,
-    Granted(Switch<'a>),
-    Refused(Reason),
+    Granted(Upgrade<'a>),
+    Refused(ReplyReason),
 }
 
 impl<'a> Wish<'a> {
@@ -55,8 +55,8 @@ impl<'a> Wish<'a> {
     pub(crate) fn of(head: &RequestHead, route: &'a Route) -> Self {
         if head.method == Method::CONNECT {
             return match route.upgrades.connect() {
-                true => Self::Granted(Switch::Connect),
-                false => Self::Refused(Reason::ConnectOff),
+                true => Self::Granted(Upgrade::Connect),
+                false => Self::Refused(ReplyReason::ConnectOff),
             };
         }
         // Nearly no request has it.
@@ -71,15 +71,17 @@ impl<'a> Wish<'a> {
             return Self::None;
         }
         if let Some(name) = asked(&head.headers).find_map(|name| route.upgrades.protocol(name)) {
-            return Self::Granted(Switch::Protocol(name));
+            return Self::Granted(Upgrade::Protocol(name));
         }
         // Over HTTP/1.1 what is not allowed can be passed over. Over HTTP/2 an answer of 2xx would
         // say yes.
         let cannot_pass = head.version == Version::HTTP_2;
         let is_known = asked(&head.headers).any(|name| name.eq_ignore_ascii_case(WEBSOCKET));
         let says_yes = route.action.status().is_some_and(|status| status < 300);
-        if (route.action.to().is_some() && (cannot_pass || is_known)) || (cannot_pass && says_yes) {
-            return Self::Refused(Reason::UpgradeOff);
+        if (route.action.split().is_some() && (cannot_pass || is_known))
+            || (cannot_pass && says_yes)
+        {
+            return Self::Refused(ReplyReason::UpgradeOff);
         }
         Self::None
     }
@@ -96,9 +98,9 @@ fn asked(headers: &HeaderMap) -> impl Iterator<Item = &str> {
 
 impl<'a> Switching<'a> {
     /// The switch of a request of this version.
-    pub(crate) fn new(to: Switch<'a>, client: Version, rng: &mut impl Rng) -> Self {
-        let lacks_key = client == Version::HTTP_2 && to == Switch::Protocol(WEBSOCKET);
-        let key = lacks_key.then(|| handshake::key(rng));
+    pub(crate) fn new(to: Upgrade<'a>, client: Version, rng: &mut impl Rng) -> Self {
+        let lacks_key = client == Version::HTTP_2 && to == Upgrade::Protocol(WEBSOCKET);
+        let key = lacks_key.then(|| handshake::generate_key(rng));
         Self { to, key }
     }
 
@@ -109,7 +111,7 @@ impl<'a> Switching<'a> {
 
     /// Writes what asks an upstream of HTTP/1.1.
     pub(crate) fn ask(&self, out: &mut Vec<u8>) {
-        let Switch::Protocol(name) = self.to else {
+        let Upgrade::Protocol(name) = self.to else {
             return;
         };
         out.extend_from_slice(b"connection: upgrade\r\nupgrade: ");
@@ -124,16 +126,16 @@ impl<'a> Switching<'a> {
     /// What an upstream of HTTP/2 is asked for.
     pub(crate) fn protocol(&self) -> Option<Protocol> {
         match self.to {
-            Switch::Protocol(name) => Some(Protocol::from(name)),
-            Switch::Connect => None,
+            Upgrade::Protocol(name) => Some(Protocol::from(name)),
+            Upgrade::Connect => None,
         }
     }
 
     /// What an upstream's answer makes of it; `None`: an ordinary answer that is passed on.
     pub(crate) fn end(&self, answer: &ResponseHead, job: &Job<'_>) -> Option<End> {
         let malformed = |details| {
-            let fault = HeadFault::Malformed(details);
-            Some(End::NoHead(HeadEnd::Malformed(fault)))
+            let error = HeadError::Malformed(details);
+            Some(End::NoHead(ResponseError::Malformed(error)))
         };
         let client = job.head.version;
         if answer.version == Version::HTTP_2 {
@@ -144,7 +146,7 @@ impl<'a> Switching<'a> {
             let says_yes = client == Version::HTTP_2 && answer.status.is_success();
             return says_yes.then_some(End::Declined);
         }
-        let Switch::Protocol(name) = self.to else {
+        let Upgrade::Protocol(name) = self.to else {
             return malformed("an upgrade nobody asked for");
         };
         let mut named = asked(&answer.headers);
@@ -153,7 +155,8 @@ impl<'a> Switching<'a> {
         }
         if let Some(key) = &self.key {
             let proof = answer.headers.get(header::SEC_WEBSOCKET_ACCEPT);
-            if proof.map(HeaderValue::as_bytes) != Some(handshake::proof(key.as_bytes()).as_bytes())
+            if proof.map(HeaderValue::as_bytes)
+                != Some(handshake::accept_value(key.as_bytes()).as_bytes())
             {
                 return malformed("an upgrade without its proof");
             }
@@ -169,14 +172,14 @@ impl<'a> Switching<'a> {
 
     /// Makes the fields of an answer that agrees those that the client expects.
     fn fit(&self, answer: &mut ResponseHead, request: &RequestHead) {
-        if self.to != Switch::Protocol(WEBSOCKET) {
+        if self.to != Upgrade::Protocol(WEBSOCKET) {
             return;
         }
         if request.version == Version::HTTP_2 {
             answer.headers.remove(header::SEC_WEBSOCKET_ACCEPT);
         } else if answer.version == Version::HTTP_2
             && let Some(key) = request.headers.get(header::SEC_WEBSOCKET_KEY)
-            && let Ok(proof) = HeaderValue::from_str(&handshake::proof(key.as_bytes()))
+            && let Ok(proof) = HeaderValue::from_str(&handshake::accept_value(key.as_bytes()))
         {
             answer.headers.insert(header::SEC_WEBSOCKET_ACCEPT, proof);
         }

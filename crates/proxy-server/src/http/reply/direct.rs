@@ -5,10 +5,10 @@
 use std::io::Write as _;
 
 use http::{Method, StatusCode};
-use proxy_config::compiled::{Action, HeaderChange, Respond};
+use proxy_config::compiled::{Action, DirectResponse, HeaderChange};
 
 use crate::http::forward::headers::ConnectionOption;
-use crate::protocol::fields::{Fields, changed};
+use crate::protocol::fields::{FieldSink, changed};
 
 /// Tells an error that the config asks for from one of an upstream (RFC 9209).
 const CONFIGURED_ERROR: &[u8] =
@@ -20,7 +20,7 @@ pub(crate) enum Own<'a> {
     /// It shall ask for this URL.
     Redirect { status: u16, location: String },
     /// This.
-    Respond(&'a Respond),
+    Respond(&'a DirectResponse),
 }
 
 impl Own<'_> {
@@ -39,7 +39,7 @@ impl Own<'_> {
     }
 
     /// Writes the answer's fields.
-    pub(crate) fn fields(&self, out: &mut (impl Fields + ?Sized), request_id: &str, date: &str) {
+    pub(crate) fn fields(&self, out: &mut (impl FieldSink + ?Sized), request_id: &str, date: &str) {
         match self {
             Self::Redirect { location, .. } => out.add("location", location.as_bytes()),
             Self::Respond(respond) => {
@@ -76,8 +76,8 @@ impl Own<'_> {
         write!(out, "HTTP/1.1 {status} {}\r\n", phrase.unwrap_or_default()).expect(taken);
         changed(out, changes, |fields| self.fields(fields, request_id, date));
         out.extend_from_slice(match connection {
-            ConnectionOption::Kept => b"\r\n",
-            ConnectionOption::KeptOld => b"connection: keep-alive\r\n\r\n",
+            ConnectionOption::KeepAlive => b"\r\n",
+            ConnectionOption::KeepAliveHttp10 => b"connection: keep-alive\r\n\r\n",
             ConnectionOption::Close => b"connection: close\r\n\r\n",
         });
         let body = if *method == Method::HEAD {

@@ -6,20 +6,20 @@
 
 use http::{Method, StatusCode};
 use proxy_config::compiled::HeaderChange;
-use tls::BreachClass;
+use tls::TlsErrorKind;
 
 use crate::http::forward::headers::ConnectionOption;
 use crate::http::request::deadlines::DRAINED;
-use crate::protocol::fields::{Fields, changed};
-use crate::protocol::http1::{BodyFault, HeadFault};
-use crate::stats::flags::Flag;
-use crate::stats::rejection::Refusal;
+use crate::protocol::fields::{FieldSink, changed};
+use crate::protocol::http1::{BodyError, HeadError};
+use crate::stats::flags::ResponseFlag;
+use crate::stats::rejection::RejectReason;
 
 /// Why Skein answers by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub(crate) enum ReplyReason {
     /// The request's head is refused.
-    Head(HeadFault),
+    Head(HeadError),
     /// The request's body is refused.
     Body(&'static str),
     /// The body is longer than the route takes.
@@ -51,7 +51,7 @@ pub(crate) enum Reason {
     /// No connection could be made.
     ConnectFailed,
     /// A connection was made, but no TLS came of it.
-    ConnectTls(Option<BreachClass>),
+    ConnectTls(Option<TlsErrorKind>),
     /// No connection could be made in time.
     ConnectTimedOut,
     /// The upstream refused the request, and surely did nothing about it.
@@ -73,38 +73,38 @@ pub(crate) enum Reason {
 /// What is said about a reason.
 struct Wording {
     status: StatusCode,
-    flag: Flag,
+    flag: ResponseFlag,
     /// An error type of RFC 9209.
     error: &'static str,
     details: &'static str,
 }
 
-impl Reason {
+impl ReplyReason {
     pub(crate) fn status(self) -> StatusCode {
         self.wording().status
     }
 
-    pub(crate) fn flag(self) -> Flag {
+    pub(crate) fn flag(self) -> ResponseFlag {
         self.wording().flag
     }
 
     /// Why a body is refused; `None`: nobody is left to be told.
-    pub(crate) fn of_body(fault: BodyFault) -> Option<Self> {
-        match fault {
-            BodyFault::Malformed(details) => Some(Self::Body(details)),
-            BodyFault::TooLarge => Some(Self::BodyTooLarge),
-            BodyFault::Truncated | BodyFault::Reset => None,
+    pub(crate) fn of_body(error: BodyError) -> Option<Self> {
+        match error {
+            BodyError::Malformed(details) => Some(Self::Body(details)),
+            BodyError::TooLarge => Some(Self::BodyTooLarge),
+            BodyError::Truncated | BodyError::Reset => None,
         }
     }
 
     /// What was wrong with the request itself, if anything was.
-    pub(crate) fn refusal(self) -> Option<Refusal> {
+    pub(crate) fn refusal(self) -> Option<RejectReason> {
         match self {
-            Self::Head(fault) => Some(Refusal::of_head(fault)),
-            Self::Body(_) => Some(Refusal::MalformedBody),
-            Self::BodyTooLarge => Some(Refusal::BodyTooLarge),
-            Self::ConnectOff => Some(Refusal::Connect),
-            Self::RequestTimeout | Self::BodyTimeout => Some(Refusal::Timeout),
+            Self::Head(error) => Some(RejectReason::of_head(error)),
+            Self::Body(_) => Some(RejectReason::MalformedBody),
+            Self::BodyTooLarge => Some(RejectReason::BodyTooLarge),
+            Self::ConnectOff => Some(RejectReason::Connect),
+            Self::RequestTimeout | Self::BodyTimeout => Some(RejectReason::Timeout),
             _ => None,
         }
     }
@@ -121,58 +121,58 @@ impl Reason {
             Self::UpstreamReset | Self::TunnelOverflow | Self::ResponseHeadTooLarge => {
                 return self.wording_derived();
             }
-            Self::Body(details) => return Wording::of_refusal(HeadFault::Malformed(details)),
+            Self::Body(details) => return Wording::of_refusal(HeadError::Malformed(details)),
             Self::BodyTooLarge => (
                 StatusCode::PAYLOAD_TOO_LARGE,
-                Flag::DownstreamProtocolError,
+                ResponseFlag::DownstreamProtocolError,
                 "http_request_error",
                 "the body is larger than this route takes (see max_request_body)",
             ),
             Self::ConnectOff => (
                 StatusCode::METHOD_NOT_ALLOWED,
-                Flag::DownstreamProtocolError,
+                ResponseFlag::DownstreamProtocolError,
                 "http_request_error",
                 "CONNECT is not served (see upgrades)",
             ),
             Self::UpgradeOff => (
                 StatusCode::FORBIDDEN,
-                Flag::DownstreamProtocolError,
+                ResponseFlag::DownstreamProtocolError,
                 "http_upgrade_failed",
                 "this route does not take such upgrades (see upgrades)",
             ),
             Self::RequestTimeout => (
                 StatusCode::REQUEST_TIMEOUT,
-                Flag::RequestTimeout,
+                ResponseFlag::RequestTimeout,
                 "http_request_error",
                 "the request did not arrive in time (see head_timeout and request_timeout)",
             ),
             Self::BodyTimeout => (
                 StatusCode::REQUEST_TIMEOUT,
-                Flag::StreamIdleTimeout,
+                ResponseFlag::StreamIdleTimeout,
                 "http_request_error",
                 "the request's body stalled (see stream_idle_timeout and idle_timeout)",
             ),
             Self::Overload => (
                 StatusCode::SERVICE_UNAVAILABLE,
-                Flag::Overload,
+                ResponseFlag::Overload,
                 "proxy_internal_response",
                 "too many clients are connected",
             ),
             Self::Drained => (
                 StatusCode::SERVICE_UNAVAILABLE,
-                Flag::DrainTimeout,
+                ResponseFlag::DrainTimeout,
                 "proxy_internal_response",
                 DRAINED,
             ),
             Self::NoRoute => (
                 StatusCode::NOT_FOUND,
-                Flag::NoRoute,
+                ResponseFlag::NoRoute,
                 "destination_not_found",
                 "no route matches",
             ),
             Self::Rewrite => (
                 StatusCode::INTERNAL_SERVER_ERROR,
-                Flag::NoRoute,
+                ResponseFlag::NoRoute,
                 "proxy_configuration_error",
                 "the route makes no valid path of this one",
             ),
@@ -205,66 +205,66 @@ impl Reason {
 
     /// Those that the upstream is to blame for.
     fn wording_upstream(self) -> Wording {
-        use Flag as F;
+        use ResponseFlag;
         use StatusCode as S;
         let (status, flag, error, details) = match self {
             Self::NoCluster => (
                 S::SERVICE_UNAVAILABLE,
-                F::NoCluster,
+                ResponseFlag::NoCluster,
                 "destination_not_found",
                 "the route's cluster is not known",
             ),
             Self::Overflow => (
                 S::SERVICE_UNAVAILABLE,
-                F::UpstreamOverflow,
+                ResponseFlag::UpstreamOverflow,
                 "connection_limit_reached",
                 "the upstream has as many requests as it may have (see the cluster's limits)",
             ),
             Self::ConnectFailed => (
                 S::SERVICE_UNAVAILABLE,
-                F::UpstreamConnectFailure,
+                ResponseFlag::UpstreamConnectFailure,
                 "connection_refused",
                 "the upstream cannot be reached",
             ),
             Self::ConnectTimedOut => (
                 S::SERVICE_UNAVAILABLE,
-                F::UpstreamConnectFailure,
+                ResponseFlag::UpstreamConnectFailure,
                 "connection_timeout",
                 "the upstream did not accept a connection in time (see connect_timeout)",
             ),
             Self::UpstreamRefused => (
                 S::SERVICE_UNAVAILABLE,
-                F::UpstreamReset,
+                ResponseFlag::UpstreamReset,
                 "connection_terminated",
                 "the upstream refused the request",
             ),
             Self::Terminated => (
                 S::BAD_GATEWAY,
-                F::UpstreamTermination,
+                ResponseFlag::UpstreamTermination,
                 "connection_terminated",
                 "the upstream ended the connection before it answered",
             ),
             Self::UpstreamProtocol => (
                 S::BAD_GATEWAY,
-                F::UpstreamProtocolError,
+                ResponseFlag::UpstreamProtocolError,
                 "http_protocol_error",
                 "the upstream's answer is malformed",
             ),
             Self::UpgradeDeclined => (
                 S::BAD_GATEWAY,
-                F::UpstreamProtocolError,
+                ResponseFlag::UpstreamProtocolError,
                 "http_upgrade_failed",
                 "the upstream does not go over to that protocol",
             ),
             Self::ResponseTimeout => (
                 S::GATEWAY_TIMEOUT,
-                F::UpstreamTimeout,
+                ResponseFlag::UpstreamTimeout,
                 "http_response_timeout",
                 "the upstream did not answer in time (see timeout)",
             ),
             _ => (
                 S::SERVICE_UNAVAILABLE,
-                F::NoHealthyUpstream,
+                ResponseFlag::NoHealthyUpstream,
                 "destination_unavailable",
                 "no healthy upstream",
             ),
@@ -282,37 +282,37 @@ impl Wording {
     /// As for a connection that ended, with other words.
     fn of_reset() -> Self {
         Self {
-            flag: Flag::UpstreamReset,
+            flag: ResponseFlag::UpstreamReset,
             details: "the upstream reset the stream before it answered",
-            ..Reason::Terminated.wording()
+            ..ReplyReason::Terminated.wording()
         }
     }
 
     /// For a TLS connection to an upstream that did not come about.
-    fn of_tls(class: Option<BreachClass>) -> Self {
-        use BreachClass as Class;
+    fn of_tls(class: Option<TlsErrorKind>) -> Self {
+        use TlsErrorKind;
         let (error, details) = match class {
-            Some(Class::CertificateExpired) => (
+            Some(TlsErrorKind::CertificateExpired) => (
                 "tls_certificate_error",
                 "the upstream's certificate is not valid now",
             ),
-            Some(Class::CertificateUntrusted) => (
+            Some(TlsErrorKind::CertificateUntrusted) => (
                 "tls_certificate_error",
                 "the upstream's certificate is of no trusted CA (see tls.trusted_ca)",
             ),
-            Some(Class::CertificateName) => (
+            Some(TlsErrorKind::CertificateName) => (
                 "tls_certificate_error",
                 "the upstream's certificate has another name (see tls.sni and tls.subject_alt_names)",
             ),
-            Some(Class::CertificateBad | Class::NoCertificate) => (
+            Some(TlsErrorKind::CertificateBad | TlsErrorKind::NoCertificate) => (
                 "tls_certificate_error",
                 "the upstream's certificate is not accepted",
             ),
-            Some(Class::Alert) => (
+            Some(TlsErrorKind::Alert) => (
                 "tls_alert_received",
                 "the upstream refused the TLS connection",
             ),
-            Some(Class::Alpn) => (
+            Some(TlsErrorKind::Alpn) => (
                 "tls_protocol_error",
                 "the upstream does not speak the HTTP that it should (see the cluster's http)",
             ),
@@ -323,36 +323,36 @@ impl Wording {
         };
         Self {
             status: StatusCode::SERVICE_UNAVAILABLE,
-            flag: Flag::UpstreamConnectFailure,
+            flag: ResponseFlag::UpstreamConnectFailure,
             error,
             details,
         }
     }
 
     /// What is said to a client whose request is refused.
-    fn of_refusal(fault: HeadFault) -> Self {
-        let (status, details) = match fault {
-            HeadFault::Malformed(details) => (StatusCode::BAD_REQUEST, details),
-            HeadFault::TooLarge => (
+    fn of_refusal(error: HeadError) -> Self {
+        let (status, details) = match error {
+            HeadError::Malformed(details) => (StatusCode::BAD_REQUEST, details),
+            HeadError::TooLarge => (
                 StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
                 "the header section is too large (see max_head_size; at most 100 fields)",
             ),
-            HeadFault::TargetTooLong => (
+            HeadError::TargetTooLong => (
                 StatusCode::URI_TOO_LONG,
                 "the request target is too long (see max_head_size; at most 16 KiB of path)",
             ),
-            HeadFault::Version => (
+            HeadError::Version => (
                 StatusCode::HTTP_VERSION_NOT_SUPPORTED,
                 "the HTTP version is not supported on this port",
             ),
-            HeadFault::TransferCoding => (
+            HeadError::TransferCoding => (
                 StatusCode::NOT_IMPLEMENTED,
                 "only the transfer coding chunked is supported",
             ),
         };
         Self {
             status,
-            flag: Flag::DownstreamProtocolError,
+            flag: ResponseFlag::DownstreamProtocolError,
             error: "http_request_error",
             details,
         }
@@ -362,7 +362,7 @@ impl Wording {
 /// Writes the whole answer for a request of this method, for HTTP/1; the bytes of its body.
 pub(crate) fn write_answer(
     out: &mut Vec<u8>,
-    reason: Reason,
+    reason: ReplyReason,
     method: &Method,
     request_id: &str,
     (connection, date): (ConnectionOption, &str),
@@ -378,8 +378,8 @@ pub(crate) fn write_answer(
         answer_fields(fields, reason, request_id, date)
     });
     out.extend_from_slice(match connection {
-        ConnectionOption::Kept => b"\r\n",
-        ConnectionOption::KeptOld => b"connection: keep-alive\r\n\r\n",
+        ConnectionOption::KeepAlive => b"\r\n",
+        ConnectionOption::KeepAliveHttp10 => b"connection: keep-alive\r\n\r\n",
         ConnectionOption::Close => b"connection: close\r\n\r\n",
     });
     let body = if method == Method::HEAD { "" } else { &body };
@@ -389,8 +389,8 @@ pub(crate) fn write_answer(
 
 /// Writes an answer's fields; its body.
 pub(crate) fn answer_fields(
-    out: &mut (impl Fields + ?Sized),
-    reason: Reason,
+    out: &mut (impl FieldSink + ?Sized),
+    reason: ReplyReason,
     request_id: &str,
     date: &str,
 ) -> String {
@@ -422,7 +422,14 @@ mod tests {
         let write = |method| {
             let mut out = Vec::new();
             let end = (ConnectionOption::Close, "now");
-            write_answer(&mut out, Reason::NoHealthyUpstream, &method, "id", end, &[]);
+            write_answer(
+                &mut out,
+                ReplyReason::NoHealthyUpstream,
+                &method,
+                "id",
+                end,
+                &[],
+            );
             String::from_utf8(out).unwrap()
         };
         let answer = write(Method::GET);

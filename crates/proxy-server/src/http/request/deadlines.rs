@@ -9,13 +9,13 @@ use proxy_config::compiled::Labels;
 use tokio::time::Instant;
 
 use super::upload::Standing;
-use crate::cluster::{ClientSession, Seen};
-use crate::context::{Slot, Worker};
+use crate::cluster::{AttemptOutcome, ClientSession};
+use crate::context::{Worker, WorkerListener};
 use crate::http::filter::header_edits::Edits;
 use crate::http::forward::affinity::Affinity;
 use crate::http::forward::headers::{Additions, ConnectionOption};
-use crate::http::reply::reason::Reason;
-use crate::net::proxy_protocol::Ends;
+use crate::http::reply::reason::ReplyReason;
+use crate::net::proxy_protocol::AddressPair;
 use crate::net::timer::earlier;
 use crate::protocol::http1::{Framing, RequestHead};
 
@@ -34,7 +34,7 @@ pub(crate) const DRAINED: &str =
 #[derive(Debug)]
 pub(crate) struct Job<'a> {
     pub(crate) worker: &'a Worker,
-    pub(crate) slot: &'a Slot,
+    pub(crate) slot: &'a WorkerListener,
     /// When the time of its cluster is over, once the config has it no more.
     pub(crate) gone: Option<&'a Cell<Option<Instant>>>,
     /// When its own time is over, once no route would take it any more.
@@ -51,7 +51,7 @@ pub(crate) struct Job<'a> {
     /// The request has credentials that authenticate the connection that it is sent on.
     pub(crate) authenticates_connection: bool,
     /// Whose request it is, for upstreams that are told.
-    pub(crate) between: Ends,
+    pub(crate) between: AddressPair,
     /// What the client asks for its connection.
     pub(crate) asked: ConnectionOption,
     /// Whether the client waits for 100 Continue.
@@ -89,15 +89,15 @@ impl Job<'_> {
     pub(crate) fn wait_limit(&self) -> Option<Instant> {
         let is_unread = self.standing.finished.get().is_none();
         let timeout = self.timeout.filter(|_| is_unread);
-        let stalled = timeout.map(|timeout| self.standing.progress.limit(timeout));
+        let stalled = timeout.map(|timeout| self.standing.progress.deadline(timeout));
         earlier(self.route_limit(), stalled)
     }
 
     /// Why it ends, when [`Job::wait_limit`] has passed.
-    pub(crate) fn waited_in_vain(&self) -> Reason {
+    pub(crate) fn waited_in_vain(&self) -> ReplyReason {
         match self.cut_at().is_some_and(|at| at <= Instant::now()) {
-            true => Reason::Drained,
-            false => Reason::ResponseTimeout,
+            true => ReplyReason::Drained,
+            false => ReplyReason::ResponseTimeout,
         }
     }
 
@@ -109,7 +109,7 @@ impl Job<'_> {
     /// When the drain time is over, if the listener closed, or the route or the cluster is no more.
     pub(crate) fn cut_at(&self) -> Option<Instant> {
         let [gone, unrouted] = [self.gone, self.unrouted].map(|end| end.and_then(Cell::get));
-        earlier(self.slot.cut_at(), earlier(gone, unrouted))
+        earlier(self.slot.drain_deadline(), earlier(gone, unrouted))
     }
 
     /// Begins its drain if no route in force takes a request like it, and calls that off if one does. One that leads
@@ -119,7 +119,7 @@ impl Job<'_> {
         let Some(unrouted) = self.unrouted else {
             return;
         };
-        let is_routed = self.edits.route_in(&self.slot.serving().listener).is_some();
+        let is_routed = self.edits.route_in(&self.slot.active().config).is_some();
         let drain = self.worker.routing().config.defaults.drain_timeout;
         let end = unrouted.get().or_else(|| Instant::now().checked_add(drain));
         unrouted.set(end.filter(|_| !is_routed));
@@ -163,19 +163,21 @@ impl Job<'_> {
     fn held_back_for(&self, time: Duration) -> Option<Instant> {
         let standing = self.standing;
         let is_held_back = standing.finished.get().is_none() && !standing.awaits_client();
-        is_held_back.then(|| standing.progress.limit(time))
+        is_held_back.then(|| standing.progress.deadline(time))
     }
 
     /// Whether it may be its caller's doing that a try that began then has no answer, but came to this.
-    pub(crate) fn is_callers_fault(&self, seen: Seen, began: Instant) -> bool {
+    pub(crate) fn is_callers_fault(&self, seen: AttemptOutcome, began: Instant) -> bool {
         match seen {
-            Seen::Local => self.standing.awaits_client() || self.is_cut_short(began),
+            AttemptOutcome::LocalFailure => {
+                self.standing.awaits_client() || self.is_cut_short(began)
+            }
             // Who withholds a body, or sends it byte by byte, sees any server give up at last. Whose turn it was just
             // then does not matter: a slow client can choose that, too.
-            Seen::Broken => {
+            AttemptOutcome::Broken => {
                 self.standing.finished.get().is_none() && began.elapsed() >= SERVER_PATIENCE
             }
-            Seen::Status(_) => false,
+            AttemptOutcome::Status(_) => false,
         }
     }
 
@@ -201,7 +203,7 @@ impl Job<'_> {
 
     pub(crate) fn idle_limit(&self) -> Option<Instant> {
         let idle = self.stream_idle_timeout?;
-        Some(self.standing.progress.limit(idle))
+        Some(self.standing.progress.deadline(idle))
     }
 
     /// Until when a try that began then may wait for its response head.

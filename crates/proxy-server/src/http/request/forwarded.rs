@@ -93,10 +93,10 @@ pub(crate) fn incoming_request_id(headers: &HeaderMap) -> Option<&str> {
 pub(crate) fn new_request_id(bits: u128) -> String {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     /// Where the two digits of each byte stand.
-    const PLACES: [usize; 16] = [0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34];
+    const OFFSETS: [usize; 16] = [0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34];
     let bits = bits & !(0xf << 76) & !(0x3 << 62) | 4 << 76 | 2 << 62;
     let mut id = [b'-'; 36];
-    for (at, byte) in PLACES.into_iter().zip(bits.to_be_bytes()) {
+    for (at, byte) in OFFSETS.into_iter().zip(bits.to_be_bytes()) {
         id[at] = DIGITS[usize::from(byte >> 4)];
         id[at + 1] = DIGITS[usize::from(byte & 15)];
     }

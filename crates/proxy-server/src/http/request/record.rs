@@ -12,13 +12,13 @@ use tokio::time::Instant;
 
 use super::forwarded::client_address;
 use crate::cluster::{Endpoint, Upstream};
-use crate::context::{Slot, Worker};
+use crate::context::{Worker, WorkerListener};
 use crate::http::forward::headers::ConnectionOption;
 use crate::http::reply::direct::{Own, counted};
 use crate::net::clock::timestamp;
 use crate::protocol::http1::RequestHead;
 use crate::stats::access_log::Line;
-use crate::stats::flags::Flag;
+use crate::stats::flags::ResponseFlag;
 
 /// One request's story.
 #[derive(Debug)]
@@ -30,9 +30,9 @@ pub(crate) struct Record<'a> {
     pub(crate) status: u16,
     /// Of a call of gRPC.
     pub(crate) grpc_status: Option<u16>,
-    pub(crate) flag: Option<Flag>,
+    pub(crate) flag: Option<ResponseFlag>,
     /// Why a try that failed was the last one, though another was wanted.
-    pub(crate) retry_denied: Option<Flag>,
+    pub(crate) retry_denied: Option<ResponseFlag>,
     /// A phrase on what went wrong.
     pub(crate) details: &'static str,
     pub(crate) received: u64,
@@ -90,14 +90,14 @@ impl Record<'_> {
     }
 
     /// Notes why it went wrong; the first reason stands.
-    pub(crate) fn blame(&mut self, flag: Flag, details: &'static str) {
+    pub(crate) fn blame(&mut self, flag: ResponseFlag, details: &'static str) {
         if self.flag.is_none() {
             self.flag = Some(flag);
             self.details = details;
         }
     }
 
-    fn flags(&self) -> impl Iterator<Item = Flag> {
+    fn flags(&self) -> impl Iterator<Item = ResponseFlag> {
         let other = self
             .retry_denied
             .filter(|denied| Some(*denied) != self.flag);
@@ -148,7 +148,11 @@ impl Record<'_> {
         if let Some(code) = self.grpc_status {
             line.number("grpc_status", u64::from(code));
         }
-        let flags = self.flags().map(Flag::short).collect::<Vec<_>>().join(",");
+        let flags = self
+            .flags()
+            .map(ResponseFlag::code)
+            .collect::<Vec<_>>()
+            .join(",");
         line.text("flags", if flags.is_empty() { "-" } else { &flags });
         if !self.details.is_empty() {
             line.text("details", self.details);
@@ -161,7 +165,7 @@ impl Record<'_> {
         if let Some(route) = self.route {
             line.text("virtual_host", &route.virtual_host.to_string());
             line.number("route", route.index as u64);
-            if let Some(action) = route.action.word() {
+            if let Some(action) = route.action.local_reply_kind() {
                 line.text("action", action);
             }
         }
@@ -181,14 +185,14 @@ impl Record<'_> {
 /// Writes a request of `peer` that ended then to the access log.
 pub(crate) fn log(
     worker: &Worker,
-    slot: &Slot,
+    slot: &WorkerListener,
     peer: SocketAddr,
     (head, record, now): (&RequestHead, &Record<'_>, Instant),
 ) {
     let trusted_hops = slot.trusted_hops(&worker.routing().config.defaults);
     let client = client_address(&head.headers, peer.ip(), trusted_hops);
     let from = From {
-        listener: &slot.serving().label,
+        listener: &slot.active().label,
         client: &client.to_canonical().to_string(),
         peer: &peer.to_string(),
     };

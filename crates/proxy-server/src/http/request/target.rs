@@ -4,9 +4,9 @@
 
 use http::{HeaderValue, Method, Version, header};
 use proxy_config::compiled::UrlRules;
-use proxy_config::{PathFault, RequestPath, normalize_host};
+use proxy_config::{PathError, RequestPath, normalize_host};
 
-use crate::protocol::http1::{HeadFault, RequestHead};
+use crate::protocol::http1::{HeadError, RequestHead};
 
 /// A request's destination.
 #[derive(Debug, PartialEq, Eq)]
@@ -21,55 +21,55 @@ pub(crate) struct Target<'a> {
 impl<'a> Target<'a> {
     /// Reads the target and the Host header. An absolute target wins over Host, which must be there
     /// all the same. `is_tls`: the client came by TLS.
-    pub(crate) fn of(
+    pub(crate) fn parse(
         head: &'a RequestHead,
         rules: impl Into<UrlRules>,
         is_tls: bool,
-    ) -> Result<Self, HeadFault> {
-        let named = host_header(head)?;
+    ) -> Result<Self, HeadError> {
+        let host_field = host_header(head)?;
         let (rules, target) = (rules.into(), head.target());
-        let refused = |error: PathFault| HeadFault::Malformed(error.refusal());
-        rules.check_characters(target).map_err(refused)?;
+        let malformed = |error: PathError| HeadError::Malformed(error.reply_body());
+        rules.check_characters(target).map_err(malformed)?;
         if head.method == Method::CONNECT {
-            return Self::of_connect(match head.version {
-                Version::HTTP_2 => named,
+            return Self::parse_connect(match head.version {
+                Version::HTTP_2 => host_field,
                 _ => target,
             });
         }
         let (host, rest) = if target.starts_with('/') {
-            (named, target)
+            (host_field, target)
         } else if let Some(absolute) = strip_scheme(target, is_tls) {
             let end = absolute.find(['/', '?']).unwrap_or(absolute.len());
             absolute.split_at(end)
         } else if target == "*" && head.method == Method::OPTIONS {
-            (named, target)
+            (host_field, target)
         } else {
-            return Err(HeadFault::Malformed("the request target has no known form"));
+            return Err(HeadError::Malformed("the request target has no known form"));
         };
         if normalize_host(host).is_err() {
-            return Err(HeadFault::Malformed("the host is malformed"));
+            return Err(HeadError::Malformed("the host is malformed"));
         }
         let (path, query) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
         let path = match path {
-            "" => RequestPath::made("/".into()),
-            "*" => RequestPath::made(path.into()),
-            path => RequestPath::new(path, rules).map_err(refused)?,
+            "" => RequestPath::from_normalized("/".into()),
+            "*" => RequestPath::from_normalized(path.into()),
+            path => RequestPath::new(path, rules).map_err(malformed)?,
         };
         Ok(Self { host, path, query })
     }
 
     /// That of CONNECT is a host and its port, and nothing else (RFC 9110, 9.3.6).
-    fn of_connect(authority: &'a str) -> Result<Self, HeadFault> {
+    fn parse_connect(authority: &'a str) -> Result<Self, HeadError> {
         let port = authority.rsplit_once(':').map(|(_, port)| port.parse());
         let has_port = matches!(port, Some(Ok(1..=u16::MAX)));
         if !has_port || normalize_host(authority).is_err() {
-            return Err(HeadFault::Malformed(
+            return Err(HeadError::Malformed(
                 "the target of CONNECT is no host:port",
             ));
         }
         Ok(Self {
             host: authority,
-            path: RequestPath::made("/".into()),
+            path: RequestPath::from_normalized("/".into()),
             query: "",
         })
     }
@@ -77,29 +77,32 @@ impl<'a> Target<'a> {
 
 /// What is passed on is read by the next one as it was here, and a time limit is one or none: claims for `fuzz/`.
 #[cfg(any(test, fuzzing))]
-pub(crate) fn reads_again(head: &RequestHead, rules: UrlRules) {
+pub(crate) fn check_target_round_trip(head: &RequestHead, rules: UrlRules) {
     let _ = crate::protocol::grpc::timeout(&head.headers);
-    let Ok(read) = Target::of(head, rules, false) else {
+    let Ok(parsed) = Target::parse(head, rules, false) else {
         return;
     };
-    if head.method == Method::CONNECT || read.path.normal == "*" {
+    if head.method == Method::CONNECT || parsed.path.normalized == "*" {
         return;
     }
-    let mut passed = head.clone();
-    passed.target = format!("{}{}", read.path.full(), read.query).into();
-    let host = HeaderValue::from_str(read.host).expect("it came in a header or a target");
-    passed.headers.insert(header::HOST, host);
-    assert_eq!(Target::of(&passed, rules, false).as_ref(), Ok(&read));
+    let mut forwarded = head.clone();
+    forwarded.target = format!("{}{}", parsed.path.full(), parsed.query).into();
+    let host = HeaderValue::from_str(parsed.host).expect("it came in a header or a target");
+    forwarded.headers.insert(header::HOST, host);
+    assert_eq!(
+        Target::parse(&forwarded, rules, false).as_ref(),
+        Ok(&parsed)
+    );
 }
 
 /// The one Host header. Missing, twice or not text: refused, whatever the version.
-fn host_header(head: &RequestHead) -> Result<&str, HeadFault> {
+fn host_header(head: &RequestHead) -> Result<&str, HeadError> {
     let mut values = head.headers.get_all(header::HOST).iter();
     match (values.next().map(HeaderValue::to_str), values.next()) {
         (Some(Ok(host)), None) => Ok(host),
-        (None, _) => Err(HeadFault::Malformed("the host header is missing")),
-        (_, Some(_)) => Err(HeadFault::Malformed("there is more than one host header")),
-        (Some(Err(_)), None) => Err(HeadFault::Malformed("the host is malformed")),
+        (None, _) => Err(HeadError::Malformed("the host header is missing")),
+        (_, Some(_)) => Err(HeadError::Malformed("there is more than one host header")),
+        (Some(Err(_)), None) => Err(HeadError::Malformed("the host is malformed")),
     }
 }
 
@@ -109,8 +112,8 @@ fn strip_scheme(target: &str, is_tls: bool) -> Option<&str> {
     let known = ["http://", "https://"].into_iter();
     let mut known = known.take(if is_tls { 2 } else { 1 });
     known.find_map(|scheme| {
-        let (begin, rest) = target.split_at_checked(scheme.len())?;
-        begin.eq_ignore_ascii_case(scheme).then_some(rest)
+        let (prefix, rest) = target.split_at_checked(scheme.len())?;
+        prefix.eq_ignore_ascii_case(scheme).then_some(rest)
     })
 }
 
@@ -143,21 +146,21 @@ mod tests {
             ("http://other?y", "other", "/", "?y"),
         ] {
             let head = head(Method::GET, target, &["h:80"]);
-            let read = Target::of(&head, EscapedSlashes::Refuse, false).unwrap();
+            let read = Target::parse(&head, EscapedSlashes::Refuse, false).unwrap();
             assert_eq!(
-                (read.host, &*read.path.normal, read.query),
+                (read.host, &*read.path.normalized, read.query),
                 (host, path, query)
             );
         }
         let secure = head(Method::GET, "HTTPS://other:1/x", &["h"]);
-        let read = Target::of(&secure, EscapedSlashes::Refuse, true).unwrap();
-        assert_eq!((read.host, &*read.path.normal), ("other:1", "/x"));
+        let read = Target::parse(&secure, EscapedSlashes::Refuse, true).unwrap();
+        assert_eq!((read.host, &*read.path.normalized), ("other:1", "/x"));
         let all = head(Method::OPTIONS, "*", &["h"]);
         assert_eq!(
-            Target::of(&all, EscapedSlashes::Refuse, false)
+            Target::parse(&all, EscapedSlashes::Refuse, false)
                 .unwrap()
                 .path
-                .normal,
+                .normalized,
             "*"
         );
     }
@@ -184,7 +187,7 @@ mod tests {
             ("/a%2fb", &["a"]),
         ] {
             let refused = head(Method::GET, target, hosts);
-            let refused = Target::of(&refused, EscapedSlashes::Refuse, false);
+            let refused = Target::parse(&refused, EscapedSlashes::Refuse, false);
             assert!(refused.is_err(), "{target} {hosts:?}: {refused:?}");
         }
     }

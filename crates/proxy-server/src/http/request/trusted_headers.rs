@@ -14,7 +14,7 @@ pub(crate) const SUPPLIED: [&str; 2] = ["host", X_FORWARDED_PROTO];
 
 /// What came, and what decides how far it counts.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Believed<'a> {
+pub(crate) struct TrustedHeaders<'a> {
     pub(crate) headers: &'a HeaderMap,
     /// That of the target, which wins over the header (RFC 9112, 3.2.2).
     pub(crate) host: &'a str,
@@ -25,35 +25,35 @@ pub(crate) struct Believed<'a> {
     pub(crate) vouched: Vouched<'a>,
 }
 
-impl Believed<'_> {
+impl TrustedHeaders<'_> {
     /// How the client came to the first of the proxies.
     pub(crate) fn first_scheme(&self) -> &'static str {
         first_scheme(&self.value(X_FORWARDED_PROTO).unwrap_or_default())
     }
 }
 
-impl Headers for Believed<'_> {
+impl Headers for TrustedHeaders<'_> {
     fn value(&self, name: &str) -> Option<Cow<'_, str>> {
-        let came = || listed(self.headers, name).filter(|_| !self.vouched.hides(name));
+        let received = || joined_values(self.headers, name).filter(|_| !self.vouched.hides(name));
         match name {
             "host" => Some(self.host.into()),
             X_FORWARDED_PROTO => {
-                let said = self.is_trusted.then(came).flatten();
-                Some(said.unwrap_or_else(|| self.scheme.into()))
+                let forwarded = self.is_trusted.then(received).flatten();
+                Some(forwarded.unwrap_or_else(|| self.scheme.into()))
             }
-            _ => came(),
+            _ => received(),
         }
     }
 
     fn names(&self, visit: &mut dyn FnMut(&str)) {
         let names = self.headers.keys().map(HeaderName::as_str);
-        let came = names.filter(|name| !SUPPLIED.contains(name) && !self.vouched.hides(name));
-        came.chain(SUPPLIED).for_each(visit);
+        let received = names.filter(|name| !SUPPLIED.contains(name) && !self.vouched.hides(name));
+        received.chain(SUPPLIED).for_each(visit);
     }
 }
 
 /// A header with all its values, also those that are no text.
-pub(crate) fn listed<'a>(headers: &'a HeaderMap, name: &str) -> Option<Cow<'a, str>> {
+pub(crate) fn joined_values<'a>(headers: &'a HeaderMap, name: &str) -> Option<Cow<'a, str>> {
     let text = |value: &'a HeaderValue| String::from_utf8_lossy(value.as_bytes());
     let mut values = headers.get_all(name).iter();
     let mut list = text(values.next()?);

@@ -13,8 +13,8 @@ use tokio::time::Instant;
 use crate::cluster::ClientSession;
 use crate::http::forward::mirror::Kept;
 use crate::net::timer::Progress;
-use crate::protocol::http1::{BodyFault, Framing, Step};
-use crate::protocol::io::{FromClient, Sink};
+use crate::protocol::http1::{BodyError, Framing, Step};
+use crate::protocol::io::{BodySink, RequestBody};
 
 /// So much of a body is kept for a retry; a longer one is sent once only.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
@@ -27,7 +27,7 @@ pub(crate) enum UploadFault {
     /// The client went away.
     ClientGone,
     /// What the client sends is no body.
-    Client(BodyFault),
+    Client(BodyError),
 }
 
 /// Who an upload waits for.
@@ -81,7 +81,7 @@ impl Standing {
     fn receive(&self, count: usize) -> Result<(), UploadFault> {
         self.received.set(self.received.get() + count as u64);
         if self.received.get() > self.most.get() {
-            return Err(UploadFault::Client(BodyFault::TooLarge));
+            return Err(UploadFault::Client(BodyError::TooLarge));
         }
         Ok(())
     }
@@ -119,7 +119,7 @@ pub(crate) struct Upload<'a, B> {
     standing: &'a Standing,
 }
 
-impl<'a, B: FromClient> Upload<'a, B> {
+impl<'a, B: RequestBody> Upload<'a, B> {
     pub(crate) fn new(body: B, standing: &'a Standing) -> Self {
         Self {
             body,
@@ -156,13 +156,13 @@ impl<'a, B: FromClient> Upload<'a, B> {
                     self.body.consume(count);
                     self.standing.receive(count)?;
                 }
-                Ok(Step::More) => {
+                Ok(Step::Pending) => {
                     self.standing.waiting.set(Waiting::Client);
-                    self.body.more().await.map_err(UploadFault::Client)?;
+                    self.body.fill().await.map_err(UploadFault::Client)?;
                     self.standing.progress.mark();
                 }
                 Ok(Step::End) => break,
-                Err(fault) => return Err(UploadFault::Client(fault)),
+                Err(error) => return Err(UploadFault::Client(error)),
             }
         }
         self.arrived();
@@ -184,22 +184,22 @@ impl<'a, B: FromClient> Upload<'a, B> {
 
     /// Gives the body to `upstream`, behind what is pending there, from its first byte on. When all
     /// is given it watches the client, and so ends with a fault or not at all.
-    pub(crate) async fn run(&mut self, upstream: &mut impl Sink) -> UploadFault {
-        if let Err(fault) = self.give(upstream).await {
-            return fault;
+    pub(crate) async fn run(&mut self, upstream: &mut impl BodySink) -> UploadFault {
+        if let Err(error) = self.give(upstream).await {
+            return error;
         }
         self.standing.delivered.set(true);
-        poll_fn(|cx| self.body.poll_gone(cx)).await;
+        poll_fn(|cx| self.body.poll_disconnect(cx)).await;
         UploadFault::ClientGone
     }
 
-    async fn give(&mut self, upstream: &mut impl Sink) -> Result<(), UploadFault> {
+    async fn give(&mut self, upstream: &mut impl BodySink) -> Result<(), UploadFault> {
         let sent_failed = |_: io::Error| UploadFault::Upstream;
         self.standing.waiting.set(Waiting::Upstream);
         if let Some(kept) = &self.kept
             && !kept.is_empty()
         {
-            let last = self.body.is_over() && self.trailers.is_none();
+            let last = self.body.is_finished() && self.trailers.is_none();
             upstream.send(kept, last).await.map_err(sent_failed)?;
         }
         loop {
@@ -210,14 +210,14 @@ impl<'a, B: FromClient> Upload<'a, B> {
                     self.give_data(upstream, count).await.map_err(sent_failed)?;
                     self.standing.progress.mark();
                 }
-                Ok(Step::More) => {
+                Ok(Step::Pending) => {
                     upstream.flush().await.map_err(sent_failed)?;
                     self.standing.waiting.set(Waiting::Client);
-                    self.body.more().await.map_err(UploadFault::Client)?;
+                    self.body.fill().await.map_err(UploadFault::Client)?;
                     self.standing.progress.mark();
                 }
                 Ok(Step::End) => break,
-                Err(fault) => return Err(UploadFault::Client(fault)),
+                Err(error) => return Err(UploadFault::Client(error)),
             }
         }
         self.arrived();
@@ -228,14 +228,14 @@ impl<'a, B: FromClient> Upload<'a, B> {
 
     /// Gives the next `count` bytes. They are kept before anything can interrupt this, so that a
     /// restart finds them once, in one place.
-    async fn give_data(&mut self, upstream: &mut impl Sink, count: usize) -> io::Result<()> {
+    async fn give_data(&mut self, upstream: &mut impl BodySink, count: usize) -> io::Result<()> {
         if let Some(kept) = &mut self.kept
             && kept.len() + count <= KEPT_BYTES_MAX
         {
             let from = kept.len();
             kept.extend_from_slice(self.body.data(count));
             self.body.consume(count);
-            let last = self.body.is_over();
+            let last = self.body.is_finished();
             if last {
                 // The route's time runs from now on, whenever the upstream takes it.
                 self.arrived();
@@ -245,6 +245,6 @@ impl<'a, B: FromClient> Upload<'a, B> {
         }
         self.kept = None;
         self.standing.kept.set(false);
-        upstream.pass(&mut self.body, count).await
+        upstream.forward(&mut self.body, count).await
     }
 }

@@ -4,24 +4,24 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn long(bytes: &[u8]) -> Vec<u8> {
+fn u16_prefixed(bytes: &[u8]) -> Vec<u8> {
     let length = u16::try_from(bytes.len()).unwrap().to_be_bytes();
     [&length, bytes].concat()
 }
 
 fn extension(kind: u16, data: &[u8]) -> Vec<u8> {
-    [&kind.to_be_bytes()[..], &long(data)].concat()
+    [&kind.to_be_bytes()[..], &u16_prefixed(data)].concat()
 }
 
 fn sni(name: &[u8]) -> Vec<u8> {
-    let entry = [&[NAME_TYPE_HOST][..], &long(name)].concat();
-    extension(EXTENSION_SERVER_NAME, &long(&entry))
+    let entry = [&[NAME_TYPE_HOST][..], &u16_prefixed(name)].concat();
+    extension(EXTENSION_SERVER_NAME, &u16_prefixed(&entry))
 }
 
 fn alpn(names: &[&str]) -> Vec<u8> {
     let name = |name: &&str| [&[name.len() as u8][..], name.as_bytes()].concat();
     let list: Vec<u8> = names.iter().flat_map(name).collect();
-    extension(EXTENSION_ALPN, &long(&list))
+    extension(EXTENSION_ALPN, &u16_prefixed(&list))
 }
 
 /// The body of a message with these extensions.
@@ -29,7 +29,7 @@ fn body(extensions: &[Vec<u8>]) -> Vec<u8> {
     let mut body = vec![3, 3];
     body.extend([7; RANDOM_BYTES]);
     body.extend([0, 0, 2, 0x13, 1, 1, 0]);
-    body.extend(long(&extensions.concat()));
+    body.extend(u16_prefixed(&extensions.concat()));
     body
 }
 
@@ -40,21 +40,21 @@ fn message(body: &[u8]) -> Vec<u8> {
 
 /// In records that carry so many bytes each.
 fn records(message: &[u8], each: usize) -> Vec<u8> {
-    let record = |piece: &[u8]| [&[CONTENT_HANDSHAKE, 3, 1][..], &long(piece)].concat();
+    let record = |piece: &[u8]| [&[CONTENT_HANDSHAKE, 3, 1][..], &u16_prefixed(piece)].concat();
     message.chunks(each).flat_map(record).collect()
 }
 
-fn look(bytes: &[u8]) -> Result<Option<ClientHello>, HelloFault> {
-    HelloReader::default().look(bytes)
+fn parse(bytes: &[u8]) -> Result<Option<ClientHello>, ClientHelloError> {
+    ClientHelloParser::default().parse(bytes)
 }
 
-fn read(extensions: &[Vec<u8>]) -> Result<Option<ClientHello>, HelloFault> {
-    look(&records(&message(&body(extensions)), 1 << 14))
+fn parse_extensions(extensions: &[Vec<u8>]) -> Result<Option<ClientHello>, ClientHelloError> {
+    parse(&records(&message(&body(extensions)), 1 << 14))
 }
 
 #[test]
 fn what_a_connection_asks_for_is_read() {
-    let hello = read(&[
+    let hello = parse_extensions(&[
         extension(10, b"any"),
         sni(b"Shop.Example."),
         alpn(&["h2", "x"]),
@@ -63,10 +63,10 @@ fn what_a_connection_asks_for_is_read() {
     assert_eq!(hello.server_name.as_deref(), Some("shop.example"));
     let offered = ["h2", "x", "", "h", "2x"].map(|name| hello.offers(name));
     assert_eq!(offered, [true, true, false, false, false]);
-    for silent in [read(&[]), {
+    for silent in [parse_extensions(&[]), {
         let mut oldest = body(&[]);
         oldest.truncate(oldest.len() - 2);
-        look(&records(&message(&oldest), 1 << 14))
+        parse(&records(&message(&oldest), 1 << 14))
     }] {
         assert_eq!(silent, Ok(Some(ClientHello::default())));
     }
@@ -76,23 +76,27 @@ fn what_a_connection_asks_for_is_read() {
 fn what_could_be_read_in_two_ways_is_refused() {
     let twice = [
         &[NAME_TYPE_HOST][..],
-        &long(b"a"),
+        &u16_prefixed(b"a"),
         &[NAME_TYPE_HOST],
-        &long(b"b"),
+        &u16_prefixed(b"b"),
     ]
     .concat();
-    let other_kind = [&[1][..], &long(b"a")].concat();
+    let other_kind = [&[1][..], &u16_prefixed(b"a")].concat();
     let server_names = |list: &[u8]| extension(EXTENSION_SERVER_NAME, list);
     for extensions in [
         vec![sni(b"a"), sni(b"b")],
         vec![sni(b"a"), sni(b"a")],
         vec![alpn(&["a"]), alpn(&["b"])],
-        vec![server_names(&long(&twice))],
-        vec![server_names(&long(&other_kind))],
-        vec![server_names(&long(b""))],
+        vec![server_names(&u16_prefixed(&twice))],
+        vec![server_names(&u16_prefixed(&other_kind))],
+        vec![server_names(&u16_prefixed(b""))],
         vec![server_names(b"")],
         vec![server_names(
-            &[long(&[&[0][..], &long(b"a")].concat()), vec![0]].concat(),
+            &[
+                u16_prefixed(&[&[0][..], &u16_prefixed(b"a")].concat()),
+                vec![0],
+            ]
+            .concat(),
         )],
         vec![sni(b"")],
         vec![sni(b".")],
@@ -102,23 +106,23 @@ fn what_could_be_read_in_two_ways_is_refused() {
         vec![sni(&[b'a'; 255])],
         vec![alpn(&[])],
         vec![alpn(&[""])],
-        vec![extension(EXTENSION_ALPN, &long(&[5, b'h', b'2']))],
+        vec![extension(EXTENSION_ALPN, &u16_prefixed(&[5, b'h', b'2']))],
     ] {
         assert_eq!(
-            read(&extensions),
-            Err(HelloFault::Malformed),
+            parse_extensions(&extensions),
+            Err(ClientHelloError::Malformed),
             "{extensions:?}"
         );
     }
     let whole = body(&[sni(b"a")]);
-    let behind = [&whole[..], &[0]].concat();
+    let trailing = [&whole[..], &[0]].concat();
     let mut odd_ciphers = whole.clone();
     odd_ciphers[2 + RANDOM_BYTES + 2] = 3;
     let mut other_version = whole.clone();
     other_version[0] = 2;
-    for body in [&behind, &odd_ciphers, &other_version] {
+    for body in [&trailing, &odd_ciphers, &other_version] {
         let bytes = records(&message(body), 1 << 14);
-        assert_eq!(look(&bytes), Err(HelloFault::Malformed));
+        assert_eq!(parse(&bytes), Err(ClientHelloError::Malformed));
     }
     // Another message, one that is followed by something, and another record in the midst.
     let mut finished = message(&whole);
@@ -135,7 +139,7 @@ fn what_could_be_read_in_two_ways_is_refused() {
         &empty,
         &long,
     ] {
-        assert_eq!(look(bytes), Err(HelloFault::Malformed), "{bytes:?}");
+        assert_eq!(parse(bytes), Err(ClientHelloError::Malformed), "{bytes:?}");
     }
 }
 
@@ -148,10 +152,10 @@ fn what_is_no_tls_is_known_at_once() {
         b"\x15\x03\x01",
         b"\0",
     ] {
-        assert_eq!(look(bytes), Err(HelloFault::NotTls), "{bytes:?}");
+        assert_eq!(parse(bytes), Err(ClientHelloError::NotTls), "{bytes:?}");
     }
     for bytes in [&b""[..], b"\x16", b"\x16\x03"] {
-        assert_eq!(look(bytes), Ok(None), "{bytes:?}");
+        assert_eq!(parse(bytes), Ok(None), "{bytes:?}");
     }
 }
 
@@ -159,27 +163,30 @@ fn what_is_no_tls_is_known_at_once() {
 fn a_message_without_end_is_refused_before_it_arrived() {
     let mut endless = message(&body(&[]));
     endless[1] = 1;
-    assert_eq!(look(&records(&endless, 1 << 14)), Err(HelloFault::TooLarge));
+    assert_eq!(
+        parse(&records(&endless, 1 << 14)),
+        Err(ClientHelloError::TooLarge)
+    );
     // Small as it is, in so many records that it takes too long.
     let slow = records(&message(&body(&[extension(9, &[0; 4000])])), 1);
-    assert_eq!(look(&slow), Err(HelloFault::TooLarge));
-    let mut reader = HelloReader::default();
+    assert_eq!(parse(&slow), Err(ClientHelloError::TooLarge));
+    let mut reader = ClientHelloParser::default();
     let first = slow
         .iter()
         .enumerate()
-        .find_map(|(at, _)| reader.look(&slow[..at]).err().map(|fault| (at, fault)));
-    let (at, fault) = first.unwrap();
+        .find_map(|(at, _)| reader.parse(&slow[..at]).err().map(|error| (at, error)));
+    let (at, error) = first.unwrap();
     assert!(
-        at <= HELLO_BYTES_MAX && fault == HelloFault::TooLarge,
-        "{at} {fault}"
+        at <= HELLO_BYTES_MAX && error == ClientHelloError::TooLarge,
+        "{at} {error}"
     );
     // As large as it may be, it is read.
-    let room = HELLO_BYTES_MAX - 2 * RECORD_HEADER_BYTES - MESSAGE_HEADER_BYTES;
-    let rest = room - body(&[extension(9, &[])]).len();
+    let capacity = HELLO_BYTES_MAX - 2 * RECORD_HEADER_BYTES - MESSAGE_HEADER_BYTES;
+    let rest = capacity - body(&[extension(9, &[])]).len();
     let largest = body(&[extension(9, &vec![0; rest])]);
     let bytes = records(&message(&largest), 1 << 13);
     assert_eq!(bytes.len(), HELLO_BYTES_MAX);
-    assert!(look(&bytes).unwrap().is_some());
+    assert!(parse(&bytes).unwrap().is_some());
 }
 
 proptest! {
@@ -191,13 +198,13 @@ proptest! {
     ) {
         let hello = message(&body(&[alpn(&["h2"]), sni(name.as_bytes())]));
         let bytes = records(&hello, each);
-        let mut reader = HelloReader::default();
+        let mut reader = ClientHelloParser::default();
         for length in 0..bytes.len() {
-            prop_assert_eq!(reader.look(&bytes[..length]), Ok(None));
+            prop_assert_eq!(reader.parse(&bytes[..length]), Ok(None));
         }
-        let told = reader.look(&[bytes, tail].concat()).unwrap().unwrap();
-        prop_assert_eq!(told.server_name.as_deref(), Some(&*name));
-        prop_assert!(told.offers("h2"));
+        let parsed = reader.parse(&[bytes, tail].concat()).unwrap().unwrap();
+        prop_assert_eq!(parsed.server_name.as_deref(), Some(&*name));
+        prop_assert!(parsed.offers("h2"));
     }
 
     #[test]
@@ -205,9 +212,9 @@ proptest! {
         changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..8),
         cut in any::<prop::sample::Index>(),
         noise in proptest::collection::vec(any::<u8>(), 0..100),
-        begins in any::<bool>(),
+        is_valid_start in any::<bool>(),
     ) {
-        let mut bytes = match begins {
+        let mut bytes = match is_valid_start {
             true => records(&message(&body(&[sni(b"a.example"), alpn(&["h2", "x"])])), 50),
             false => vec![CONTENT_HANDSHAKE, 3, 1, 0, 90],
         };
@@ -217,17 +224,17 @@ proptest! {
         }
         bytes.truncate(cut.index(bytes.len() + 1));
         bytes.extend(noise);
-        let mut reader = HelloReader::default();
+        let mut reader = ClientHelloParser::default();
         let mut last = Ok(None);
         for length in 0..=bytes.len() {
-            last = reader.look(&bytes[..length]);
+            last = reader.parse(&bytes[..length]);
             if last != Ok(None) {
                 break;
             }
         }
         if last == Ok(None) {
             bytes.resize(HELLO_BYTES_MAX + RECORD_HEADER_BYTES, 0);
-            prop_assert_ne!(reader.look(&bytes), Ok(None));
+            prop_assert_ne!(reader.parse(&bytes), Ok(None));
         }
     }
 }

@@ -13,25 +13,25 @@ use smallvec::SmallVec;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-use super::tls::{HandshakeFault, RECORD_BYTES_LITTLE, Tls};
+use super::tls::{HandshakeError, RECORD_BYTES_SMALL, TlsStream};
 use super::{Reader, Writer};
 
 /// So much is sealed at a time, and then waits to be written.
-const SEALED_BYTES_MAX: usize = 64 * 1024;
+const ENCRYPT_BYTES_MAX: usize = 64 * 1024;
 
 /// A connection, both directions in one. It can be sent to another thread.
 #[derive(Debug)]
 pub(crate) struct Stream {
     pub(super) transport: Transport,
     /// What was read and not used yet.
-    pub(super) ahead: BytesMut,
+    pub(super) read_ahead: BytesMut,
 }
 
 /// What carries the bytes.
 #[derive(Debug)]
 pub(super) enum Transport {
     Tcp(TcpStream),
-    Tls(Box<Tls>),
+    Tls(Box<TlsStream>),
 }
 
 /// What the two ends of a TLS connection agreed to speak (RFC 7301).
@@ -45,37 +45,37 @@ impl From<TcpStream> for Stream {
     fn from(stream: TcpStream) -> Self {
         Self {
             transport: Transport::Tcp(stream),
-            ahead: BytesMut::new(),
+            read_ahead: BytesMut::new(),
         }
     }
 }
 
 impl Stream {
     /// A connection of which this was read ahead.
-    pub(crate) fn with_ahead(stream: TcpStream, ahead: BytesMut) -> Self {
+    pub(crate) fn with_read_ahead(stream: TcpStream, read_ahead: BytesMut) -> Self {
         Self {
             transport: Transport::Tcp(stream),
-            ahead,
+            read_ahead,
         }
     }
 
     /// A TLS connection, after its handshake, of which `records` were read ahead.
-    pub(crate) async fn secure(
+    pub(crate) async fn handshake(
         stream: TcpStream,
         records: &[u8],
         session: Session,
-    ) -> Result<Self, HandshakeFault> {
-        let mut tls = Box::new(Tls::new(session, stream));
-        let mut ahead = BytesMut::new();
-        if let Err(breach) = tls.take(records, &mut ahead) {
+    ) -> Result<Self, HandshakeError> {
+        let mut tls = Box::new(TlsStream::new(session, stream));
+        let mut read_ahead = BytesMut::new();
+        if let Err(error) = tls.feed(records, &mut read_ahead) {
             // The other end is told why.
-            tls.write_at_once();
-            return Err(breach.into());
+            tls.try_flush();
+            return Err(error.into());
         }
-        poll_fn(|cx| tls.poll_handshake(cx, &mut ahead)).await?;
+        poll_fn(|cx| tls.poll_handshake(cx, &mut read_ahead)).await?;
         Ok(Self {
             transport: Transport::Tls(tls),
-            ahead,
+            read_ahead,
         })
     }
 
@@ -100,10 +100,10 @@ impl Stream {
         self.session().is_some()
     }
 
-    /// As [`Writer::say_end`].
-    pub(crate) fn say_end(&mut self) {
+    /// As [`Writer::send_close_notify`].
+    pub(crate) fn send_close_notify(&mut self) {
         if let Transport::Tls(tls) = &mut self.transport {
-            tls.say_end();
+            tls.send_close_notify();
         }
     }
 
@@ -116,7 +116,7 @@ impl Stream {
     }
 
     /// Ready when something arrives, or the connection ends; at times without either.
-    pub(crate) fn poll_stirs(&self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<()> {
         let socket = match &self.transport {
             Transport::Tcp(stream) => stream,
             Transport::Tls(tls) => tls.socket(),
@@ -130,10 +130,10 @@ impl Stream {
         super::split(self)
     }
 
-    fn read_ahead(&mut self, buffer: &mut ReadBuf<'_>) {
-        let count = self.ahead.len().min(buffer.remaining());
-        buffer.put_slice(&self.ahead[..count]);
-        self.ahead.advance(count);
+    fn drain_read_ahead(&mut self, buffer: &mut ReadBuf<'_>) {
+        let count = self.read_ahead.len().min(buffer.remaining());
+        buffer.put_slice(&self.read_ahead[..count]);
+        self.read_ahead.advance(count);
     }
 }
 
@@ -144,15 +144,15 @@ impl AsyncRead for Stream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        if this.ahead.is_empty() {
+        if this.read_ahead.is_empty() {
             match &mut this.transport {
                 Transport::Tcp(stream) => return Pin::new(stream).poll_read(cx, buffer),
                 Transport::Tls(tls) => {
-                    ready!(tls.poll_fill(cx, &mut this.ahead, RECORD_BYTES_LITTLE))?;
+                    ready!(tls.poll_fill(cx, &mut this.read_ahead, RECORD_BYTES_SMALL))?;
                 }
             }
         }
-        this.read_ahead(buffer);
+        this.drain_read_ahead(buffer);
         Poll::Ready(Ok(()))
     }
 }
@@ -177,17 +177,17 @@ impl AsyncWrite for Stream {
         };
         // What was sealed before goes first, and so nothing piles up.
         ready!(tls.poll_flush(cx))?;
-        let mut room = SEALED_BYTES_MAX;
+        let mut capacity = ENCRYPT_BYTES_MAX;
         let mut pieces = SmallVec::<[IoSlice<'_>; 16]>::new();
         for slice in slices {
-            let count = slice.len().min(room);
+            let count = slice.len().min(capacity);
             pieces.push(IoSlice::new(&slice[..count]));
-            room -= count;
+            capacity -= count;
         }
-        tls.seal(&pieces);
+        tls.encrypt(&pieces);
         // Whoever waits for it to be gone asks for a flush.
         let _ = tls.poll_flush(cx)?;
-        Poll::Ready(Ok(SEALED_BYTES_MAX - room))
+        Poll::Ready(Ok(ENCRYPT_BYTES_MAX - capacity))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -206,7 +206,7 @@ impl AsyncWrite for Stream {
             Transport::Tcp(stream) => Pin::new(stream).poll_shutdown(cx),
             Transport::Tls(tls) => {
                 // Only the first one makes a record.
-                tls.end();
+                tls.queue_close_notify();
                 tls.poll_shutdown(cx)
             }
         }
@@ -218,7 +218,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    use super::super::{Amount, whole};
+    use super::super::{ReadSize, reunite};
     use super::*;
 
     #[tokio::test]
@@ -230,12 +230,12 @@ mod tests {
         let stream = Stream::from(accepted.0);
         assert_eq!((stream.alpn(), stream.is_tls()), (None, false));
         let (mut reader, mut writer) = stream.split();
-        reader.fill(Amount::Little).await.unwrap();
+        reader.fill(ReadSize::Small).await.unwrap();
         assert_eq!(&reader.buffer[..], b"PRI * HTTP/2.0");
         writer.send(b"before").await.unwrap();
         writer.flush().await.unwrap();
 
-        let mut stream = whole(reader, writer);
+        let mut stream = reunite(reader, writer);
         client.write_all(b"\r\n\r\n").await.unwrap();
         client.shutdown().await.unwrap();
         let mut first = [0; 4];
@@ -245,8 +245,8 @@ mod tests {
         assert_eq!((&first, &*rest), (b"PRI ", "* HTTP/2.0\r\n\r\n"));
         stream.write_all(b", after").await.unwrap();
         stream.shutdown().await.unwrap();
-        let mut answer = String::new();
-        client.read_to_string(&mut answer).await.unwrap();
-        assert_eq!(answer, "before, after");
+        let mut response = String::new();
+        client.read_to_string(&mut response).await.unwrap();
+        assert_eq!(response, "before, after");
     }
 }

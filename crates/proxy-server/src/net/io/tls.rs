@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
-use tls::{Breach, Session};
+use tls::{Session, TlsError};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
@@ -19,22 +19,22 @@ use super::stream::Alpn;
 /// At most so many bytes of records are read at a time.
 const RECORD_BYTES_READ: usize = 64 * 1024;
 /// More than any handshake or single record needs at once.
-pub(super) const RECORD_BYTES_LITTLE: usize = 17 * 1024;
+pub(super) const RECORD_BYTES_SMALL: usize = 17 * 1024;
 
 thread_local! {
     /// Where records arrive. They are opened at once, so all connections of a thread share it.
-    static ARRIVED: RefCell<Box<[u8]>> = RefCell::new(vec![0; RECORD_BYTES_READ].into());
+    static RECEIVE_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; RECORD_BYTES_READ].into());
 }
 
 /// Why there is no TLS connection.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum HandshakeFault {
+pub(crate) enum HandshakeError {
     /// The two ends do not come together.
     #[error("{0}")]
-    Breach(#[from] Breach),
+    Tls(#[from] TlsError),
     /// The other end left before it said anything.
     #[error("the connection was closed before the handshake")]
-    Unbegun,
+    ClosedBeforeStart,
     /// The other end closed the connection, or it broke.
     #[error("the connection was closed in the handshake ({0})")]
     Closed(io::Error),
@@ -42,20 +42,20 @@ pub(crate) enum HandshakeFault {
 
 /// A TLS connection.
 #[derive(Debug)]
-pub(crate) struct Tls {
+pub(crate) struct TlsStream {
     session: Session,
     socket: TcpStream,
     /// Whether anything arrived so far.
-    was_heard: bool,
+    has_received: bool,
 }
 
-impl Tls {
+impl TlsStream {
     /// A connection whose handshake is yet to come.
     pub(super) fn new(session: Session, socket: TcpStream) -> Self {
         Self {
             session,
             socket,
-            was_heard: false,
+            has_received: false,
         }
     }
 
@@ -76,8 +76,8 @@ impl Tls {
     }
 
     /// Takes records that somebody else read.
-    pub(super) fn take(&mut self, records: &[u8], plain: &mut BytesMut) -> Result<(), Breach> {
-        self.was_heard |= !records.is_empty();
+    pub(super) fn feed(&mut self, records: &[u8], plain: &mut BytesMut) -> Result<(), TlsError> {
+        self.has_received |= !records.is_empty();
         self.session
             .open(records, |piece| plain.extend_from_slice(piece))
     }
@@ -87,17 +87,17 @@ impl Tls {
         &mut self,
         cx: &mut Context<'_>,
         plain: &mut BytesMut,
-    ) -> Poll<Result<(), HandshakeFault>> {
+    ) -> Poll<Result<(), HandshakeError>> {
         loop {
-            ready!(self.poll_flush(cx)).map_err(HandshakeFault::Closed)?;
+            ready!(self.poll_flush(cx)).map_err(HandshakeError::Closed)?;
             if !self.session.is_handshaking() {
                 return Poll::Ready(Ok(()));
             }
-            if let Err(fault) = ready!(self.poll_records(cx, plain, RECORD_BYTES_LITTLE)) {
-                return Poll::Ready(Err(match fault.downcast::<Breach>() {
-                    Ok(breach) => HandshakeFault::Breach(breach),
-                    Err(_) if !self.was_heard => HandshakeFault::Unbegun,
-                    Err(fault) => HandshakeFault::Closed(fault),
+            if let Err(error) = ready!(self.poll_records(cx, plain, RECORD_BYTES_SMALL)) {
+                return Poll::Ready(Err(match error.downcast::<TlsError>() {
+                    Ok(cause) => HandshakeError::Tls(cause),
+                    Err(_) if !self.has_received => HandshakeError::ClosedBeforeStart,
+                    Err(error) => HandshakeError::Closed(error),
                 }));
             }
         }
@@ -113,7 +113,7 @@ impl Tls {
     ) -> Poll<io::Result<usize>> {
         let before = plain.len();
         while plain.len() == before {
-            if self.session.was_ended() {
+            if self.session.peer_has_closed() {
                 return Poll::Ready(Ok(0));
             }
             match ready!(self.poll_records(cx, plain, records_max)) {
@@ -136,21 +136,21 @@ impl Tls {
         plain: &mut BytesMut,
         records_max: usize,
     ) -> Poll<io::Result<()>> {
-        ARRIVED.with_borrow_mut(|room| {
-            let records_max = records_max.min(room.len());
-            let mut records = ReadBuf::new(&mut room[..records_max]);
+        RECEIVE_BUFFER.with_borrow_mut(|buffer| {
+            let records_max = records_max.min(buffer.len());
+            let mut records = ReadBuf::new(&mut buffer[..records_max]);
             ready!(Pin::new(&mut self.socket).poll_read(cx, &mut records))?;
             if records.filled().is_empty() {
                 return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
-            self.was_heard = true;
+            self.has_received = true;
             let opened = self
                 .session
                 .open(records.filled(), |piece| plain.extend_from_slice(piece));
-            if let Err(breach) = opened {
+            if let Err(error) = opened {
                 // The other end is told why, if it takes that at once.
                 let _ = self.poll_flush(cx);
-                return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, breach)));
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, error)));
             }
             Poll::Ready(Ok(()))
         })
@@ -158,24 +158,24 @@ impl Tls {
 
     /// Whether an idle connection can still be used. Tickets may arrive on it, nothing else.
     pub(super) fn is_quiet(&mut self) -> bool {
-        ARRIVED.with_borrow_mut(|room| {
+        RECEIVE_BUFFER.with_borrow_mut(|buffer| {
             loop {
-                let count = match self.socket.try_read(room) {
+                let count = match self.socket.try_read(buffer) {
                     Ok(count @ 1..) => count,
                     Ok(_) => return false,
                     Err(error) => return error.kind() == io::ErrorKind::WouldBlock,
                 };
                 let mut silent = true;
-                let opened = self.session.open(&room[..count], |_| silent = false);
-                if opened.is_err() || !silent || self.session.was_ended() {
+                let opened = self.session.open(&buffer[..count], |_| silent = false);
+                if opened.is_err() || !silent || self.session.peer_has_closed() {
                     return false;
                 }
             }
         })
     }
 
-    /// Makes records of these pieces, which then wait for [`Tls::poll_flush`].
-    pub(super) fn seal(&mut self, pieces: &[IoSlice<'_>]) {
+    /// Makes records of these pieces, which then wait for [`TlsStream::poll_flush`].
+    pub(super) fn encrypt(&mut self, pieces: &[IoSlice<'_>]) {
         self.session.seal_all(pieces);
     }
 
@@ -185,20 +185,20 @@ impl Tls {
     }
 
     /// Makes the record after which nothing more is sent.
-    pub(super) fn end(&mut self) {
-        self.session.end();
+    pub(super) fn queue_close_notify(&mut self) {
+        self.session.send_close_notify();
     }
 
     /// The same, and writes it if the socket takes it at once.
-    pub(super) fn say_end(&mut self) {
-        self.session.end();
-        self.write_at_once();
+    pub(super) fn send_close_notify(&mut self) {
+        self.session.send_close_notify();
+        self.try_flush();
     }
 
     /// Writes what waits, if the socket takes it at once.
-    pub(super) fn write_at_once(&mut self) {
+    pub(super) fn try_flush(&mut self) {
         while self.session.has_records() {
-            match self.session.write_records(&mut AtOnce(&self.socket)) {
+            match self.session.write_records(&mut TryWriter(&self.socket)) {
                 Ok(1..) => {}
                 // The other side reads a cut, as if this end had died.
                 Ok(0) | Err(_) => return,
@@ -209,7 +209,7 @@ impl Tls {
     /// Writes once of what waits.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let socket = &mut self.socket;
-        let written = self.session.write_records(&mut Socket { socket, cx });
+        let written = self.session.write_records(&mut PollWriter { socket, cx });
         match written {
             Ok(0) => Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
             Ok(count) => Poll::Ready(Ok(count)),
@@ -234,9 +234,9 @@ impl Tls {
 }
 
 /// The socket for those who do not wait.
-struct AtOnce<'a>(&'a TcpStream);
+struct TryWriter<'a>(&'a TcpStream);
 
-impl io::Write for AtOnce<'_> {
+impl io::Write for TryWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.try_write(bytes)
     }
@@ -251,18 +251,18 @@ impl io::Write for AtOnce<'_> {
 }
 
 /// The socket for one poll: what would wait is `WouldBlock`, and the task is woken later.
-struct Socket<'a, 'c> {
+struct PollWriter<'a, 'c> {
     socket: &'a mut TcpStream,
     cx: &'a mut Context<'c>,
 }
 
-impl io::Write for Socket<'_, '_> {
+impl io::Write for PollWriter<'_, '_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        now(Pin::new(&mut *self.socket).poll_write(self.cx, bytes))
+        pending_as_would_block(Pin::new(&mut *self.socket).poll_write(self.cx, bytes))
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        now(Pin::new(&mut *self.socket).poll_write_vectored(self.cx, slices))
+        pending_as_would_block(Pin::new(&mut *self.socket).poll_write_vectored(self.cx, slices))
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -270,7 +270,7 @@ impl io::Write for Socket<'_, '_> {
     }
 }
 
-fn now(result: Poll<io::Result<usize>>) -> io::Result<usize> {
+fn pending_as_would_block(result: Poll<io::Result<usize>>) -> io::Result<usize> {
     match result {
         Poll::Ready(result) => result,
         Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),

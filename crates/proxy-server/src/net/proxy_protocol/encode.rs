@@ -11,22 +11,22 @@ const V2_TCP6: u8 = 0x21;
 
 /// The two ends of a client's connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Ends {
+pub(crate) struct AddressPair {
     pub(crate) client: SocketAddr,
     /// What the client connected to.
     pub(crate) local: SocketAddr,
 }
 
 /// The header for a client's connection; without one, for this proxy's own.
-pub(crate) fn introduction(version: ProxyProtocolVersion, ends: Option<&Ends>) -> Vec<u8> {
-    let pair = ends.map(|ends| alike(ends.client, ends.local));
+pub(crate) fn encode_header(version: ProxyProtocolVersion, ends: Option<&AddressPair>) -> Vec<u8> {
+    let pair = ends.map(|ends| same_family(ends.client, ends.local));
     match version {
-        ProxyProtocolVersion::V1 => v1(pair),
-        ProxyProtocolVersion::V2 => v2(pair),
+        ProxyProtocolVersion::V1 => encode_v1(pair),
+        ProxyProtocolVersion::V2 => encode_v2(pair),
     }
 }
 
-fn v1(pair: Option<(SocketAddr, SocketAddr)>) -> Vec<u8> {
+fn encode_v1(pair: Option<(SocketAddr, SocketAddr)>) -> Vec<u8> {
     let Some((client, local)) = pair else {
         return b"PROXY UNKNOWN\r\n".to_vec();
     };
@@ -40,7 +40,7 @@ fn v1(pair: Option<(SocketAddr, SocketAddr)>) -> Vec<u8> {
     .into_bytes()
 }
 
-fn v2(pair: Option<(SocketAddr, SocketAddr)>) -> Vec<u8> {
+fn encode_v2(pair: Option<(SocketAddr, SocketAddr)>) -> Vec<u8> {
     let mut header = V2_SIGNATURE.to_vec();
     let Some((client, local)) = pair else {
         header.extend([V2_LOCAL, 0, 0, 0]);
@@ -63,28 +63,28 @@ fn v2(pair: Option<(SocketAddr, SocketAddr)>) -> Vec<u8> {
 }
 
 /// Both in one family: an address of IPv4 can be written as IPv6, and not the reverse.
-fn alike(client: SocketAddr, local: SocketAddr) -> (SocketAddr, SocketAddr) {
-    let plain = |end: SocketAddr| SocketAddr::new(end.ip().to_canonical(), end.port());
-    let (client, local) = (plain(client), plain(local));
+fn same_family(client: SocketAddr, local: SocketAddr) -> (SocketAddr, SocketAddr) {
+    let canonical = |end: SocketAddr| SocketAddr::new(end.ip().to_canonical(), end.port());
+    let (client, local) = (canonical(client), canonical(local));
     if client.is_ipv4() == local.is_ipv4() {
         return (client, local);
     }
-    let wide = |end: SocketAddr| match end.ip() {
+    let to_ipv6 = |end: SocketAddr| match end.ip() {
         IpAddr::V4(ip) => SocketAddr::new(ip.to_ipv6_mapped().into(), end.port()),
         IpAddr::V6(_) => end,
     };
-    (wide(client), wide(local))
+    (to_ipv6(client), to_ipv6(local))
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::{Beginning, beginning};
+    use super::super::{ProxyHeader, parse_header};
     use super::*;
 
-    fn ends(client: &str, local: &str) -> Ends {
-        Ends {
+    fn address_pair(client: &str, local: &str) -> AddressPair {
+        AddressPair {
             client: client.parse().unwrap(),
             local: local.parse().unwrap(),
         }
@@ -92,15 +92,15 @@ mod tests {
 
     #[test]
     fn the_bytes_are_those_of_the_protocol() {
-        let v4 = ends("192.0.2.1:4711", "[::ffff:192.0.2.2]:80");
-        let line = introduction(ProxyProtocolVersion::V1, Some(&v4));
+        let v4 = address_pair("192.0.2.1:4711", "[::ffff:192.0.2.2]:80");
+        let line = encode_header(ProxyProtocolVersion::V1, Some(&v4));
         assert_eq!(line, b"PROXY TCP4 192.0.2.1 192.0.2.2 4711 80\r\n");
-        let bytes = introduction(ProxyProtocolVersion::V2, Some(&v4));
+        let bytes = encode_header(ProxyProtocolVersion::V2, Some(&v4));
         let expected =
             b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xc0\0\x02\x01\xc0\0\x02\x02\x12\x67\0\x50";
         assert_eq!(bytes, expected);
-        let mixed = ends("192.0.2.1:1", "[2001:db8::2]:2");
-        let line = introduction(ProxyProtocolVersion::V1, Some(&mixed));
+        let mixed = address_pair("192.0.2.1:1", "[2001:db8::2]:2");
+        let line = encode_header(ProxyProtocolVersion::V1, Some(&mixed));
         assert_eq!(line, b"PROXY TCP6 ::ffff:192.0.2.1 2001:db8::2 1 2\r\n");
     }
 
@@ -114,11 +114,11 @@ mod tests {
     proptest! {
         #[test]
         fn what_is_written_is_what_is_read(client in address(), local in address()) {
-            let ends = Ends { client, local };
+            let ends = AddressPair { client, local };
             for version in [ProxyProtocolVersion::V1, ProxyProtocolVersion::V2] {
                 for told in [None, Some(&ends)] {
-                    let header = introduction(version, told);
-                    let Beginning::Header { source, bytes } = beginning(&header) else {
+                    let header = encode_header(version, told);
+                    let ProxyHeader::Complete { source, bytes } = parse_header(&header) else {
                         return Err(TestCaseError::fail(format!("{header:?}")));
                     };
                     prop_assert_eq!(bytes, header.len());

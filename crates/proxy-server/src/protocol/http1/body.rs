@@ -19,7 +19,7 @@ const SIZE_DIGITS_MAX: usize = 15;
 
 /// Why a body is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BodyFault {
+pub(crate) enum BodyError {
     /// The chunk grammar is broken.
     #[error("{0}")]
     Malformed(&'static str),
@@ -40,22 +40,22 @@ pub(crate) enum Step {
     /// So many bytes of data (at least 1). Use them, then [`BodyDecoder::consume`] them.
     Data(usize),
     /// Nothing yet: read more.
-    More,
+    Pending,
     /// The body is over.
     End,
 }
 
 /// Where in a body the decoder is.
 #[derive(Debug)]
-enum Position {
-    Sized(u64),
+enum DecoderState {
+    Length(u64),
     UntilClose,
-    Chunk(ChunkPosition),
+    Chunk(ChunkState),
     End,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ChunkPosition {
+enum ChunkState {
     Size,
     Data(u64),
     DataEnd,
@@ -67,7 +67,7 @@ enum ChunkPosition {
 /// Finds the data of one body.
 #[derive(Debug)]
 pub(crate) struct BodyDecoder {
-    position: Position,
+    state: DecoderState,
     is_lenient: bool,
     extension_bytes: usize,
     trailers: Option<HeaderMap>,
@@ -76,11 +76,11 @@ pub(crate) struct BodyDecoder {
 impl BodyDecoder {
     pub(crate) fn new(framing: Framing) -> Self {
         Self {
-            position: match framing {
-                Framing::Empty => Position::End,
-                Framing::Length(length) => Position::Sized(length),
-                Framing::Chunked => Position::Chunk(ChunkPosition::Size),
-                Framing::UntilClose => Position::UntilClose,
+            state: match framing {
+                Framing::Empty => DecoderState::End,
+                Framing::Length(length) => DecoderState::Length(length),
+                Framing::Chunked => DecoderState::Chunk(ChunkState::Size),
+                Framing::UntilClose => DecoderState::UntilClose,
             },
             is_lenient: false,
             extension_bytes: 0,
@@ -99,27 +99,27 @@ impl BodyDecoder {
 
     /// Whether the body is over.
     pub(crate) fn is_end(&self) -> bool {
-        matches!(self.position, Position::End)
+        matches!(self.state, DecoderState::End)
     }
 
     /// Looks at the front of `buffer`, and takes away what is framing.
-    pub(crate) fn step(&mut self, buffer: &mut BytesMut) -> Result<Step, BodyFault> {
+    pub(crate) fn step(&mut self, buffer: &mut BytesMut) -> Result<Step, BodyError> {
         loop {
             let available = buffer.len() as u64;
-            return Ok(match &mut self.position {
-                Position::End => Step::End,
-                _ if available == 0 => Step::More,
-                Position::Sized(left) => Step::Data(available.min(*left) as usize),
-                Position::UntilClose => Step::Data(buffer.len()),
-                Position::Chunk(ChunkPosition::Data(left)) => {
+            return Ok(match &mut self.state {
+                DecoderState::End => Step::End,
+                _ if available == 0 => Step::Pending,
+                DecoderState::Length(left) => Step::Data(available.min(*left) as usize),
+                DecoderState::UntilClose => Step::Data(buffer.len()),
+                DecoderState::Chunk(ChunkState::Data(left)) => {
                     Step::Data(available.min(*left) as usize)
                 }
-                Position::Chunk(position) => {
-                    let position = *position;
-                    if self.framing(position, buffer)? {
+                DecoderState::Chunk(position) => {
+                    let state = *position;
+                    if self.read_chunk_framing(state, buffer)? {
                         continue;
                     }
-                    Step::More
+                    Step::Pending
                 }
             });
         }
@@ -128,46 +128,46 @@ impl BodyDecoder {
     /// Takes `count` bytes of data, at most as many as the last step told, off `buffer`.
     pub(crate) fn consume(&mut self, buffer: &mut BytesMut, count: usize) {
         buffer.advance(count);
-        self.passed(count);
+        self.advance(count);
     }
 
     /// [`BodyDecoder::consume`] for those who keep the data.
     pub(crate) fn take(&mut self, buffer: &mut BytesMut, count: usize) -> Bytes {
-        self.passed(count);
+        self.advance(count);
         buffer.split_to(count).freeze()
     }
 
-    fn passed(&mut self, count: usize) {
-        match &mut self.position {
-            Position::Sized(left) => {
+    fn advance(&mut self, count: usize) {
+        match &mut self.state {
+            DecoderState::Length(left) => {
                 *left -= count as u64;
                 if *left == 0 {
-                    self.position = Position::End;
+                    self.state = DecoderState::End;
                 }
             }
-            Position::Chunk(ChunkPosition::Data(left)) => {
+            DecoderState::Chunk(ChunkState::Data(left)) => {
                 *left -= count as u64;
                 if *left == 0 {
-                    self.position = Position::Chunk(ChunkPosition::DataEnd);
+                    self.state = DecoderState::Chunk(ChunkState::DataEnd);
                 }
             }
-            Position::UntilClose | Position::Chunk(_) | Position::End => {}
+            DecoderState::UntilClose | DecoderState::Chunk(_) | DecoderState::End => {}
         }
     }
 
     /// The connection ended: fine only where that ends the body.
-    pub(crate) fn at_eof(&mut self) -> Result<(), BodyFault> {
-        match self.position {
-            Position::UntilClose => {
-                self.position = Position::End;
+    pub(crate) fn at_eof(&mut self) -> Result<(), BodyError> {
+        match self.state {
+            DecoderState::UntilClose => {
+                self.state = DecoderState::End;
                 Ok(())
             }
-            Position::Chunk(ChunkPosition::Last) if self.is_lenient => {
-                self.position = Position::End;
+            DecoderState::Chunk(ChunkState::Last) if self.is_lenient => {
+                self.state = DecoderState::End;
                 Ok(())
             }
-            Position::End => Ok(()),
-            Position::Sized(_) | Position::Chunk(_) => Err(BodyFault::Truncated),
+            DecoderState::End => Ok(()),
+            DecoderState::Length(_) | DecoderState::Chunk(_) => Err(BodyError::Truncated),
         }
     }
 
@@ -177,33 +177,33 @@ impl BodyDecoder {
     }
 
     /// Reads a piece of chunk framing; false when it has not arrived whole.
-    fn framing(
+    fn read_chunk_framing(
         &mut self,
-        position: ChunkPosition,
+        state: ChunkState,
         buffer: &mut BytesMut,
-    ) -> Result<bool, BodyFault> {
-        let next = match position {
-            ChunkPosition::Size => match self.size_line(buffer)? {
+    ) -> Result<bool, BodyError> {
+        let next = match state {
+            ChunkState::Size => match self.size_line(buffer)? {
                 None => return Ok(false),
-                Some(0) => ChunkPosition::Last,
-                Some(size) => ChunkPosition::Data(size),
+                Some(0) => ChunkState::Last,
+                Some(size) => ChunkState::Data(size),
             },
-            ChunkPosition::DataEnd if self.is_lenient && buffer.starts_with(b"\n") => {
+            ChunkState::DataEnd if self.is_lenient && buffer.starts_with(b"\n") => {
                 buffer.advance(1);
-                ChunkPosition::Size
+                ChunkState::Size
             }
-            ChunkPosition::DataEnd => {
+            ChunkState::DataEnd => {
                 if !b"\r\n".starts_with(&buffer[..buffer.len().min(2)]) {
-                    return Err(BodyFault::Malformed("a chunk is longer than its size"));
+                    return Err(BodyError::Malformed("a chunk is longer than its size"));
                 }
                 if buffer.len() < 2 {
                     return Ok(false);
                 }
                 buffer.advance(2);
-                ChunkPosition::Size
+                ChunkState::Size
             }
-            ChunkPosition::Last => ChunkPosition::Trailers,
-            ChunkPosition::Trailers => {
+            ChunkState::Last => ChunkState::Trailers,
+            ChunkState::Trailers => {
                 let line_ends = match self.is_lenient {
                     true => LineEnds::Lenient,
                     false => LineEnds::Strict,
@@ -212,19 +212,19 @@ impl BodyDecoder {
                     return Ok(false);
                 };
                 self.trailers = trailers;
-                self.position = Position::End;
+                self.state = DecoderState::End;
                 return Ok(true);
             }
-            ChunkPosition::Data(_) => return Ok(true),
+            ChunkState::Data(_) => return Ok(true),
         };
-        self.position = Position::Chunk(next);
+        self.state = DecoderState::Chunk(next);
         Ok(true)
     }
 
-    fn size_line(&mut self, buffer: &mut BytesMut) -> Result<Option<u64>, BodyFault> {
+    fn size_line(&mut self, buffer: &mut BytesMut) -> Result<Option<u64>, BodyError> {
         let Some(end) = memchr::memchr(b'\n', buffer) else {
             if buffer.len() > SIZE_LINE_BYTES_MAX {
-                return Err(BodyFault::Malformed("a chunk size line is too long"));
+                return Err(BodyError::Malformed("a chunk size line is too long"));
             }
             return Ok(None);
         };
@@ -232,7 +232,7 @@ impl BodyDecoder {
             true => Some(unpadded(&buffer[..end])),
             false => buffer[..end].strip_suffix(b"\r"),
         };
-        let line = line.ok_or(BodyFault::Malformed("a chunk size line is malformed"))?;
+        let line = line.ok_or(BodyError::Malformed("a chunk size line is malformed"))?;
         let digits = line.iter().take_while(|b| b.is_ascii_hexdigit()).count();
         let extension = &line[digits..];
         let blank = extension.iter().take_while(|b| matches!(b, b' ' | b'\t'));
@@ -242,11 +242,11 @@ impl BodyDecoder {
             && (extension.is_empty() || extension.get(blank) == Some(&b';'))
             && !extension.contains(&b'\r');
         if !well_formed {
-            return Err(BodyFault::Malformed("a chunk size line is malformed"));
+            return Err(BodyError::Malformed("a chunk size line is malformed"));
         }
         self.extension_bytes += extension.len();
         if !self.is_lenient && self.extension_bytes > EXTENSION_BYTES_MAX {
-            return Err(BodyFault::Malformed("chunk extensions are too long"));
+            return Err(BodyError::Malformed("chunk extensions are too long"));
         }
         let size = line[..digits].iter().fold(0_u64, |size, digit| {
             size << 4 | u64::from(char::from(*digit).to_digit(16).unwrap_or_default())
@@ -295,7 +295,7 @@ mod tests {
     use super::*;
 
     /// Decodes `input` given in pieces of `piece` bytes.
-    fn decode(framing: Framing, input: &[u8], piece: usize) -> Result<(Vec<u8>, usize), BodyFault> {
+    fn decode(framing: Framing, input: &[u8], piece: usize) -> Result<(Vec<u8>, usize), BodyError> {
         let mut decoder = BodyDecoder::new(framing);
         let mut buffer = BytesMut::new();
         let mut data = Vec::new();
@@ -310,7 +310,7 @@ mod tests {
                     let rest = buffer.len() + pieces.map(<[u8]>::len).sum::<usize>();
                     return Ok((data, rest));
                 }
-                Step::More => match pieces.next() {
+                Step::Pending => match pieces.next() {
                     Some(piece) => buffer.extend_from_slice(piece),
                     None => decoder.at_eof()?,
                 },
@@ -357,7 +357,7 @@ mod tests {
             for piece in [1, broken.len()] {
                 let refused = decode(Framing::Chunked, broken, piece);
                 let text = String::from_utf8_lossy(broken);
-                assert!(matches!(refused, Err(BodyFault::Malformed(_))), "{text:?}");
+                assert!(matches!(refused, Err(BodyError::Malformed(_))), "{text:?}");
             }
         }
         for (framing, short) in [
@@ -365,7 +365,7 @@ mod tests {
             (Framing::Chunked, b"5\r\nhell"),
             (Framing::Chunked, b"5\r\nhello\r\n0\r\n"),
         ] {
-            assert_eq!(decode(framing, short, 1), Err(BodyFault::Truncated));
+            assert_eq!(decode(framing, short, 1), Err(BodyError::Truncated));
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Version};
 
-use super::head::{HeadFault, RequestHead, ResponseHead};
+use super::head::{HeadError, RequestHead, ResponseHead};
 
 /// How the end of a body is found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub(crate) enum Framing {
 }
 
 impl Framing {
-    fn of_length(length: u64) -> Self {
+    fn from_length(length: u64) -> Self {
         match length {
             0 => Self::Empty,
             length => Self::Length(length),
@@ -33,35 +33,37 @@ impl Framing {
 }
 
 /// The framing of a request.
-pub(crate) fn request_framing(head: &RequestHead) -> Result<Framing, HeadFault> {
+pub(crate) fn request_framing(head: &RequestHead) -> Result<Framing, HeadError> {
     let headers = &head.headers;
-    let coded = headers.contains_key(TRANSFER_ENCODING);
-    let sized = headers.contains_key(CONTENT_LENGTH);
-    if !coded && !sized {
+    let has_transfer_encoding = headers.contains_key(TRANSFER_ENCODING);
+    let has_length = headers.contains_key(CONTENT_LENGTH);
+    if !has_transfer_encoding && !has_length {
         return Ok(Framing::Empty);
     }
-    if coded && sized {
-        return Err(HeadFault::Malformed(
+    if has_transfer_encoding && has_length {
+        return Err(HeadError::Malformed(
             "both content-length and transfer-encoding are given",
         ));
     }
-    if coded {
+    if has_transfer_encoding {
         if head.version == Version::HTTP_10 {
-            return Err(HeadFault::Malformed("transfer-encoding needs HTTP/1.1"));
+            return Err(HeadError::Malformed("transfer-encoding needs HTTP/1.1"));
         }
-        return coding(headers).map(|()| Framing::Chunked);
+        return check_request_coding(headers).map(|()| Framing::Chunked);
     }
     let mut values = headers.get_all(CONTENT_LENGTH).iter();
-    let length = values.next().and_then(|value| length(value.as_bytes()));
+    let length = values
+        .next()
+        .and_then(|value| parse_length(value.as_bytes()));
     match (length, values.next()) {
-        (Some(length), None) => Ok(Framing::of_length(length)),
-        _ => Err(HeadFault::Malformed("content-length is malformed")),
+        (Some(length), None) => Ok(Framing::from_length(length)),
+        _ => Err(HeadError::Malformed("content-length is malformed")),
     }
 }
 
 /// The framing of a response to `method`. With both Content-Length and Transfer-Encoding the latter
 /// counts, and the caller must not use the connection again.
-pub(crate) fn response_framing(method: &Method, head: &ResponseHead) -> Result<Framing, HeadFault> {
+pub(crate) fn response_framing(method: &Method, head: &ResponseHead) -> Result<Framing, HeadError> {
     let status = head.status.as_u16();
     if method == Method::HEAD || status < 200 || matches!(status, 204 | 304) {
         return Ok(Framing::Empty);
@@ -70,26 +72,26 @@ pub(crate) fn response_framing(method: &Method, head: &ResponseHead) -> Result<F
     if is_chunked(headers)? {
         return Ok(Framing::Chunked);
     }
-    let mut lengths = list(headers, &CONTENT_LENGTH).map(length);
+    let mut lengths = list(headers, &CONTENT_LENGTH).map(parse_length);
     // Servers repeat the field by mistake; the same value twice leaves no doubt (RFC 9112, 6.3).
     match lengths.next() {
         None => Ok(Framing::UntilClose),
         Some(Some(first)) if lengths.all(|other| other == Some(first)) => {
-            Ok(Framing::of_length(first))
+            Ok(Framing::from_length(first))
         }
-        Some(_) => Err(HeadFault::Malformed("content-length is malformed")),
+        Some(_) => Err(HeadError::Malformed("content-length is malformed")),
     }
 }
 
 /// Whether a response is chunked. Gateways repeat the header without chunking twice, and old servers
 /// say `identity`; browsers accept both.
-fn is_chunked(headers: &HeaderMap) -> Result<bool, HeadFault> {
+fn is_chunked(headers: &HeaderMap) -> Result<bool, HeadError> {
     let mut chunked = false;
     for coding in list(headers, &TRANSFER_ENCODING) {
         if coding.eq_ignore_ascii_case(b"chunked") {
             chunked = true;
         } else if !coding.eq_ignore_ascii_case(b"identity") {
-            return Err(HeadFault::TransferCoding);
+            return Err(HeadError::TransferCoding);
         }
     }
     Ok(chunked)
@@ -103,11 +105,11 @@ fn list<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &
 }
 
 /// `chunked`, once and alone.
-fn coding(headers: &HeaderMap) -> Result<(), HeadFault> {
+fn check_request_coding(headers: &HeaderMap) -> Result<(), HeadError> {
     let mut values = headers.get_all(TRANSFER_ENCODING).iter();
     let first = values.next().map_or(&b""[..], |value| value.as_bytes());
     if values.next().is_some() || first.is_empty() {
-        return Err(HeadFault::Malformed("transfer-encoding is malformed"));
+        return Err(HeadError::Malformed("transfer-encoding is malformed"));
     }
     if first.eq_ignore_ascii_case(b"chunked") {
         return Ok(());
@@ -118,19 +120,19 @@ fn coding(headers: &HeaderMap) -> Result<(), HeadFault> {
         .next()
         .is_some_and(|last| last.eq_ignore_ascii_case(b"chunked"))
     {
-        Err(HeadFault::TransferCoding)
+        Err(HeadError::TransferCoding)
     } else {
-        Err(HeadFault::Malformed("transfer-encoding is not chunked"))
+        Err(HeadError::Malformed("transfer-encoding is not chunked"))
     }
 }
 
 /// Whether this is the value of a Content-Length that can be passed on.
-pub(crate) fn is_length(value: &[u8]) -> bool {
-    length(value).is_some()
+pub(crate) fn is_valid_length(value: &[u8]) -> bool {
+    parse_length(value).is_some()
 }
 
 /// Digits only: no sign, no space, no list.
-fn length(value: &[u8]) -> Option<u64> {
+fn parse_length(value: &[u8]) -> Option<u64> {
     if value.is_empty() || value.len() > 19 || !value.iter().all(u8::is_ascii_digit) {
         return None;
     }
@@ -148,7 +150,7 @@ pub(crate) fn connection_tokens(headers: &HeaderMap) -> impl Iterator<Item = &st
 }
 
 /// The same, but for fields that say `keep-alive` alone, as most do: that is not taken apart.
-pub(crate) fn unusual_tokens(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+pub(crate) fn tokens_except_keep_alive(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     let values = headers.get_all(CONNECTION).iter();
     values
         .filter(|value| *value != "keep-alive")
@@ -162,7 +164,7 @@ fn tokens(value: &HeaderValue) -> impl Iterator<Item = &str> {
 
 /// Whether the sender ends the connection after this message.
 pub(crate) fn wants_close(headers: &HeaderMap) -> bool {
-    unusual_tokens(headers).any(|token| token.eq_ignore_ascii_case("close"))
+    tokens_except_keep_alive(headers).any(|token| token.eq_ignore_ascii_case("close"))
 }
 
 /// Whether an HTTP/1.0 sender asks to keep the connection.
@@ -199,7 +201,7 @@ mod tests {
         fields.iter().map(field).collect()
     }
 
-    fn of_request(version: Version, fields: &[(&'static str, &str)]) -> Result<Framing, HeadFault> {
+    fn of_request(version: Version, fields: &[(&'static str, &str)]) -> Result<Framing, HeadError> {
         request_framing(&RequestHead {
             version,
             headers: map(fields),
@@ -231,16 +233,16 @@ mod tests {
         ] {
             let refused = of_request(Version::HTTP_11, fields);
             assert!(
-                matches!(refused, Err(HeadFault::Malformed(_))),
+                matches!(refused, Err(HeadError::Malformed(_))),
                 "{fields:?}"
             );
         }
         assert_eq!(
             of_request(Version::HTTP_11, &[("transfer-encoding", "gzip, chunked")]),
-            Err(HeadFault::TransferCoding)
+            Err(HeadError::TransferCoding)
         );
         let old = of_request(Version::HTTP_10, &[("transfer-encoding", "chunked")]);
-        assert!(matches!(old, Err(HeadFault::Malformed(_))));
+        assert!(matches!(old, Err(HeadError::Malformed(_))));
     }
 
     #[test]

@@ -12,13 +12,13 @@ use super::connection_tokens;
 /// A request head with more fields is refused.
 pub(crate) const FIELDS_MAX: usize = 100;
 /// Connection names so many options and fields at most.
-const OPTIONS_MAX: usize = 32;
+const CONNECTION_TOKENS_MAX: usize = 32;
 /// A longer path is answered 414: expressions may look at all of it. A query is bounded by the head alone.
 const PATH_BYTES_MAX: usize = 16 * 1024;
 
 /// Why a head is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum HeadFault {
+pub(crate) enum HeadError {
     /// The bytes are no HTTP/1 head, or one that two readers could understand differently.
     #[error("{0}")]
     Malformed(&'static str),
@@ -36,10 +36,10 @@ pub(crate) enum HeadFault {
     TransferCoding,
 }
 
-impl HeadFault {
+impl HeadError {
     /// The same for a request of which this has arrived: where the limit is met within its target, that is at fault.
-    pub(crate) fn of_request(self, arrived: &[u8], limits: HeadLimits) -> Self {
-        let within = &arrived[..arrived.len().min(limits.bytes_max)];
+    pub(crate) fn refine_for_request(self, received: &[u8], limits: HeadLimits) -> Self {
+        let within = &received[..received.len().min(limits.bytes_max)];
         match self {
             Self::TooLarge if within.contains(&b' ') && !within.contains(&b'\n') => {
                 Self::TargetTooLong
@@ -134,7 +134,7 @@ pub(crate) fn take_head(
     buffer: &mut BytesMut,
     scanned: &mut usize,
     limits: HeadLimits,
-) -> Result<Option<Bytes>, HeadFault> {
+) -> Result<Option<Bytes>, HeadError> {
     if *scanned == 0 {
         // Empty lines before a message are skipped (RFC 9112, 2.2).
         let empty = buffer.iter().take_while(|b| matches!(b, b'\r' | b'\n'));
@@ -144,7 +144,7 @@ pub(crate) fn take_head(
     let found = find_end(buffer, *scanned, limits.line_ends)?;
     let len = found.unwrap_or(buffer.len());
     if len > limits.bytes_max {
-        return Err(HeadFault::TooLarge);
+        return Err(HeadError::TooLarge);
     }
     if found.is_none() {
         // The end can straddle: "\n\r" may be there already.
@@ -156,12 +156,12 @@ pub(crate) fn take_head(
 }
 
 /// The length of the head with its empty line, searched from `from`.
-fn find_end(buffer: &[u8], from: usize, ends: LineEnds) -> Result<Option<usize>, HeadFault> {
+fn find_end(buffer: &[u8], from: usize, ends: LineEnds) -> Result<Option<usize>, HeadError> {
     for at in memchr::memchr_iter(b'\n', &buffer[from..]) {
         let at = from + at;
         let bare = at == 0 || buffer[at - 1] != b'\r';
         if bare && ends == LineEnds::Strict {
-            return Err(HeadFault::Malformed(
+            return Err(HeadError::Malformed(
                 "a line ends without a carriage return",
             ));
         }
@@ -176,15 +176,15 @@ fn find_end(buffer: &[u8], from: usize, ends: LineEnds) -> Result<Option<usize>,
 
 /// Refuses a request target whose path is too long, or that is no URI. Whether it may have raw UTF-8
 /// depends on the listener, and is checked when it is routed.
-pub(crate) fn check_target(target: &str) -> Result<(), HeadFault> {
+pub(crate) fn check_target(target: &str) -> Result<(), HeadError> {
     let path = &target[..target.find('?').unwrap_or(target.len())];
     if path.len() > PATH_BYTES_MAX {
-        return Err(HeadFault::TargetTooLong);
+        return Err(HeadError::TargetTooLong);
     }
     // `#` is never sent, `\` in a path is taken for `/` by some, and the rest is no URI (RFC 3986).
-    let foreign = |byte: u8| byte.is_ascii_control() || byte == b' ' || byte == b'#';
-    if target.bytes().any(foreign) || path.contains('\\') {
-        return Err(HeadFault::Malformed(
+    let is_forbidden = |byte: u8| byte.is_ascii_control() || byte == b' ' || byte == b'#';
+    if target.bytes().any(is_forbidden) || path.contains('\\') {
+        return Err(HeadError::Malformed(
             "the request target has a character that no URI has",
         ));
     }
@@ -192,28 +192,31 @@ pub(crate) fn check_target(target: &str) -> Result<(), HeadFault> {
 }
 
 /// Parses what [`take_head`] cut off into `head`, whose header map is used again.
-pub(crate) fn parse_request(bytes: &Bytes, head: &mut RequestHead) -> Result<(), HeadFault> {
+pub(crate) fn parse_request(bytes: &Bytes, head: &mut RequestHead) -> Result<(), HeadError> {
     let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
     let mut parsed = httparse::Request::new(&mut []);
     let status = parsed
         .parse_with_uninit_headers(bytes, &mut fields)
-        .map_err(|error| fault(error, "the request line is malformed"))?;
+        .map_err(|error| head_error(error, "the request line is malformed"))?;
     if status != httparse::Status::Complete(bytes.len()) {
-        return Err(HeadFault::Malformed("the header section is malformed"));
+        return Err(HeadError::Malformed("the header section is malformed"));
     }
     let (Some(method), Some(target), Some(version)) = (parsed.method, parsed.path, parsed.version)
     else {
-        return Err(HeadFault::Malformed("the request line is malformed"));
+        return Err(HeadError::Malformed("the request line is malformed"));
     };
     check_target(target)?;
     head.method = Method::from_bytes(method.as_bytes())
-        .map_err(|_| HeadFault::Malformed("the method is malformed"))?;
+        .map_err(|_| HeadError::Malformed("the method is malformed"))?;
     head.target = bytes.slice_ref(target.as_bytes());
     head.version = version_of(version);
-    fill(&mut head.headers, bytes, parsed.headers)?;
+    fill_header_map(&mut head.headers, bytes, parsed.headers)?;
     // Each field is compared with each of them.
-    if connection_tokens(&head.headers).nth(OPTIONS_MAX).is_some() {
-        return Err(HeadFault::Malformed("Connection names too many fields"));
+    if connection_tokens(&head.headers)
+        .nth(CONNECTION_TOKENS_MAX)
+        .is_some()
+    {
+        return Err(HeadError::Malformed("Connection names too many fields"));
     }
     Ok(())
 }
@@ -223,12 +226,12 @@ pub(crate) fn parse_response(
     bytes: &Bytes,
     fields_max: usize,
     head: &mut ResponseHead,
-) -> Result<(), HeadFault> {
+) -> Result<(), HeadError> {
     let mut config = httparse::ParserConfig::default();
     config.allow_multiple_spaces_in_response_status_delimiters(true);
     head.is_repaired = false;
     match parse_response_as(&config, bytes, fields_max, head) {
-        Err(HeadFault::Malformed(_)) => {
+        Err(HeadError::Malformed(_)) => {
             // A proxy removes these spaces and may unfold lines (RFC 9112, 5.1 and 5.2).
             config.allow_spaces_after_header_name_in_responses(true);
             head.is_repaired = true;
@@ -259,52 +262,52 @@ fn parse_response_as(
     bytes: &Bytes,
     fields_max: usize,
     head: &mut ResponseHead,
-) -> Result<(), HeadFault> {
+) -> Result<(), HeadError> {
     // Counting the lines keeps ordinary heads off the heap, however high the limit is.
     let capacity = memchr::memchr_iter(b'\n', bytes).count().min(fields_max);
-    let mut few = [const { MaybeUninit::uninit() }; FIELDS_MAX];
-    let mut many;
-    let fields = match few.get_mut(..capacity) {
+    let mut inline = [const { MaybeUninit::uninit() }; FIELDS_MAX];
+    let mut allocated;
+    let fields = match inline.get_mut(..capacity) {
         Some(few) => few,
         None => {
-            many = vec![MaybeUninit::uninit(); capacity];
-            &mut many[..]
+            allocated = vec![MaybeUninit::uninit(); capacity];
+            &mut allocated[..]
         }
     };
     let mut parsed = httparse::Response::new(&mut []);
     let status = config
         .parse_response_with_uninit_headers(&mut parsed, bytes, fields)
-        .map_err(|error| fault(error, "the status line is malformed"))?;
+        .map_err(|error| head_error(error, "the status line is malformed"))?;
     if status != httparse::Status::Complete(bytes.len()) {
-        return Err(HeadFault::Malformed("the header section is malformed"));
+        return Err(HeadError::Malformed("the header section is malformed"));
     }
     let (Some(code), Some(version)) = (parsed.code, parsed.version) else {
-        return Err(HeadFault::Malformed("the status line is malformed"));
+        return Err(HeadError::Malformed("the status line is malformed"));
     };
     head.status = StatusCode::from_u16(code)
-        .map_err(|_| HeadFault::Malformed("the status code is out of range"))?;
+        .map_err(|_| HeadError::Malformed("the status code is out of range"))?;
     head.reason = match parsed.reason {
         Some(reason) if !reason.is_empty() => bytes.slice_ref(reason.as_bytes()),
         _ => Bytes::new(),
     };
     head.version = version_of(version);
-    fill(&mut head.headers, bytes, parsed.headers)
+    fill_header_map(&mut head.headers, bytes, parsed.headers)
 }
 
 /// Adds the fields to `map`, sharing the head's bytes.
-pub(crate) fn fill(
+pub(crate) fn fill_header_map(
     map: &mut HeaderMap,
     bytes: &Bytes,
     fields: &[httparse::Header<'_>],
-) -> Result<(), HeadFault> {
+) -> Result<(), HeadError> {
     map.clear();
     for field in fields {
         let name = HeaderName::from_bytes(field.name.as_bytes())
-            .map_err(|_| HeadFault::Malformed("a header name is malformed"))?;
+            .map_err(|_| HeadError::Malformed("a header name is malformed"))?;
         let value = HeaderValue::from_maybe_shared(bytes.slice_ref(field.value))
-            .map_err(|_| HeadFault::Malformed("a header value is malformed"))?;
+            .map_err(|_| HeadError::Malformed("a header value is malformed"))?;
         map.try_append(name, value)
-            .map_err(|_| HeadFault::TooLarge)?;
+            .map_err(|_| HeadError::TooLarge)?;
     }
     Ok(())
 }
@@ -318,14 +321,14 @@ fn version_of(minor: u8) -> Version {
     }
 }
 
-fn fault(error: httparse::Error, first_line: &'static str) -> HeadFault {
+fn head_error(error: httparse::Error, first_line: &'static str) -> HeadError {
     match error {
-        httparse::Error::TooManyHeaders => HeadFault::TooLarge,
-        httparse::Error::Version => HeadFault::Version,
-        httparse::Error::HeaderName => HeadFault::Malformed("a header name is malformed"),
-        httparse::Error::HeaderValue => HeadFault::Malformed("a header value is malformed"),
-        httparse::Error::NewLine => HeadFault::Malformed("a line end is malformed"),
-        httparse::Error::Status | httparse::Error::Token => HeadFault::Malformed(first_line),
+        httparse::Error::TooManyHeaders => HeadError::TooLarge,
+        httparse::Error::Version => HeadError::Version,
+        httparse::Error::HeaderName => HeadError::Malformed("a header name is malformed"),
+        httparse::Error::HeaderValue => HeadError::Malformed("a header value is malformed"),
+        httparse::Error::NewLine => HeadError::Malformed("a line end is malformed"),
+        httparse::Error::Status | httparse::Error::Token => HeadError::Malformed(first_line),
     }
 }
 
@@ -338,7 +341,7 @@ mod tests {
         line_ends: LineEnds::Strict,
     };
 
-    fn request(text: &str) -> Result<RequestHead, HeadFault> {
+    fn request(text: &str) -> Result<RequestHead, HeadError> {
         let mut buffer = BytesMut::from(text);
         let bytes = take_head(&mut buffer, &mut 0, STRICT)?.expect("a whole head");
         let mut head = RequestHead::default();
@@ -370,8 +373,8 @@ mod tests {
             let bytes = Bytes::from(format!("GET / HTTP/1.1\r\nconnection: {names}\r\n\r\n"));
             parse_request(&bytes, &mut RequestHead::default())
         };
-        assert!(parsed(OPTIONS_MAX).is_ok());
-        assert!(parsed(OPTIONS_MAX + 1).is_err());
+        assert!(parsed(CONNECTION_TOKENS_MAX).is_ok());
+        assert!(parsed(CONNECTION_TOKENS_MAX + 1).is_err());
     }
 
     #[test]
@@ -390,31 +393,31 @@ mod tests {
             "GET /\r\n\r\n",
         ] {
             let refused = request(text);
-            assert!(matches!(refused, Err(HeadFault::Malformed(_))), "{text:?}");
+            assert!(matches!(refused, Err(HeadError::Malformed(_))), "{text:?}");
         }
         let preface = request("PRI * HTTP/2.0\r\n\r\n").unwrap_err();
-        assert_eq!(preface, HeadFault::Version);
+        assert_eq!(preface, HeadError::Version);
     }
 
     #[test]
     fn limits_of_bytes_fields_and_target_hold() {
         let mut endless = BytesMut::from(&vec![b'a'; 1025][..]);
         let refused = take_head(&mut endless, &mut 0, STRICT);
-        assert_eq!(refused, Err(HeadFault::TooLarge));
+        assert_eq!(refused, Err(HeadError::TooLarge));
 
-        let roomy = HeadLimits {
+        let generous = HeadLimits {
             bytes_max: 1 << 20,
             ..STRICT
         };
         let whole = |text: String| {
-            let bytes = take_head(&mut BytesMut::from(&text[..]), &mut 0, roomy);
+            let bytes = take_head(&mut BytesMut::from(&text[..]), &mut 0, generous);
             parse_request(&bytes.unwrap().unwrap(), &mut RequestHead::default())
         };
         let many = format!("GET / HTTP/1.1\r\n{}\r\n", "a: b\r\n".repeat(101));
-        assert_eq!(whole(many), Err(HeadFault::TooLarge));
+        assert_eq!(whole(many), Err(HeadError::TooLarge));
         let long = "a".repeat(PATH_BYTES_MAX);
         let path = format!("GET /{long} HTTP/1.1\r\n\r\n");
-        assert_eq!(whole(path), Err(HeadFault::TargetTooLong));
+        assert_eq!(whole(path), Err(HeadError::TargetTooLong));
         let query = format!("GET /?{long} HTTP/1.1\r\n\r\n");
         assert_eq!(whole(query), Ok(()));
     }

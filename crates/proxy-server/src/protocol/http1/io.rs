@@ -10,57 +10,59 @@ use http::{HeaderMap, Method};
 use proxy_config::compiled::HttpOptions;
 
 use crate::http::forward::headers::{
-    Closing, takes_trailers, write_interim, write_response, write_switch,
+    ResponseOptions, wants_trailers, write_interim, write_response, write_upgrade_response,
 };
-use crate::http::forward::upgrade::Switch;
-use crate::net::io::{Amount, Reader, Writer};
+use crate::http::forward::upgrade::Upgrade;
+use crate::net::io::{ReadSize, Reader, Writer};
 use crate::protocol::http1::{
-    BodyDecoder, BodyFault, Framing, HeadLimits, LineEnds, RequestHead, ResponseHead, Step,
+    BodyDecoder, BodyError, Framing, HeadLimits, LineEnds, RequestHead, ResponseHead, Step,
     parse_response, response_framing, restore_case, take_head, write_chunk_end, write_chunk_start,
     write_trailers,
 };
-use crate::protocol::io::{FromClient, FromUpstream, HeadEnd, Sink, Source, ToClient};
+use crate::protocol::io::{
+    BodySink, BodySource, RequestBody, ResponseError, ResponseReader, ResponseWriter,
+};
 
 /// Bodies longer than this are read in large pieces.
-const MUCH: u64 = 16 * 1024;
+const LARGE_BODY_BYTES: u64 = 16 * 1024;
 /// After a read of this size the next one of a frugal reader is prepared for more.
-const READ_MUCH: usize = 4 * 1024;
+const LARGE_READ_BYTES: usize = 4 * 1024;
 
 /// A body that arrives on a connection.
 #[derive(Debug)]
-pub(crate) struct Received<'a> {
+pub(crate) struct Http1BodyReader<'a> {
     reader: &'a mut Reader,
     decoder: BodyDecoder,
-    amount: Amount,
+    read_size: ReadSize,
     /// Reads as little as what comes, for there may be many that wait for long.
-    is_frugal: bool,
+    is_adaptive: bool,
 }
 
-impl<'a> Received<'a> {
+impl<'a> Http1BodyReader<'a> {
     pub(crate) fn new(reader: &'a mut Reader, framing: Framing) -> Self {
         Self {
             reader,
             decoder: BodyDecoder::new(framing),
-            amount: match framing {
-                Framing::Length(length) if length <= MUCH => Amount::Little,
-                _ => Amount::Much,
+            read_size: match framing {
+                Framing::Length(length) if length <= LARGE_BODY_BYTES => ReadSize::Small,
+                _ => ReadSize::Large,
             },
-            is_frugal: false,
+            is_adaptive: false,
         }
     }
 
-    fn be_tunnel(&mut self) {
+    fn switch_to_tunnel(&mut self) {
         self.decoder = BodyDecoder::new(Framing::UntilClose);
-        self.amount = Amount::Little;
-        self.is_frugal = true;
+        self.read_size = ReadSize::Small;
+        self.is_adaptive = true;
     }
 
     /// Prepares the next read by how much the last one got.
-    fn adapt(&mut self, count: usize) {
-        self.amount = if count >= READ_MUCH {
-            Amount::Much
+    fn adapt_read_size(&mut self, count: usize) {
+        self.read_size = if count >= LARGE_READ_BYTES {
+            ReadSize::Large
         } else {
-            Amount::Little
+            ReadSize::Small
         };
     }
 
@@ -74,24 +76,24 @@ impl<'a> Received<'a> {
     }
 }
 
-impl Source for Received<'_> {
-    fn step(&mut self) -> Result<Step, BodyFault> {
+impl BodySource for Http1BodyReader<'_> {
+    fn step(&mut self) -> Result<Step, BodyError> {
         self.decoder.step(&mut self.reader.buffer)
     }
 
-    async fn more(&mut self) -> Result<(), BodyFault> {
-        if self.is_frugal && self.amount == Amount::Little {
+    async fn fill(&mut self) -> Result<(), BodyError> {
+        if self.is_adaptive && self.read_size == ReadSize::Small {
             self.reader.shrink();
         }
-        match self.reader.fill(self.amount).await {
+        match self.reader.fill(self.read_size).await {
             Ok(0) => self.decoder.at_eof(),
             Ok(count) => {
-                if self.is_frugal {
-                    self.adapt(count);
+                if self.is_adaptive {
+                    self.adapt_read_size(count);
                 }
                 Ok(())
             }
-            Err(_) => Err(BodyFault::Truncated),
+            Err(_) => Err(BodyError::Truncated),
         }
     }
 
@@ -107,7 +109,7 @@ impl Source for Received<'_> {
         self.decoder.take(&mut self.reader.buffer, count)
     }
 
-    fn is_over(&self) -> bool {
+    fn is_finished(&self) -> bool {
         self.decoder.is_end()
     }
 
@@ -116,44 +118,44 @@ impl Source for Received<'_> {
     }
 }
 
-impl FromClient for Received<'_> {
-    fn switch(&mut self) {
-        self.be_tunnel();
+impl RequestBody for Http1BodyReader<'_> {
+    fn upgrade(&mut self) {
+        self.switch_to_tunnel();
     }
 
     fn is_untouched(&self) -> bool {
         self.reader.buffer.is_empty()
     }
 
-    fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.reader.poll_gone(cx)
+    fn poll_disconnect(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.reader.poll_closed(cx)
     }
 }
 
 /// A body that goes out on a connection.
 #[derive(Debug)]
-pub(crate) struct Sent<'a> {
+pub(crate) struct Http1BodyWriter<'a> {
     writer: &'a mut Writer,
     framing: Framing,
     /// Whether the other side takes trailers.
-    trailers: bool,
+    accepts_trailers: bool,
     /// Whether the connection's direction ends with it.
-    closes: bool,
+    half_closes: bool,
 }
 
-impl<'a> Sent<'a> {
+impl<'a> Http1BodyWriter<'a> {
     /// A request's body: whether a server takes trailers cannot be asked.
     pub(crate) fn new(writer: &'a mut Writer, framing: Framing) -> Self {
         Self {
             writer,
             framing,
-            trailers: true,
-            closes: false,
+            accepts_trailers: true,
+            half_closes: false,
         }
     }
 }
 
-impl Sink for Sent<'_> {
+impl BodySink for Http1BodyWriter<'_> {
     async fn send(&mut self, data: &[u8], _last: bool) -> io::Result<()> {
         self.writer.body_bytes += data.len() as u64;
         if self.framing != Framing::Chunked {
@@ -165,7 +167,7 @@ impl Sink for Sent<'_> {
         Ok(())
     }
 
-    async fn pass(&mut self, body: &mut impl Source, count: usize) -> io::Result<()> {
+    async fn forward(&mut self, body: &mut impl BodySource, count: usize) -> io::Result<()> {
         self.send(body.data(count), false).await?;
         body.consume(count);
         Ok(())
@@ -177,29 +179,29 @@ impl Sink for Sent<'_> {
 
     async fn finish(&mut self, trailers: Option<HeaderMap>) -> io::Result<()> {
         if self.framing == Framing::Chunked {
-            let trailers = trailers.filter(|_| self.trailers);
+            let trailers = trailers.filter(|_| self.accepts_trailers);
             write_trailers(&mut self.writer.pending, trailers.as_ref());
         }
         self.writer.flush().await?;
-        if self.closes {
-            self.writer.finish().await?;
+        if self.half_closes {
+            self.writer.shutdown().await?;
         }
         Ok(())
     }
 
-    fn switch(&mut self) {
+    fn upgrade(&mut self) {
         self.framing = Framing::UntilClose;
-        self.closes = true;
+        self.half_closes = true;
     }
 
-    fn poll_broken(&mut self, _: &mut Context<'_>) -> Poll<()> {
+    fn poll_closed(&mut self, _: &mut Context<'_>) -> Poll<()> {
         // Whoever reads from the same connection sees it.
         Poll::Pending
     }
 }
 
 /// Writes a response head, with names in the upstream's case if its cluster preserves that.
-fn write_in_case(out: &mut Vec<u8>, head: &ResponseHead, write: impl FnOnce(&mut Vec<u8>)) {
+fn write_preserving_case(out: &mut Vec<u8>, head: &ResponseHead, write: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     write(out);
     if let Some(original) = &head.raw {
@@ -207,64 +209,70 @@ fn write_in_case(out: &mut Vec<u8>, head: &ResponseHead, write: impl FnOnce(&mut
     }
 }
 
-impl ToClient for Writer {
-    type Body<'a> = Sent<'a>;
+impl ResponseWriter for Writer {
+    type Body<'a> = Http1BodyWriter<'a>;
 
-    async fn go_on(&mut self) -> io::Result<()> {
-        let go_on = b"HTTP/1.1 100 Continue\r\n\r\n";
-        self.pending.extend_from_slice(go_on);
+    async fn send_continue(&mut self) -> io::Result<()> {
+        let head = b"HTTP/1.1 100 Continue\r\n\r\n";
+        self.pending.extend_from_slice(head);
         self.flush().await
     }
 
-    async fn interim(&mut self, head: &ResponseHead) -> io::Result<()> {
-        write_in_case(&mut self.pending, head, |out| write_interim(out, head));
+    async fn send_interim(&mut self, head: &ResponseHead) -> io::Result<()> {
+        write_preserving_case(&mut self.pending, head, |out| write_interim(out, head));
         self.flush().await
     }
 
-    fn begin(
+    fn start_response(
         &mut self,
         request: &RequestHead,
         head: &mut ResponseHead,
-        closing: Closing<'_>,
-    ) -> Sent<'_> {
-        let framing = closing.framing;
-        write_in_case(&mut self.pending, head, |out| {
-            write_response(out, &request.method, head, closing);
+        options: ResponseOptions<'_>,
+    ) -> Http1BodyWriter<'_> {
+        let framing = options.framing;
+        write_preserving_case(&mut self.pending, head, |out| {
+            write_response(out, &request.method, head, options);
         });
-        Sent {
+        Http1BodyWriter {
             writer: self,
             framing,
-            trailers: framing == Framing::Chunked && takes_trailers(&request.headers),
-            closes: false,
+            accepts_trailers: framing == Framing::Chunked && wants_trailers(&request.headers),
+            half_closes: false,
         }
     }
 
-    fn switch(&mut self, head: &ResponseHead, to: Switch<'_>) -> Sent<'_> {
-        write_in_case(&mut self.pending, head, |out| write_switch(out, head, to));
-        let mut sent = Sent::new(self, Framing::UntilClose);
-        sent.switch();
-        sent
+    fn start_tunnel(&mut self, head: &ResponseHead, upgrade: Upgrade<'_>) -> Http1BodyWriter<'_> {
+        write_preserving_case(&mut self.pending, head, |out| {
+            write_upgrade_response(out, head, upgrade)
+        });
+        let mut body = Http1BodyWriter::new(self, Framing::UntilClose);
+        body.upgrade();
+        body
     }
 
-    fn poll_gone(&mut self, _: &mut Context<'_>) -> Poll<()> {
+    fn poll_disconnect(&mut self, _: &mut Context<'_>) -> Poll<()> {
         Poll::Pending
     }
 }
 
 /// The responses that arrive on an upstream connection.
 #[derive(Debug)]
-pub(crate) struct Responses<'a> {
+pub(crate) struct Http1ResponseReader<'a> {
     pub(crate) reader: &'a mut Reader,
     pub(crate) options: &'a HttpOptions,
 }
 
-impl FromUpstream for Responses<'_> {
+impl ResponseReader for Http1ResponseReader<'_> {
     type Body<'a>
-        = Received<'a>
+        = Http1BodyReader<'a>
     where
         Self: 'a;
 
-    async fn head(&mut self, method: &Method, head: &mut ResponseHead) -> Result<Framing, HeadEnd> {
+    async fn read_head(
+        &mut self,
+        method: &Method,
+        head: &mut ResponseHead,
+    ) -> Result<Framing, ResponseError> {
         let limits = HeadLimits {
             bytes_max: self.options.max_head_bytes,
             line_ends: LineEnds::Lenient,
@@ -272,29 +280,29 @@ impl FromUpstream for Responses<'_> {
         let mut scanned = 0;
         loop {
             let taken = take_head(&mut self.reader.buffer, &mut scanned, limits);
-            if let Some(bytes) = taken.map_err(HeadEnd::Malformed)? {
+            if let Some(bytes) = taken.map_err(ResponseError::Malformed)? {
                 let framing = parse_response(&bytes, self.options.max_head_fields, head)
                     .and_then(|()| response_framing(method, head));
                 head.raw = self.options.preserve_header_case.then_some(bytes);
-                return framing.map_err(HeadEnd::Malformed);
+                return framing.map_err(ResponseError::Malformed);
             }
-            match self.reader.fill(Amount::Little).await {
-                Ok(0) | Err(_) => return Err(HeadEnd::Reset),
+            match self.reader.fill(ReadSize::Small).await {
+                Ok(0) | Err(_) => return Err(ResponseError::ConnectionClosed),
                 Ok(_) => {}
             }
         }
     }
 
-    fn body(&mut self, framing: Framing) -> Received<'_> {
-        Received {
+    fn body(&mut self, framing: Framing) -> Http1BodyReader<'_> {
+        Http1BodyReader {
             decoder: BodyDecoder::lenient(framing),
-            ..Received::new(self.reader, framing)
+            ..Http1BodyReader::new(self.reader, framing)
         }
     }
 
-    fn tunnel(&mut self) -> Received<'_> {
-        let mut received = Received::new(self.reader, Framing::UntilClose);
-        received.be_tunnel();
-        received
+    fn tunnel(&mut self) -> Http1BodyReader<'_> {
+        let mut body = Http1BodyReader::new(self.reader, Framing::UntilClose);
+        body.switch_to_tunnel();
+        body
     }
 }

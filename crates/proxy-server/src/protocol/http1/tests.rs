@@ -11,10 +11,10 @@ const LIMITS: HeadLimits = HeadLimits {
 };
 
 /// What is left of an input after reading it: the data, the rest, or why it was refused.
-type Read = Result<(Vec<u8>, Vec<u8>), BodyFault>;
+type Read = Result<(Vec<u8>, Vec<u8>), BodyError>;
 
 /// A head and what is behind it, if it came whole.
-type Taken = Result<Option<(Vec<u8>, Vec<u8>)>, HeadFault>;
+type Taken = Result<Option<(Vec<u8>, Vec<u8>)>, HeadError>;
 
 /// Reads a body from pieces.
 fn read_body(framing: Framing, pieces: &[&[u8]]) -> Read {
@@ -31,7 +31,7 @@ fn read_by(mut decoder: BodyDecoder, pieces: &[&[u8]]) -> Read {
                 data.extend_from_slice(&buffer[..count]);
                 decoder.consume(&mut buffer, count);
             }
-            Step::More => match pieces.next() {
+            Step::Pending => match pieces.next() {
                 Some(piece) => buffer.extend_from_slice(piece),
                 None => decoder.at_eof()?,
             },

@@ -5,9 +5,9 @@
 use bytes::{Buf, BytesMut};
 use http::{HeaderMap, HeaderName, header};
 
-use super::body::BodyFault;
-use super::head::{HeadLimits, LineEnds, fill, take_head};
-use crate::protocol::lookalikes::{is_ours, read_as};
+use super::body::BodyError;
+use super::head::{HeadLimits, LineEnds, fill_header_map, take_head};
+use crate::protocol::lookalikes::{is_proxy_controlled, normalized};
 
 /// Trailers may have so many bytes.
 pub(crate) const TRAILER_BYTES_MAX: usize = 16 * 1024;
@@ -19,7 +19,7 @@ const TRAILER_FIELDS_MAX: usize = 32;
 pub(crate) fn parse_trailers(
     buffer: &mut BytesMut,
     line_ends: LineEnds,
-) -> Result<Option<Option<HeaderMap>>, BodyFault> {
+) -> Result<Option<Option<HeaderMap>>, BodyError> {
     if line_ends == LineEnds::Lenient && buffer.starts_with(b"\n") {
         buffer.advance(1);
         return Ok(Some(None));
@@ -37,8 +37,8 @@ pub(crate) fn parse_trailers(
 fn parse_fields(
     buffer: &mut BytesMut,
     line_ends: LineEnds,
-) -> Result<Option<Option<HeaderMap>>, BodyFault> {
-    const MALFORMED: BodyFault = BodyFault::Malformed("the trailers are malformed");
+) -> Result<Option<Option<HeaderMap>>, BodyError> {
+    const MALFORMED: BodyError = BodyError::Malformed("the trailers are malformed");
     let limits = HeadLimits {
         bytes_max: TRAILER_BYTES_MAX,
         line_ends,
@@ -52,7 +52,7 @@ fn parse_fields(
     match httparse::parse_headers(&bytes, &mut fields) {
         Ok(httparse::Status::Complete((len, fields))) if len == bytes.len() => {
             let mut map = HeaderMap::with_capacity(fields.len());
-            fill(&mut map, &bytes, fields).map_err(|_| MALFORMED)?;
+            fill_header_map(&mut map, &bytes, fields).map_err(|_| MALFORMED)?;
             Ok(Some(Some(map)))
         }
         _ => Err(MALFORMED),
@@ -63,7 +63,7 @@ fn parse_fields(
 pub(crate) fn write_trailers(out: &mut Vec<u8>, trailers: Option<&HeaderMap>) {
     out.extend_from_slice(b"0\r\n");
     for (name, value) in trailers.into_iter().flatten() {
-        if may_pass(name) {
+        if is_allowed_trailer(name) {
             out.extend_from_slice(name.as_str().as_bytes());
             out.extend_from_slice(b": ");
             out.extend_from_slice(value.as_bytes());
@@ -75,17 +75,17 @@ pub(crate) fn write_trailers(out: &mut Vec<u8>, trailers: Option<&HeaderMap>) {
 
 /// Whose trailers go out in frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TrailersOf {
+pub(crate) enum MessageKind {
     Request,
     /// To gRPC they are what the service says, under any name; and its upstream could say the same in the head.
-    Answer,
+    Response,
 }
 
 /// The trailers that may pass, for those who do not write them as lines.
-pub(crate) fn without_forbidden(trailers: HeaderMap, of: TrailersOf) -> HeaderMap {
-    let may_pass = |name: &HeaderName| match of {
-        TrailersOf::Request => may_pass(name),
-        TrailersOf::Answer => !frames(name),
+pub(crate) fn without_forbidden(trailers: HeaderMap, kind: MessageKind) -> HeaderMap {
+    let may_pass = |name: &HeaderName| match kind {
+        MessageKind::Request => is_allowed_trailer(name),
+        MessageKind::Response => !is_framing_field(name),
     };
     if trailers.keys().all(may_pass) {
         return trailers;
@@ -97,22 +97,22 @@ pub(crate) fn without_forbidden(trailers: HeaderMap, of: TrailersOf) -> HeaderMa
 
 /// Not what frames, routes or authenticates a message, or says where it comes from: a recipient that merged such a trailer into
 /// the head would read another message than the one that was checked.
-fn may_pass(name: &HeaderName) -> bool {
-    if let Some(read) = read_as(name) {
-        return !is_ours(&read) && may_pass(&read);
+fn is_allowed_trailer(name: &HeaderName) -> bool {
+    if let Some(read) = normalized(name) {
+        return !is_proxy_controlled(&read) && is_allowed_trailer(&read);
     }
-    let is_of_sender = matches!(
+    let identifies_sender = matches!(
         *name,
         header::AUTHORIZATION | header::COOKIE | header::SET_COOKIE | header::FORWARDED
     ) || matches!(
         name.as_str(),
         "x-envoy-original-path" | "x-real-ip" | "x-request-id"
     ) || name.as_str().starts_with("x-forwarded-");
-    !is_of_sender && !frames(name)
+    !identifies_sender && !is_framing_field(name)
 }
 
 /// Whether it is about the message's form, its target, or the hop that it takes.
-fn frames(name: &HeaderName) -> bool {
+fn is_framing_field(name: &HeaderName) -> bool {
     matches!(
         *name,
         header::CONNECTION

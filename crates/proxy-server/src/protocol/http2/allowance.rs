@@ -13,15 +13,15 @@ const REFILL: Duration = Duration::from_millis(10);
 
 /// How many more events a peer may cause.
 #[derive(Debug, Default)]
-pub(crate) struct Allowance {
+pub(crate) struct TokenBucket {
     spent: u32,
     /// The time up to which tokens were refilled.
     refilled: Option<Instant>,
 }
 
-impl Allowance {
+impl TokenBucket {
     /// Takes a token; false if there is none.
-    pub(crate) fn spend(&mut self, now: Instant) -> bool {
+    pub(crate) fn try_take(&mut self, now: Instant) -> bool {
         let since = self.refilled.unwrap_or(now);
         let due = now.saturating_duration_since(since).as_nanos() / REFILL.as_nanos();
         let due = u32::try_from(due).unwrap_or(u32::MAX);
@@ -36,7 +36,7 @@ impl Allowance {
     }
 
     /// Returns a token for useful work, so that the rate grows with a connection's traffic.
-    pub(crate) fn earn(&mut self) {
+    pub(crate) fn refund(&mut self) {
         self.spent = self.spent.saturating_sub(1);
     }
 }
@@ -45,25 +45,25 @@ impl Allowance {
 mod tests {
     use super::*;
 
-    fn drain(allowance: &mut Allowance, now: Instant) -> usize {
-        (0..).take_while(|_| allowance.spend(now)).count()
+    fn drain(bucket: &mut TokenBucket, now: Instant) -> usize {
+        (0..).take_while(|_| bucket.try_take(now)).count()
     }
 
     #[test]
     fn a_burst_is_allowed_and_then_the_rate() {
-        let (mut allowance, start) = (Allowance::default(), Instant::now());
+        let (mut bucket, start) = (TokenBucket::default(), Instant::now());
         let after = |millis| start + Duration::from_millis(millis);
-        assert_eq!(drain(&mut allowance, start), 1000);
-        assert_eq!(drain(&mut allowance, after(1005)), 100);
-        assert_eq!(drain(&mut allowance, after(1010)), 1);
-        allowance.earn();
-        assert_eq!(drain(&mut allowance, after(1010)), 1);
-        assert_eq!(drain(&mut allowance, after(3_600_000)), 1000);
+        assert_eq!(drain(&mut bucket, start), 1000);
+        assert_eq!(drain(&mut bucket, after(1005)), 100);
+        assert_eq!(drain(&mut bucket, after(1010)), 1);
+        bucket.refund();
+        assert_eq!(drain(&mut bucket, after(1010)), 1);
+        assert_eq!(drain(&mut bucket, after(3_600_000)), 1000);
     }
 
     #[test]
     fn a_steady_rate_is_allowed_for_ever() {
-        let (mut allowance, start) = (Allowance::default(), Instant::now());
-        assert!((0..100_000).all(|event| allowance.spend(start + REFILL * event)));
+        let (mut bucket, start) = (TokenBucket::default(), Instant::now());
+        assert!((0..100_000).all(|event| bucket.try_take(start + REFILL * event)));
     }
 }

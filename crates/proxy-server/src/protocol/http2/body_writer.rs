@@ -11,94 +11,94 @@ use bytes::{Bytes, BytesMut};
 use h2::{Reason, SendStream};
 use http::HeaderMap;
 
-use crate::protocol::http1::{TrailersOf, without_forbidden};
-use crate::protocol::io::{Sink, Source};
+use crate::protocol::http1::{MessageKind, without_forbidden};
+use crate::protocol::io::{BodySink, BodySource};
 
 /// A piece of a body below this size may wait for the next one.
-const SHORT_BYTES: usize = 1024;
+const SMALL_CHUNK_BYTES: usize = 1024;
 /// So much of them at most.
-const GATHERED_BYTES_MAX: usize = 16 * 1024;
+const BUFFERED_BYTES_MAX: usize = 16 * 1024;
 
 /// A body that goes out on a stream.
 #[derive(Debug)]
-pub(crate) struct Streaming<'a> {
+pub(crate) struct Http2BodyWriter<'a> {
     /// `None`: the stream was closed before.
     stream: Option<SendStream<Bytes>>,
-    /// Short pieces that wait for more, or for [`Sink::flush`]: a frame for each would cost both ends more than it has.
-    gathered: BytesMut,
+    /// Short pieces that wait for more, or for [`BodySink::flush`]: a frame for each would cost both ends more than it has.
+    buffered: BytesMut,
     ended: bool,
     /// The body's end is not that of the stream: both sides may go over to something else.
-    held: bool,
+    keeps_open: bool,
     /// Bytes of body sent.
-    sent: &'a mut u64,
+    body_bytes: &'a mut u64,
     /// What the other side is told if the body does not come to its end.
-    pub(super) fault: Reason,
-    of: TrailersOf,
+    pub(super) reset_reason: Reason,
+    kind: MessageKind,
 }
 
-impl<'a> Streaming<'a> {
+impl<'a> Http2BodyWriter<'a> {
     /// A body that is sent there, unless the stream `ended` with its head.
     pub(super) fn new(
         stream: Option<SendStream<Bytes>>,
         ended: bool,
-        sent: &'a mut u64,
-        of: TrailersOf,
+        body_bytes: &'a mut u64,
+        kind: MessageKind,
     ) -> Self {
         Self {
             stream,
-            gathered: BytesMut::new(),
+            buffered: BytesMut::new(),
             ended,
-            held: false,
-            sent,
-            fault: match of {
-                TrailersOf::Request => Reason::CANCEL,
-                TrailersOf::Answer => Reason::INTERNAL_ERROR,
+            keeps_open: false,
+            body_bytes,
+            reset_reason: match kind {
+                MessageKind::Request => Reason::CANCEL,
+                MessageKind::Response => Reason::INTERNAL_ERROR,
             },
-            of,
+            kind,
         }
     }
 
-    /// Leaves the stream open behind the body, until [`Sink::switch`].
-    pub(crate) fn hold(&mut self) {
-        self.held = true;
+    /// Leaves the stream open behind the body, until [`BodySink::upgrade`].
+    pub(crate) fn keep_open(&mut self) {
+        self.keeps_open = true;
     }
 
     /// Sends `data`, or keeps it for a while; nothing follows the `last`.
-    async fn put(&mut self, data: Bytes, last: bool) -> io::Result<()> {
-        let all = self.gathered.len() + data.len();
-        if !last && data.len() < SHORT_BYTES && all < GATHERED_BYTES_MAX {
-            self.gathered.extend_from_slice(&data);
+    async fn write(&mut self, data: Bytes, last: bool) -> io::Result<()> {
+        let total = self.buffered.len() + data.len();
+        if !last && data.len() < SMALL_CHUNK_BYTES && total < BUFFERED_BYTES_MAX {
+            self.buffered.extend_from_slice(&data);
             return Ok(());
         }
-        if self.gathered.is_empty() {
-            return self.put_now(data, last).await;
+        if self.buffered.is_empty() {
+            return self.write_frames(data, last).await;
         }
-        self.gathered.extend_from_slice(&data);
-        let all = self.gathered.split().freeze();
-        self.put_now(all, last).await
+        self.buffered.extend_from_slice(&data);
+        let coalesced = self.buffered.split().freeze();
+        self.write_frames(coalesced, last).await
     }
 
-    async fn put_now(&mut self, mut data: Bytes, last: bool) -> io::Result<()> {
+    async fn write_frames(&mut self, mut data: Bytes, last: bool) -> io::Result<()> {
         let stream = self.stream.as_mut().ok_or_else(closed)?;
         while !data.is_empty() {
             stream.reserve_capacity(data.len());
-            let room = match stream.capacity() {
-                0 => poll_fn(|cx| poll_room(stream, cx)).await?,
-                room => room,
+            let capacity = match stream.capacity() {
+                0 => poll_fn(|cx| poll_capacity(stream, cx)).await?,
+                capacity => capacity,
             };
-            let piece = data.split_to(room.min(data.len()));
-            *self.sent += piece.len() as u64;
+            let frame = data.split_to(capacity.min(data.len()));
+            *self.body_bytes += frame.len() as u64;
             let end = last && data.is_empty();
-            stream.send_data(piece, end).map_err(|_| closed())?;
+            stream.send_data(frame, end).map_err(|_| closed())?;
             self.ended |= end;
         }
         Ok(())
     }
 }
 
-fn poll_room(stream: &mut SendStream<Bytes>, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+fn poll_capacity(stream: &mut SendStream<Bytes>, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
     Poll::Ready(match ready!(stream.poll_capacity(cx)) {
-        Some(Ok(room)) => Ok(room),
+        Some(Ok(capacity)) => Ok(capacity),
         Some(Err(_)) | None => Err(closed()),
     })
 }
@@ -107,53 +107,53 @@ pub(super) fn closed() -> io::Error {
     io::ErrorKind::BrokenPipe.into()
 }
 
-impl Drop for Streaming<'_> {
+impl Drop for Http2BodyWriter<'_> {
     fn drop(&mut self) {
         if let Some(stream) = &mut self.stream
             && !self.ended
         {
-            stream.send_reset(self.fault);
+            stream.send_reset(self.reset_reason);
         }
     }
 }
 
-impl Sink for Streaming<'_> {
+impl BodySink for Http2BodyWriter<'_> {
     async fn send(&mut self, data: &[u8], last: bool) -> io::Result<()> {
-        self.put(Bytes::copy_from_slice(data), last).await
+        self.write(Bytes::copy_from_slice(data), last).await
     }
 
-    async fn pass(&mut self, body: &mut impl Source, count: usize) -> io::Result<()> {
+    async fn forward(&mut self, body: &mut impl BodySource, count: usize) -> io::Result<()> {
         let data = body.take(count);
-        let last = body.is_over();
-        self.put(data, last).await
+        let last = body.is_finished();
+        self.write(data, last).await
     }
 
     async fn flush(&mut self) -> io::Result<()> {
-        if self.gathered.is_empty() {
+        if self.buffered.is_empty() {
             return Ok(());
         }
-        let gathered = self.gathered.split().freeze();
-        self.put_now(gathered, false).await
+        let buffered = self.buffered.split().freeze();
+        self.write_frames(buffered, false).await
     }
 
     async fn finish(&mut self, trailers: Option<HeaderMap>) -> io::Result<()> {
         self.flush().await?;
-        if self.held || mem::replace(&mut self.ended, true) {
+        if self.keeps_open || mem::replace(&mut self.ended, true) {
             return Ok(());
         }
         let stream = self.stream.as_mut().ok_or_else(closed)?;
-        let sent = match trailers.map(|all| without_forbidden(all, self.of)) {
+        let sent = match trailers.map(|all| without_forbidden(all, self.kind)) {
             Some(trailers) if !trailers.is_empty() => stream.send_trailers(trailers),
             _ => stream.send_data(Bytes::new(), true),
         };
         sent.map_err(|_| closed())
     }
 
-    fn switch(&mut self) {
-        self.held = false;
+    fn upgrade(&mut self) {
+        self.keeps_open = false;
     }
 
-    fn poll_broken(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match &mut self.stream {
             Some(stream) if !self.ended => stream.poll_reset(cx).map(|_| ()),
             _ => Poll::Pending,

@@ -22,7 +22,7 @@ use super::observer::{Observer, Rejection, Role};
 pub(crate) const DATA_FRAME_BUDGET: usize = usize::MAX;
 /// `h2` ends a connection after it has reset this many streams for the peer's errors, which bounds
 /// the resets queued for a peer that does not read. The count never falls, so at half of it the
-/// connection is replaced gracefully: see [`Guard::is_worn_out`].
+/// connection is replaced gracefully: see [`Guard::should_retire`].
 pub(crate) const ERROR_RESETS_MAX: usize = 4096;
 /// Reading pauses after this many HEADERS and short DATA frames. The read that reaches the limit is
 /// still passed on in full.
@@ -80,7 +80,7 @@ impl Guard {
     }
 
     /// Whether the connection should get no new streams, as it approaches [`ERROR_RESETS_MAX`].
-    pub(crate) fn is_worn_out(&self) -> bool {
+    pub(crate) fn should_retire(&self) -> bool {
         self.observer.borrow().error_resets >= ERROR_RESETS_MAX / 2
     }
 }

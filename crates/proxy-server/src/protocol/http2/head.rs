@@ -9,7 +9,8 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Version, header};
 
 use crate::protocol::http1::{
-    FIELDS_MAX, Framing, HeadFault, RequestHead, check_target, is_ours, remove_lookalikes,
+    FIELDS_MAX, Framing, HeadError, RequestHead, check_target, is_proxy_controlled,
+    remove_lookalikes,
 };
 use crate::protocol::http2::{INVALID_NAME, has_invalid_name};
 
@@ -17,13 +18,13 @@ use crate::protocol::http2::{INVALID_NAME, has_invalid_name};
 /// no body.
 pub(crate) fn request_head(
     parts: Parts,
-    whole: bool,
+    end_stream: bool,
     bytes_max: usize,
-) -> (RequestHead, Result<Framing, HeadFault>) {
+) -> (RequestHead, Result<Framing, HeadError>) {
     let authority = parts.uri.authority().map(|authority| authority.as_str());
     let target = parts.uri.path_and_query().map_or("", |path| path.as_str());
     // What follows is no body, but bytes of something else.
-    let whole = whole || parts.method == Method::CONNECT;
+    let is_empty = end_stream || parts.method == Method::CONNECT;
     let protocol = parts.extensions.get::<Protocol>();
     let mut head = RequestHead {
         method: match protocol {
@@ -36,26 +37,26 @@ pub(crate) fn request_head(
         ..RequestHead::default()
     };
     let checked = check_target(target)
-        .and_then(|()| name_host(&mut head.headers, authority))
+        .and_then(|()| set_host(&mut head.headers, authority))
         .and_then(|()| check_size(&head, bytes_max))
         .and_then(|()| check_names(&head.headers))
         .and_then(|()| check_values(&head.headers))
-        .and_then(|()| protocol.map_or(Ok(()), |name| ask_for(name, &mut head.headers)))
-        .and_then(|()| framing(&head.headers, whole));
+        .and_then(|()| protocol.map_or(Ok(()), |name| add_upgrade_headers(name, &mut head.headers)))
+        .and_then(|()| framing(&head.headers, is_empty));
     if checked.is_ok() {
         join_cookies(&mut head.headers);
-        remove_lookalikes(&mut head.headers, is_ours);
+        remove_lookalikes(&mut head.headers, is_proxy_controlled);
     }
     (head, checked)
 }
 
 /// As many bytes and fields as a head of HTTP/1 may have.
-fn check_size(head: &RequestHead, bytes_max: usize) -> Result<(), HeadFault> {
+fn check_size(head: &RequestHead, bytes_max: usize) -> Result<(), HeadError> {
     let fields = head.headers.iter();
     let bytes = fields.map(|(name, value)| name.as_str().len() + value.len() + ": \r\n".len());
     let bytes = bytes.sum::<usize>() + head.target.len();
     if bytes > bytes_max || has_many_fields(&head.headers) {
-        return Err(HeadFault::TooLarge);
+        return Err(HeadError::TooLarge);
     }
     Ok(())
 }
@@ -67,52 +68,52 @@ fn has_many_fields(headers: &HeaderMap) -> bool {
     headers.len() > FIELDS_MAX && headers.len() - cookies().saturating_sub(1) > FIELDS_MAX
 }
 
-fn check_names(headers: &HeaderMap) -> Result<(), HeadFault> {
+fn check_names(headers: &HeaderMap) -> Result<(), HeadError> {
     match has_invalid_name(headers) {
-        true => Err(HeadFault::Malformed(INVALID_NAME)),
+        true => Err(HeadError::Malformed(INVALID_NAME)),
         false => Ok(()),
     }
 }
 
 /// A space at an end is none of a value's (RFC 9113, 8.2.1).
-fn check_values(headers: &HeaderMap) -> Result<(), HeadFault> {
+fn check_values(headers: &HeaderMap) -> Result<(), HeadError> {
     let is_padded = |value: &HeaderValue| value.as_bytes().trim_ascii().len() < value.len();
     if headers.values().any(is_padded) {
-        return Err(HeadFault::Malformed("a value begins or ends with a space"));
+        return Err(HeadError::Malformed("a value begins or ends with a space"));
     }
     Ok(())
 }
 
 /// `:authority` is what Host is elsewhere; where both are given they must agree (RFC 9113, 8.3.1).
-fn name_host(headers: &mut HeaderMap, authority: Option<&str>) -> Result<(), HeadFault> {
+fn set_host(headers: &mut HeaderMap, authority: Option<&str>) -> Result<(), HeadError> {
     let Some(authority) = authority else {
         return Ok(());
     };
     let mut named = headers.get_all(header::HOST).iter();
     if named.any(|host| !host.as_bytes().eq_ignore_ascii_case(authority.as_bytes())) {
-        return Err(HeadFault::Malformed(
+        return Err(HeadError::Malformed(
             "the host header differs from :authority",
         ));
     }
     let authority = HeaderValue::from_str(authority);
-    let authority = authority.map_err(|_| HeadFault::Malformed("the host is malformed"))?;
+    let authority = authority.map_err(|_| HeadError::Malformed("the host is malformed"))?;
     // A map that is full takes no more.
     let named = headers.try_insert(header::HOST, authority);
-    named.map(|_| ()).map_err(|_| HeadFault::TooLarge)
+    named.map(|_| ()).map_err(|_| HeadError::TooLarge)
 }
 
 /// Asks for a protocol as HTTP/1.1 does (RFC 8441, 5; the method is GET there).
-fn ask_for(protocol: &Protocol, headers: &mut HeaderMap) -> Result<(), HeadFault> {
+fn add_upgrade_headers(protocol: &Protocol, headers: &mut HeaderMap) -> Result<(), HeadError> {
     let name = HeaderValue::from_str(protocol.as_str());
-    let name = name.map_err(|_| HeadFault::Malformed("the protocol is malformed"))?;
+    let name = name.map_err(|_| HeadError::Malformed("the protocol is malformed"))?;
     headers.insert(header::UPGRADE, name);
     let upgrade = HeaderValue::from_static("upgrade");
     headers.insert(header::CONNECTION, upgrade);
     Ok(())
 }
 
-fn framing(headers: &HeaderMap, whole: bool) -> Result<Framing, HeadFault> {
-    if whole {
+fn framing(headers: &HeaderMap, is_empty: bool) -> Result<Framing, HeadError> {
+    if is_empty {
         return Ok(Framing::Empty);
     }
     let Some(length) = headers.get(header::CONTENT_LENGTH) else {
@@ -122,18 +123,18 @@ fn framing(headers: &HeaderMap, whole: bool) -> Result<Framing, HeadFault> {
     match length {
         Some(0) => Ok(Framing::Empty),
         Some(length) => Ok(Framing::Length(length)),
-        None => Err(HeadFault::Malformed("content-length is malformed")),
+        None => Err(HeadError::Malformed("content-length is malformed")),
     }
 }
 
 /// Clients may cut the Cookie field into pieces; others expect one (RFC 9113, 8.2.3). Empty pieces say nothing, and
 /// a last one would leave a space at the end.
 fn join_cookies(headers: &mut HeaderMap) {
-    let came = headers.get_all(header::COOKIE);
-    if came.iter().nth(1).is_none() {
+    let received = headers.get_all(header::COOKIE);
+    if received.iter().nth(1).is_none() {
         return;
     }
-    let pieces = came.iter().map(HeaderValue::as_bytes);
+    let pieces = received.iter().map(HeaderValue::as_bytes);
     let pieces: Vec<&[u8]> = pieces.filter(|piece| !piece.is_empty()).collect();
     let joined = pieces.join(&b"; "[..]);
     if let Ok(joined) = HeaderValue::from_maybe_shared(Bytes::from(joined)) {
@@ -147,12 +148,15 @@ mod tests {
 
     use super::*;
 
-    fn head(fields: &[(&str, &str)], whole: bool) -> (RequestHead, Result<Framing, HeadFault>) {
+    fn head(
+        fields: &[(&str, &str)],
+        end_stream: bool,
+    ) -> (RequestHead, Result<Framing, HeadError>) {
         let mut request = Request::builder().uri("http://a:8/p?q");
         for (name, value) in fields {
             request = request.header(*name, *value);
         }
-        request_head(request.body(()).unwrap().into_parts().0, whole, 1000)
+        request_head(request.body(()).unwrap().into_parts().0, end_stream, 1000)
     }
 
     #[test]
@@ -190,9 +194,9 @@ mod tests {
         let (head, framing) = with(200, FIELDS_MAX - 2);
         assert_eq!(framing, Ok(Framing::Empty));
         assert_eq!(head.headers.len(), FIELDS_MAX);
-        assert_eq!(with(200, FIELDS_MAX - 1).1, Err(HeadFault::TooLarge));
-        assert_eq!(with(0, FIELDS_MAX).1, Err(HeadFault::TooLarge));
-        assert_eq!(with(400, 0).1, Err(HeadFault::TooLarge));
+        assert_eq!(with(200, FIELDS_MAX - 1).1, Err(HeadError::TooLarge));
+        assert_eq!(with(0, FIELDS_MAX).1, Err(HeadError::TooLarge));
+        assert_eq!(with(400, 0).1, Err(HeadError::TooLarge));
     }
 
     #[test]
@@ -205,7 +209,7 @@ mod tests {
 
     #[test]
     fn doubtful_heads_are_refused() {
-        let malformed = |fields| matches!(head(fields, true).1, Err(HeadFault::Malformed(_)));
+        let malformed = |fields| matches!(head(fields, true).1, Err(HeadError::Malformed(_)));
         assert!(malformed(&[("host", "b")]));
         assert!(malformed(&[("host", "a:8"), ("host", "b")]));
         let mut full = Request::new(());
@@ -219,8 +223,8 @@ mod tests {
         });
         assert!(names.by_ref().count() > FIELDS_MAX);
         let (_, checked) = request_head(full.into_parts().0, true, usize::MAX);
-        assert_eq!(checked, Err(HeadFault::TooLarge));
+        assert_eq!(checked, Err(HeadError::TooLarge));
         let long = "v".repeat(1000);
-        assert_eq!(head(&[("a", &long)], true).1, Err(HeadFault::TooLarge));
+        assert_eq!(head(&[("a", &long)], true).1, Err(HeadError::TooLarge));
     }
 }

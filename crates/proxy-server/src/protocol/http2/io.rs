@@ -13,62 +13,62 @@ use h2::Reason;
 use h2::server::SendResponse;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header};
 
-use crate::http::forward::headers::{Closing, interim_fields, response_fields};
-use crate::http::forward::upgrade::Switch;
+use crate::http::forward::headers::{ResponseOptions, interim_fields, response_fields};
+use crate::http::forward::upgrade::Upgrade;
 use crate::net::timer::Progress;
 use crate::protocol::http1::{
-    BodyFault, Framing, HeadFault, RequestHead, ResponseHead, Step, TrailersOf,
+    BodyError, Framing, HeadError, MessageKind, RequestHead, ResponseHead, Step,
 };
 use crate::protocol::http2::{
-    Body, INVALID_NAME, Opener, PendingResponse, ResponseLimits, has_invalid_name,
+    Body, INVALID_NAME, PendingResponse, ResponseLimits, StreamOpener, has_invalid_name,
 };
-use crate::protocol::io::{FromClient, FromUpstream, HeadEnd, Source, ToClient};
+use crate::protocol::io::{BodySource, RequestBody, ResponseError, ResponseReader, ResponseWriter};
 
-pub(crate) use crate::protocol::http2::body_writer::Streaming;
+pub(crate) use crate::protocol::http2::body_writer::Http2BodyWriter;
 use crate::protocol::http2::body_writer::closed;
 
 /// What is wrong with a body whose stream we have reset ourselves.
-const AGAINST_RULES: &str = "it breaks the rules of HTTP/2";
+const PROTOCOL_VIOLATION: &str = "it breaks the rules of HTTP/2";
 
 /// A body that arrives on a stream.
 #[derive(Debug)]
-pub(crate) struct Streamed {
+pub(crate) struct Http2BodyReader {
     /// `None`: nothing of it is wanted.
     stream: Option<Body>,
     data: Bytes,
     trailers: Option<HeaderMap>,
-    next: Next,
+    state: ReadState,
 }
 
 /// What a stream brings next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Next {
+enum ReadState {
     Data,
     Trailers,
-    Nothing,
+    Done,
     /// The trailers were refused for this reason.
-    Refused(&'static str),
+    Rejected(&'static str),
 }
 
-impl Streamed {
+impl Http2BodyReader {
     pub(crate) fn new(stream: Body) -> Self {
-        Self::response(Some(stream))
+        Self::from_stream(Some(stream))
     }
 
     /// One whose bytes are not of the request, and wait until both sides agreed about them.
-    pub(crate) fn held(stream: Body) -> Self {
+    pub(crate) fn paused(stream: Body) -> Self {
         Self {
-            next: Next::Nothing,
-            ..Self::response(Some(stream))
+            state: ReadState::Done,
+            ..Self::from_stream(Some(stream))
         }
     }
 
-    fn response(stream: Option<Body>) -> Self {
+    fn from_stream(stream: Option<Body>) -> Self {
         Self {
-            next: if stream.as_ref().is_none_or(Body::is_end_stream) {
-                Next::Nothing
+            state: if stream.as_ref().is_none_or(Body::is_end_stream) {
+                ReadState::Done
             } else {
-                Next::Data
+                ReadState::Data
             },
             stream,
             data: Bytes::new(),
@@ -76,63 +76,65 @@ impl Streamed {
         }
     }
 
-    fn poll_more(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BodyFault>> {
-        let broken = |error: h2::Error| match error.is_library() {
-            true => BodyFault::Malformed(AGAINST_RULES),
-            false if error.is_reset() => BodyFault::Reset,
-            false => BodyFault::Truncated,
+    fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BodyError>> {
+        let body_error = |error: h2::Error| match error.is_library() {
+            true => BodyError::Malformed(PROTOCOL_VIOLATION),
+            false if error.is_reset() => BodyError::Reset,
+            false => BodyError::Truncated,
         };
         let Some(stream) = &self.stream else {
             return Poll::Ready(Ok(()));
         };
-        while self.next == Next::Data {
+        while self.state == ReadState::Data {
             match ready!(stream.poll_data(cx)) {
                 Some(data) => {
-                    self.data = data.map_err(broken)?;
+                    self.data = data.map_err(body_error)?;
                     if !self.data.is_empty() {
                         return Poll::Ready(Ok(()));
                     }
                 }
-                None => self.next = Next::Trailers,
+                None => self.state = ReadState::Trailers,
             }
         }
-        if self.next == Next::Trailers {
-            self.trailers = ready!(stream.poll_trailers(cx)).map_err(broken)?;
+        if self.state == ReadState::Trailers {
+            self.trailers = ready!(stream.poll_trailers(cx)).map_err(body_error)?;
             self.trailers.iter_mut().for_each(trim_values);
-            self.next = match &self.trailers {
-                Some(all) if stream.is_oversize(all) => Next::Refused("the trailers are too large"),
-                Some(all) if has_invalid_name(all) => Next::Refused(INVALID_NAME),
-                _ => Next::Nothing,
+            self.state = match &self.trailers {
+                Some(all) if stream.is_oversize(all) => {
+                    ReadState::Rejected("the trailers are too large")
+                }
+                Some(all) if has_invalid_name(all) => ReadState::Rejected(INVALID_NAME),
+                _ => ReadState::Done,
             };
         }
-        Poll::Ready(match self.next {
-            Next::Refused(why) => Err(BodyFault::Malformed(why)),
+        Poll::Ready(match self.state {
+            ReadState::Rejected(why) => Err(BodyError::Malformed(why)),
             _ => Ok(()),
         })
     }
 
     /// Whether the peer may still be sending it.
     pub(crate) fn is_arriving(&self) -> bool {
-        self.next == Next::Data && !self.is_over()
+        self.state == ReadState::Data && !self.is_finished()
     }
 
     /// Reads to the end of the body or to an error, and drops the data.
-    pub(crate) async fn discard(&mut self, heard: &Progress) {
+    pub(crate) async fn discard(&mut self, activity: &Progress) {
         loop {
             self.consume(self.data.len());
-            if self.more().await.is_err() || self.data.is_empty() {
+            if self.fill().await.is_err() || self.data.is_empty() {
                 return;
             }
-            heard.mark();
+            activity.mark();
         }
     }
 
     /// Whether what came on the stream breaks the rules of HTTP/2, so that it is or must be reset.
-    pub(crate) fn broke_rules(&self) -> bool {
+    pub(crate) fn has_protocol_error(&self) -> bool {
         let Some(stream) = &self.stream else {
             return false;
         };
-        if matches!(self.next, Next::Refused(_)) {
+        if matches!(self.state, ReadState::Rejected(_)) {
             return true;
         }
         let mut cx = Context::from_waker(Waker::noop());
@@ -146,7 +148,7 @@ impl Streamed {
         }
     }
 
-    fn make_room(&self, count: usize) {
+    fn release_capacity(&self, count: usize) {
         if let Some(stream) = &self.stream {
             stream.release(count);
         }
@@ -166,25 +168,25 @@ fn trim_values(headers: &mut HeaderMap) {
     }
 }
 
-impl Source for Streamed {
-    fn step(&mut self) -> Result<Step, BodyFault> {
-        if self.data.is_empty() && self.next != Next::Nothing {
+impl BodySource for Http2BodyReader {
+    fn step(&mut self) -> Result<Step, BodyError> {
+        if self.data.is_empty() && self.state != ReadState::Done {
             // What is at hand comes without being waited for. Whoever waits asks `more`, which
             // looks again, so nobody needs to be woken by this.
-            let looked = self.poll_more(&mut Context::from_waker(Waker::noop()));
-            if let Poll::Ready(result) = looked {
+            let polled = self.poll_fill(&mut Context::from_waker(Waker::noop()));
+            if let Poll::Ready(result) = polled {
                 result?;
             }
         }
-        Ok(match (self.data.len(), self.next) {
-            (0, Next::Nothing) => Step::End,
-            (0, _) => Step::More,
+        Ok(match (self.data.len(), self.state) {
+            (0, ReadState::Done) => Step::End,
+            (0, _) => Step::Pending,
             (count, _) => Step::Data(count),
         })
     }
 
-    async fn more(&mut self) -> Result<(), BodyFault> {
-        poll_fn(|cx| self.poll_more(cx)).await
+    async fn fill(&mut self) -> Result<(), BodyError> {
+        poll_fn(|cx| self.poll_fill(cx)).await
     }
 
     fn data(&self, count: usize) -> &[u8] {
@@ -193,20 +195,22 @@ impl Source for Streamed {
 
     fn consume(&mut self, count: usize) {
         self.data.advance(count);
-        self.make_room(count);
+        self.release_capacity(count);
     }
 
     fn take(&mut self, count: usize) -> Bytes {
-        self.make_room(count);
+        self.release_capacity(count);
         self.data.split_to(count)
     }
 
-    fn is_over(&self) -> bool {
+    fn is_finished(&self) -> bool {
         self.data.is_empty()
-            && match self.next {
-                Next::Nothing => true,
-                Next::Refused(_) => false,
-                Next::Data | Next::Trailers => self.stream.as_ref().is_none_or(Body::is_end_stream),
+            && match self.state {
+                ReadState::Done => true,
+                ReadState::Rejected(_) => false,
+                ReadState::Data | ReadState::Trailers => {
+                    self.stream.as_ref().is_none_or(Body::is_end_stream)
+                }
             }
     }
 
@@ -215,16 +219,16 @@ impl Source for Streamed {
     }
 }
 
-impl FromClient for Streamed {
-    fn switch(&mut self) {
-        self.next = Next::Data;
+impl RequestBody for Http2BodyReader {
+    fn upgrade(&mut self) {
+        self.state = ReadState::Data;
     }
 
     fn is_untouched(&self) -> bool {
         self.data.is_empty()
     }
 
-    fn poll_gone(&mut self, _: &mut Context<'_>) -> Poll<()> {
+    fn poll_disconnect(&mut self, _: &mut Context<'_>) -> Poll<()> {
         // A reset is seen by whoever answers.
         Poll::Pending
     }
@@ -238,36 +242,36 @@ const FIELD_OVERHEAD: usize = 32;
 
 /// The way back to a client on its stream.
 #[derive(Debug)]
-pub(crate) struct Responding {
+pub(crate) struct Http2ResponseWriter {
     stream: SendResponse<Bytes>,
     /// Bytes of body sent.
-    pub(crate) sent: u64,
+    pub(crate) body_bytes: u64,
     /// Bytes of interim answers that came.
-    interim: usize,
+    interim_bytes: usize,
 }
 
-impl Responding {
+impl Http2ResponseWriter {
     pub(crate) fn new(stream: SendResponse<Bytes>) -> Self {
         Self {
             stream,
-            sent: 0,
-            interim: 0,
+            body_bytes: 0,
+            interim_bytes: 0,
         }
     }
 
     /// Begins a response, with which the stream ends if `whole`.
-    pub(crate) fn head(
+    pub(crate) fn send_head(
         &mut self,
         status: StatusCode,
         headers: HeaderMap,
-        whole: bool,
-    ) -> Streaming<'_> {
+        end_stream: bool,
+    ) -> Http2BodyWriter<'_> {
         let mut response = Response::new(());
         *response.status_mut() = status;
         *response.headers_mut() = headers;
-        let stream = self.stream.send_response(response, whole).ok();
-        let ended = whole && stream.is_some();
-        Streaming::new(stream, ended, &mut self.sent, TrailersOf::Answer)
+        let stream = self.stream.send_response(response, end_stream).ok();
+        let ended = end_stream && stream.is_some();
+        Http2BodyWriter::new(stream, ended, &mut self.body_bytes, MessageKind::Response)
     }
 
     /// Whether the stream was reset, and its connection goes on.
@@ -283,7 +287,7 @@ impl Responding {
         self.stream.send_reset(reason);
     }
 
-    fn informational(&mut self, status: StatusCode, headers: HeaderMap) -> io::Result<()> {
+    fn send_informational(&mut self, status: StatusCode, headers: HeaderMap) -> io::Result<()> {
         let mut response = Response::new(());
         *response.status_mut() = status;
         *response.headers_mut() = headers;
@@ -294,41 +298,41 @@ impl Responding {
 
 /// A request on its stream to an upstream, whose response is awaited.
 #[derive(Debug)]
-pub(crate) struct Asked {
+pub(crate) struct Http2ResponseReader {
     response: PendingResponse,
     body: Option<Body>,
     limits: ResponseLimits,
 }
 
-impl Asked {
+impl Http2ResponseReader {
     /// Sends a request's head; `whole`: it has no body. What sends the body needs a place for the
     /// number of bytes sent.
-    pub(crate) fn new<'a>(
-        mut opener: Opener,
+    pub(crate) fn send_request<'a>(
+        mut opener: StreamOpener,
         request: Request<()>,
-        whole: bool,
-        sent: &'a mut u64,
-    ) -> Result<(Self, Streaming<'a>), h2::Error> {
-        let (response, stream) = opener.send.send_request(request, whole)?;
-        let body = Streaming::new(Some(stream), whole, sent, TrailersOf::Request);
-        let asked = Self {
+        end_stream: bool,
+        body_bytes: &'a mut u64,
+    ) -> Result<(Self, Http2BodyWriter<'a>), h2::Error> {
+        let (response, stream) = opener.send.send_request(request, end_stream)?;
+        let body = Http2BodyWriter::new(Some(stream), end_stream, body_bytes, MessageKind::Request);
+        let reader = Self {
             response: PendingResponse::new(opener.guard, response),
             body: None,
             limits: opener.limits,
         };
-        Ok((asked, body))
+        Ok((reader, body))
     }
 
     /// Checks what `h2` does not.
-    fn check(&self, headers: &HeaderMap) -> Result<(), HeadFault> {
+    fn check(&self, headers: &HeaderMap) -> Result<(), HeadError> {
         // Counted as in HTTP/1.1, so that the limit means the same for both.
         let fields = headers.iter();
         let bytes = fields.map(|(name, value)| name.as_str().len() + value.len() + ": \r\n".len());
         if headers.len() > self.limits.fields || bytes.sum::<usize>() > self.limits.bytes {
-            return Err(HeadFault::TooLarge);
+            return Err(HeadError::TooLarge);
         }
         if has_invalid_name(headers) {
-            return Err(HeadFault::Malformed(INVALID_NAME));
+            return Err(HeadError::Malformed(INVALID_NAME));
         }
         Ok(())
     }
@@ -357,19 +361,24 @@ fn expects_trailers(headers: &HeaderMap) -> bool {
         || kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
-impl FromUpstream for Asked {
-    type Body<'a> = Streamed;
+impl ResponseReader for Http2ResponseReader {
+    type Body<'a> = Http2BodyReader;
 
-    async fn head(&mut self, method: &Method, head: &mut ResponseHead) -> Result<Framing, HeadEnd> {
+    async fn read_head(
+        &mut self,
+        method: &Method,
+        head: &mut ResponseHead,
+    ) -> Result<Framing, ResponseError> {
         let (parts, body) = match poll_fn(|cx| self.response.poll_next(cx)).await {
             Ok(response) => response.into_parts(),
             Err(error) if error.is_library() && self.response.had_oversize_block() => {
-                return Err(HeadEnd::Malformed(HeadFault::TooLarge));
+                return Err(ResponseError::Malformed(HeadError::TooLarge));
             }
-            Err(error) => return Err(end_of(&error)),
+            Err(error) => return Err(classify_error(&error)),
         };
         self.body = body;
-        self.check(&parts.headers).map_err(HeadEnd::Malformed)?;
+        self.check(&parts.headers)
+            .map_err(ResponseError::Malformed)?;
         let framing = self.framing(method, parts.status, &parts.headers);
         head.status = parts.status;
         let reason = parts.status.canonical_reason().unwrap_or_default();
@@ -380,79 +389,79 @@ impl FromUpstream for Asked {
         Ok(framing)
     }
 
-    fn body(&mut self, framing: Framing) -> Streamed {
-        Streamed::response(self.body.take().filter(|_| framing != Framing::Empty))
+    fn body(&mut self, framing: Framing) -> Http2BodyReader {
+        Http2BodyReader::from_stream(self.body.take().filter(|_| framing != Framing::Empty))
     }
 
-    fn tunnel(&mut self) -> Streamed {
-        Streamed::response(self.body.take())
+    fn tunnel(&mut self) -> Http2BodyReader {
+        Http2BodyReader::from_stream(self.body.take())
     }
 }
 
 /// What an error means for a request whose response has not begun.
-fn end_of(error: &h2::Error) -> HeadEnd {
+fn classify_error(error: &h2::Error) -> ResponseError {
     if error.is_remote() && error.is_go_away() {
         // Only streams above the last one that the upstream looked at end like this.
-        HeadEnd::Unsent
+        ResponseError::NotProcessed
     } else if error.is_remote() && error.reason() == Some(Reason::REFUSED_STREAM) {
-        HeadEnd::Refused
+        ResponseError::Refused
     } else if error.is_remote() {
-        HeadEnd::StreamReset
+        ResponseError::StreamReset
     } else if error.is_library() {
         tracing::debug!(%error, "an upstream's answer is malformed");
-        HeadEnd::Malformed(HeadFault::Malformed("it breaks the rules of HTTP/2"))
+        ResponseError::Malformed(HeadError::Malformed("it breaks the rules of HTTP/2"))
     } else {
-        HeadEnd::Reset
+        ResponseError::ConnectionClosed
     }
 }
 
-impl ToClient for Responding {
-    type Body<'a> = Streaming<'a>;
+impl ResponseWriter for Http2ResponseWriter {
+    type Body<'a> = Http2BodyWriter<'a>;
 
-    async fn go_on(&mut self) -> io::Result<()> {
-        self.informational(StatusCode::CONTINUE, HeaderMap::new())
+    async fn send_continue(&mut self) -> io::Result<()> {
+        self.send_informational(StatusCode::CONTINUE, HeaderMap::new())
     }
 
-    async fn interim(&mut self, head: &ResponseHead) -> io::Result<()> {
+    async fn send_interim(&mut self, head: &ResponseHead) -> io::Result<()> {
         let mut headers = HeaderMap::new();
         interim_fields(&mut headers, head);
         let fields = headers.iter();
         let sizes = fields.map(|(name, value)| name.as_str().len() + value.len() + FIELD_OVERHEAD);
-        self.interim = self
-            .interim
+        self.interim_bytes = self
+            .interim_bytes
             .saturating_add(FIELD_OVERHEAD + sizes.sum::<usize>());
-        if self.interim > INTERIM_BYTES_MAX {
+        if self.interim_bytes > INTERIM_BYTES_MAX {
             return Ok(());
         }
-        self.informational(head.status, headers)
+        self.send_informational(head.status, headers)
     }
 
-    fn begin(
+    fn start_response(
         &mut self,
         request: &RequestHead,
         head: &mut ResponseHead,
-        closing: Closing<'_>,
-    ) -> Streaming<'_> {
-        let whole = closing.framing == Framing::Empty;
+        options: ResponseOptions<'_>,
+    ) -> Http2BodyWriter<'_> {
+        let is_empty = options.framing == Framing::Empty;
         let mut headers = HeaderMap::with_capacity(head.headers.len() + 2);
-        response_fields(&mut headers, &request.method, head, closing);
-        let whole = whole || request.method == Method::HEAD;
-        self.head(head.status, headers, whole)
+        response_fields(&mut headers, &request.method, head, options);
+        let end_stream = is_empty || request.method == Method::HEAD;
+        self.send_head(head.status, headers, end_stream)
     }
 
-    fn switch(&mut self, head: &ResponseHead, to: Switch<'_>) -> Streaming<'_> {
+    fn start_tunnel(&mut self, head: &ResponseHead, upgrade: Upgrade<'_>) -> Http2BodyWriter<'_> {
         let mut headers = HeaderMap::new();
         interim_fields(&mut headers, head);
-        let mut streaming = self.head(StatusCode::OK, headers, false);
+        let mut body = self.send_head(StatusCode::OK, headers, false);
         // What a connection that broke is told by (RFC 9113, 8.5; RFC 8441, 5).
-        streaming.fault = match to {
-            Switch::Protocol(_) => Reason::CANCEL,
-            Switch::Connect => Reason::CONNECT_ERROR,
+        body.reset_reason = match upgrade {
+            Upgrade::Protocol(_) => Reason::CANCEL,
+            Upgrade::Connect => Reason::CONNECT_ERROR,
         };
-        streaming
+        body
     }
 
-    fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_disconnect(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.stream.poll_reset(cx).map(|_| ())
     }
 }

@@ -16,42 +16,42 @@ use tokio::time::{sleep, timeout};
 
 use crate::net::io::Stream;
 
-/// What [`Listened`] notes, for those who do not have it.
+/// What [`MonitoredStream`] notes, for those who do not have it.
 #[derive(Debug, Default)]
-pub(crate) struct Signs {
+pub(crate) struct IoActivity {
     /// Something arrived since the last look.
-    heard: Cell<bool>,
+    has_received: Cell<bool>,
     /// What was written last waits for the other side to read.
-    held_back: Cell<bool>,
+    write_blocked: Cell<bool>,
 }
 
-impl Signs {
-    pub(crate) fn is_held_back(&self) -> bool {
-        self.held_back.get()
+impl IoActivity {
+    pub(crate) fn is_write_blocked(&self) -> bool {
+        self.write_blocked.get()
     }
 }
 
 /// Asks the other side again and again whether it is still there, until it does not answer in time and
 /// nothing else arrives either; for ever where nobody wants to know.
-pub(crate) async fn silence(
+pub(crate) async fn ping_timeout(
     pings: Option<PingPong>,
     keepalive: Option<ConnectionKeepalive>,
-    signs: Rc<Signs>,
+    activity: Rc<IoActivity>,
 ) {
     let (Some(mut pings), Some(keepalive)) = (pings, keepalive) else {
         return pending().await;
     };
     loop {
         sleep(keepalive.interval).await;
-        signs.heard.set(false);
-        let mut answered = pin!(pings.ping(Ping::opaque()));
+        activity.has_received.set(false);
+        let mut pong = pin!(pings.ping(Ping::opaque()));
         loop {
-            match timeout(keepalive.timeout, &mut answered).await {
+            match timeout(keepalive.timeout, &mut pong).await {
                 Ok(Ok(_)) => break,
                 // The connection broke, and tells so itself.
                 Ok(Err(_)) => return pending().await,
                 // On a slow link, PING waits behind what is being sent.
-                Err(_) if signs.heard.replace(false) => {}
+                Err(_) if activity.has_received.replace(false) => {}
                 Err(_) => return,
             }
         }
@@ -60,32 +60,32 @@ pub(crate) async fn silence(
 
 /// A connection that notes when something arrives, and when nothing can be written.
 #[derive(Debug)]
-pub(crate) struct Listened {
+pub(crate) struct MonitoredStream {
     stream: Stream,
-    signs: Rc<Signs>,
+    activity: Rc<IoActivity>,
 }
 
-impl Listened {
-    pub(crate) fn new(stream: Stream) -> (Self, Rc<Signs>) {
-        let signs = Rc::<Signs>::default();
-        let listened = Self {
+impl MonitoredStream {
+    pub(crate) fn new(stream: Stream) -> (Self, Rc<IoActivity>) {
+        let activity = Rc::<IoActivity>::default();
+        let monitored = Self {
             stream,
-            signs: signs.clone(),
+            activity: activity.clone(),
         };
-        (listened, signs)
+        (monitored, activity)
     }
 
     pub(crate) fn into_stream(self) -> Stream {
         self.stream
     }
 
-    fn note<T>(&self, written: Poll<T>) -> Poll<T> {
-        self.signs.held_back.set(written.is_pending());
+    fn track_write<T>(&self, written: Poll<T>) -> Poll<T> {
+        self.activity.write_blocked.set(written.is_pending());
         written
     }
 }
 
-impl AsyncRead for Listened {
+impl AsyncRead for MonitoredStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -94,20 +94,20 @@ impl AsyncRead for Listened {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
         if buffer.filled().len() > before {
-            self.signs.heard.set(true);
+            self.activity.has_received.set(true);
         }
         read
     }
 }
 
-impl AsyncWrite for Listened {
+impl AsyncWrite for MonitoredStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.note(written)
+        self.track_write(written)
     }
 
     fn poll_write_vectored(
@@ -116,7 +116,7 @@ impl AsyncWrite for Listened {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
-        self.note(written)
+        self.track_write(written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -125,17 +125,17 @@ impl AsyncWrite for Listened {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(cx);
-        self.note(flushed)
+        self.track_write(flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // Afterwards nobody could tell when all is sent: the end of TCP is left to who lingers, or closes.
         if self.stream.has_unsent() {
-            self.stream.say_end();
+            self.stream.send_close_notify();
             return self.poll_flush(cx);
         }
         let ended = Pin::new(&mut self.stream).poll_shutdown(cx);
-        self.note(ended)
+        self.track_write(ended)
     }
 }
 
@@ -151,15 +151,15 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let connect = TcpStream::connect(listener.local_addr().unwrap());
         let (mut client, accepted) = tokio::try_join!(connect, listener.accept()).unwrap();
-        let (mut listened, signs) = Listened::new(accepted.0.into());
-        listened.write_all(b"little").await.unwrap();
-        assert!(!signs.is_held_back());
-        let much = vec![0; 64 << 20];
-        let (written, ()) = tokio::join!(listened.write_all(&much), async {
-            assert!(signs.is_held_back());
-            client.read_exact(&mut vec![0; much.len()]).await.unwrap();
+        let (mut monitored, activity) = MonitoredStream::new(accepted.0.into());
+        monitored.write_all(b"little").await.unwrap();
+        assert!(!activity.is_write_blocked());
+        let large = vec![0; 64 << 20];
+        let (written, ()) = tokio::join!(monitored.write_all(&large), async {
+            assert!(activity.is_write_blocked());
+            client.read_exact(&mut vec![0; large.len()]).await.unwrap();
         });
         written.unwrap();
-        assert!(!signs.is_held_back());
+        assert!(!activity.is_write_blocked());
     }
 }

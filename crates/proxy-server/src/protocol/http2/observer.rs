@@ -9,7 +9,7 @@ use h2::Reason;
 use tokio::time::Instant;
 
 use super::PREFACE;
-use super::allowance::Allowance;
+use super::allowance::TokenBucket;
 use super::frames::{
     CONTINUATION, DATA, END_HEADERS, END_STREAM, Event, HEADER_BYTES, HEADERS, Header, PADDED,
     RST_STREAM, Scanner, TYPE_OFFSET,
@@ -65,7 +65,7 @@ pub(super) struct Observer {
     /// In ascending order.
     unaccepted: VecDeque<Unaccepted>,
     has_rejections: bool,
-    empty_frames: Allowance,
+    empty_frames: TokenBucket,
     /// HEADERS and short DATA frames received since the guard last cleared this.
     pub(super) queued: usize,
     /// Streams that were reset because of the peer's errors.
@@ -86,7 +86,7 @@ impl Observer {
             last_opened: 0,
             unaccepted: VecDeque::new(),
             has_rejections: false,
-            empty_frames: Allowance::default(),
+            empty_frames: TokenBucket::default(),
             queued: 0,
             error_resets: 0,
         }
@@ -105,7 +105,7 @@ impl Observer {
                 Event::Start(header) if is_empty_data(header) => {
                     // The type may have been in an earlier read, which `h2` already has.
                     if let Some(kind) = at.checked_sub(HEADER_BYTES - TYPE_OFFSET)
-                        && self.empty_frames.spend(now())
+                        && self.empty_frames.try_take(now())
                     {
                         bytes[kind] = IGNORED_TYPE;
                     }
@@ -125,11 +125,11 @@ impl Observer {
         match header.kind {
             DATA => {
                 self.queued += usize::from(header.length < SHORT_DATA_BYTES);
-                self.empty_frames.earn();
+                self.empty_frames.refund();
             }
             HEADERS => {
                 self.queued += 1;
-                self.empty_frames.earn();
+                self.empty_frames.refund();
                 self.blocks += 1;
                 self.block_bytes = Some(0);
                 self.extend_block(header);
@@ -229,8 +229,8 @@ fn is_empty_data(header: Header) -> bool {
     header.kind == DATA && header.length == 0 && header.stream != 0 && is_plain
 }
 
-fn push_bounded<T>(queue: &mut VecDeque<T>, item: T, most: usize) {
-    if queue.len() == most {
+fn push_bounded<T>(queue: &mut VecDeque<T>, item: T, capacity: usize) {
+    if queue.len() == capacity {
         queue.pop_front();
     }
     queue.push_back(item);

@@ -16,7 +16,7 @@ pub(crate) struct ResponseLimits {
 }
 
 impl ResponseLimits {
-    pub(crate) fn of(cluster: &Cluster) -> Self {
+    pub(crate) fn for_cluster(cluster: &Cluster) -> Self {
         Self {
             bytes: cluster.http_options.max_head_bytes,
             fields: cluster.http_options.max_head_fields,
@@ -26,7 +26,7 @@ impl ResponseLimits {
 
 /// Opens one stream.
 #[derive(Debug)]
-pub(crate) struct Opener {
+pub(crate) struct StreamOpener {
     pub(crate) send: SendRequest<Bytes>,
     pub(crate) guard: Rc<Guard>,
     pub(crate) limits: ResponseLimits,

@@ -9,12 +9,12 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 
 use super::{
-    CLASSES, Labels, Of, Sources, encode_counter, encode_each, encode_gauge, encode_histogram,
-    outlier, total,
+    CLASSES, Definition, Labels, MetricSources, encode_counter, encode_each, encode_gauge,
+    encode_histogram, outlier, total,
 };
 use crate::stats::counters::ClusterCounters;
 
-const CLUSTER_COUNTERS: &[Of<ClusterCounters>] = &[
+const CLUSTER_COUNTERS: &[Definition<ClusterCounters>] = &[
     ("cluster_upstream_cx", "Connections made or tried", |c| {
         &c.connections
     }),
@@ -102,7 +102,7 @@ const CLUSTER_COUNTERS: &[Of<ClusterCounters>] = &[
     ),
 ];
 
-const CLUSTER_GAUGES: &[Of<ClusterCounters>] = &[
+const CLUSTER_GAUGES: &[Definition<ClusterCounters>] = &[
     ("cluster_upstream_cx_active", "Connections open", |c| {
         &c.connections_active
     }),
@@ -112,7 +112,7 @@ const CLUSTER_GAUGES: &[Of<ClusterCounters>] = &[
 ];
 
 /// What is known of all clusters.
-pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &Sources) -> fmt::Result {
+pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
     let each = || {
         let clusters = sources.clusters.iter();
         clusters.map(|(key, shared)| (&**key, &*shared.workers))
@@ -162,7 +162,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &Sources) -> 
 }
 
 /// What is known per cluster for the whole node.
-fn encode_node_gauges(encoder: &mut DescriptorEncoder<'_>, sources: &Sources) -> fmt::Result {
+fn encode_node_gauges(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
     let pending = "cluster_upstream_rq_pending_active";
     let mut metric = encoder.encode_descriptor(
         pending,
@@ -185,10 +185,10 @@ fn encode_node_gauges(encoder: &mut DescriptorEncoder<'_>, sources: &Sources) ->
     ] {
         let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         for (key, shared) in &sources.clusters {
-            let Some(members) = shared.members.newest() else {
+            let Some(endpoint_set) = shared.endpoint_set.newest() else {
                 continue;
             };
-            let cluster = &members.cluster;
+            let cluster = &endpoint_set.cluster;
             let counted = cluster.endpoints.iter().filter(|endpoint| {
                 let health = sources.health.health(key, endpoint.address);
                 !healthy_only || health != Health::Unhealthy

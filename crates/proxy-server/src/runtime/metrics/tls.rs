@@ -7,17 +7,17 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 
-use super::{Labels, Of, Sources, encode_counter, encode_each, total};
-use crate::certificates::{Certificates, State};
+use super::{Definition, Labels, MetricSources, encode_counter, encode_each, total};
+use crate::certificates::{CertificateStatus, Certificates};
 use crate::downstream::handshake::HandshakeFailure;
-use crate::downstream::passthrough::Inspected;
+use crate::downstream::passthrough::InspectionResult;
 use crate::stats::counters::ListenerCounters;
 
-const HANDSHAKES: &[Of<ListenerCounters>] = &[
+const HANDSHAKES: &[Definition<ListenerCounters>] = &[
     (
         "listener_proxy_protocol_refused",
         "Connections that did not begin with the PROXY protocol as they should",
-        |c| &c.proxy_protocol_refused,
+        |c| &c.proxy_protocol_rejected,
     ),
     (
         "listener_ssl_handshake",
@@ -33,7 +33,7 @@ const HANDSHAKES: &[Of<ListenerCounters>] = &[
 
 pub(super) fn encode(
     encoder: &mut DescriptorEncoder<'_>,
-    sources: &Sources,
+    sources: &MetricSources,
     certificates: &Certificates,
 ) -> fmt::Result {
     let each = || sources.listeners.iter().map(|(name, c)| (&**name, &**c));
@@ -57,15 +57,15 @@ pub(super) fn encode(
         }
     }
     encode_inspected(encoder, sources)?;
-    encode_certificates(encoder, LISTENERS, &certificates.of_listeners())?;
-    encode_certificates(encoder, CLUSTERS, &certificates.of_clusters())
+    encode_certificates(encoder, LISTENERS, &certificates.listener_statuses())?;
+    encode_certificates(encoder, CLUSTERS, &certificates.cluster_statuses())
 }
 
 /// The label that names an owner of certificates, and the metrics: how long they last, how often they were
 /// read anew, whether they are refused.
-type Names = (&'static str, [&'static str; 3]);
+type CertificateMetrics = (&'static str, [&'static str; 3]);
 
-const LISTENERS: Names = (
+const LISTENERS: CertificateMetrics = (
     "listener",
     [
         "listener_ssl_certificate_expires_in_seconds",
@@ -73,7 +73,7 @@ const LISTENERS: Names = (
         "listener_ssl_refused",
     ],
 );
-const CLUSTERS: Names = (
+const CLUSTERS: CertificateMetrics = (
     "cluster",
     [
         "cluster_ssl_certificate_expires_in_seconds",
@@ -84,38 +84,38 @@ const CLUSTERS: Names = (
 
 fn encode_certificates(
     encoder: &mut DescriptorEncoder<'_>,
-    (label, [lasting, reloads, refused]): Names,
-    states: &[State],
+    (label, [lasting, reloads, refused]): CertificateMetrics,
+    statuses: &[CertificateStatus],
 ) -> fmt::Result {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.map_or(0, |since| since.as_secs());
     let help = "How long a certificate that is shown is still valid";
     let mut metric = encoder.encode_descriptor(lasting, help, None, MetricType::Gauge)?;
-    for state in states {
+    for state in statuses {
         for expiry in &state.expiries {
             // Below zero, it is over.
-            let left = expiry.not_after.cast_signed() - now.cast_signed();
+            let remaining = expiry.not_after.cast_signed() - now.cast_signed();
             let labels: Labels<'_> = [(label, &state.name), ("file", &expiry.file)];
-            metric.encode_family(&labels)?.encode_gauge(&left)?;
+            metric.encode_family(&labels)?.encode_gauge(&remaining)?;
         }
     }
     let help = "How often new certificates came into force";
     let mut metric = encoder.encode_descriptor(reloads, help, None, MetricType::Counter)?;
-    for state in states {
+    for state in statuses {
         encode_counter(&mut metric, &[(label, &*state.name)], state.reloads)?;
     }
     let help = "1 while new files cannot be used and what was loaded before stays in force";
     let mut metric = encoder.encode_descriptor(refused, help, None, MetricType::Gauge)?;
-    for state in states {
+    for state in statuses {
         let labels = [(label, &*state.name)];
-        let refused = i64::from(state.is_refused);
+        let refused = i64::from(state.is_rejected);
         metric.encode_family(&labels)?.encode_gauge(&refused)?;
     }
     Ok(())
 }
 
 /// What the first messages told of TLS that is passed on.
-fn encode_inspected(encoder: &mut DescriptorEncoder<'_>, sources: &Sources) -> fmt::Result {
+fn encode_inspected(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
     let mut metric = encoder.encode_descriptor(
         "listener_tls_inspector",
         "First messages of TLS that is passed on, by what they told",
@@ -123,10 +123,10 @@ fn encode_inspected(encoder: &mut DescriptorEncoder<'_>, sources: &Sources) -> f
         MetricType::Counter,
     )?;
     for (listener, workers) in &sources.listeners {
-        for inspected in Inspected::ALL {
-            let count = total(workers, |c| &c.inspected[inspected.index()]);
+        for result in InspectionResult::ALL {
+            let count = total(workers, |c| &c.result[result.index()]);
             if count > 0 {
-                let labels: Labels<'_> = [("listener", listener), ("result", inspected.label())];
+                let labels: Labels<'_> = [("listener", listener), ("result", result.label())];
                 encode_counter(&mut metric, &labels, count)?;
             }
         }

@@ -5,10 +5,10 @@ use std::fmt;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 
-use super::{Of, Sources, encode_each};
+use super::{Definition, MetricSources, encode_each};
 use crate::stats::counters::{ClusterCounters, ListenerCounters};
 
-const LISTENERS: &[Of<ListenerCounters>] = &[
+const LISTENERS: &[Definition<ListenerCounters>] = &[
     (
         "udp_downstream_sess_rx_datagrams",
         "Datagrams from clients",
@@ -31,13 +31,13 @@ const LISTENERS: &[Of<ListenerCounters>] = &[
     ),
 ];
 
-const CLUSTERS: &[Of<ClusterCounters>] = &[(
+const CLUSTERS: &[Definition<ClusterCounters>] = &[(
     "cluster_udp_sess_tx_errors",
     "Datagrams to endpoints that could not be sent",
     |c| &c.datagrams_dropped,
 )];
 
-pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &Sources) -> fmt::Result {
+pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
     let is_udp = |name: &&String| {
         let mut listeners = sources.config.listeners.iter();
         listeners.any(|(known, one)| one.is_udp() && known.to_string() == **name)

@@ -6,10 +6,10 @@ use h2::server;
 use tokio::process::Command;
 use tokio::sync::Semaphore;
 
-use crate::harness::{Rig, config};
+use crate::harness::{TestProxy, config};
 use crate::http2::{
     ACK, Call, DATA, END_HEADERS, END_STREAM, Frame, GET, HEADERS, PING, Raw, SETTINGS, block,
-    read_all, say, upstream,
+    read_all, send_text, upstream,
 };
 use crate::pki::Authority;
 
@@ -30,12 +30,12 @@ async fn one_byte_frames_wait_for_a_stalled_upstream() {
             async move {
                 entry.acquire().await.unwrap().forget();
                 let (body, _) = read_all(&mut request.into_body()).await.unwrap();
-                say(respond, (body == super::pattern(BYTES)).to_string());
+                send_text(respond, (body == super::pattern(BYTES)).to_string());
             }
         },
     )
     .await;
-    let rig = Rig::start(&config("", "http: h2", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     raw.send(&[Frame::new(SETTINGS, ACK, 0, &[]), post(1, "/")])
         .await;
@@ -74,7 +74,7 @@ fn early_replies(listener: &str) -> String {
 
 #[tokio::test]
 async fn an_upload_may_be_finished_after_a_local_reply() {
-    let rig = Rig::start(&early_replies("")).await;
+    let rig = TestProxy::start(&early_replies("")).await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     // A 2xx is sent only after the upload.
     let errors = EARLY.into_iter().filter(|(_, status)| *status >= 300);
@@ -101,7 +101,7 @@ async fn curl_shows_a_local_reply_to_a_large_upload() {
     }
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
-    let rig = Rig::start(&early_replies(&format!(
+    let rig = TestProxy::start(&early_replies(&format!(
         "tls: {{ certificates: [{}] }}",
         own.yaml()
     )))

@@ -7,19 +7,19 @@ use proxy_server::ProxyOptions;
 use tokio::io::{AsyncWriteExt as _, BufStream};
 use tokio::net::TcpStream;
 
-use crate::harness::{Backend, Rig, config, eventually};
+use crate::harness::{Backend, TestProxy, config, eventually};
 use crate::http2::{
     ACK, Client, DATA, END_HEADERS, END_STREAM, Frame, GET, HEADERS, RST_STREAM, Raw, SETTINGS,
     WINDOW_UPDATE, ask, block, cancel, read_all,
 };
 
 /// A proxy with one worker, so that all clients share its connections.
-async fn rig(backend: &Backend) -> Rig {
+async fn start_proxy(backend: &Backend) -> TestProxy {
     let options = ProxyOptions {
         workers: 1,
         ..ProxyOptions::default()
     };
-    Rig::start_with(options, &config("", "http: h2", &[backend.address])).await
+    TestProxy::start_with(options, &config("", "http: h2", &[backend.address])).await
 }
 
 fn ok(stream: u32) -> Frame {
@@ -61,7 +61,7 @@ async fn streaming(late: fn(u32) -> Vec<Frame>) -> (Backend, Arc<AtomicUsize>) {
 }
 
 /// Makes calls on one connection, 40 at a time, and cancels each after its first message.
-async fn cancel_calls(rig: &Rig, calls: u32) {
+async fn cancel_calls(rig: &TestProxy, calls: u32) {
     let mut raw = buffered(Raw::connect(rig.address("edge")).await);
     raw.send(&[Frame::new(WINDOW_UPDATE, 0, 0, &calls.to_be_bytes())])
         .await;
@@ -78,7 +78,8 @@ async fn cancel_calls(rig: &Rig, calls: u32) {
         raw.send(&streams.map(cancel).collect::<Vec<_>>()).await;
     }
     raw.stream.flush().await.unwrap();
-    rig.counts("http_downstream_rq_active", "", 0.0).await;
+    rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+        .await;
 }
 
 /// `SKEIN_CANCELLED_CALLS=1000000` is the full size. At any size there are at least 240,000 late
@@ -98,7 +99,7 @@ async fn cancelled_calls_never_end_the_connection() {
         late
     })
     .await;
-    let rig = rig(&backend).await;
+    let rig = start_proxy(&backend).await;
     cancel_calls(&rig, calls()).await;
     let all = || cancelled.load(Ordering::Relaxed) == calls() as usize;
     eventually("all cancellations", all).await;
@@ -124,7 +125,7 @@ async fn a_connection_with_many_stream_errors_is_replaced_gracefully() {
         }
     })
     .await;
-    let rig = rig(&backend).await;
+    let rig = start_proxy(&backend).await;
     let mut client = rig.connect().await;
     for _ in 0..4300 {
         // A POST is not retried.
@@ -152,9 +153,9 @@ async fn a_window_of_one_byte_frames_waits_for_a_stalled_client() {
         }
     })
     .await;
-    let rig = rig(&backend).await;
+    let rig = start_proxy(&backend).await;
     let stalled = Client::connect(rig.address("edge")).await;
-    let (response, _) = stalled.begin(ask("GET", "/"), true).await;
+    let (response, _) = stalled.start(ask("GET", "/"), true).await;
     let mut body = response.await.unwrap().into_body();
     // This response is behind all of those frames.
     assert_eq!(rig.get("/").await.text(), "x");

@@ -8,8 +8,8 @@ use h2::server;
 use http::Response;
 use tokio::io::AsyncWriteExt as _;
 
-use crate::harness::{Backend, Rig, config, read_head};
-use crate::http2::{Call, Client, answer, ask, fields, upstream};
+use crate::harness::{Backend, TestProxy, config, read_head};
+use crate::http2::{Call, Client, ask, fields, read_response, upstream};
 use crate::pki::Authority;
 
 #[tokio::test]
@@ -28,7 +28,7 @@ async fn a_length_of_zero_is_forwarded_wherever_the_stream_ends() {
         }
     };
     let backend = upstream(server::Builder::new(), serve).await;
-    let rig = Rig::start(&config("", "http: h2", &[backend.address])).await;
+    let rig = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
     let (new, mut old) = (
         Client::connect(rig.address("edge")).await,
         rig.connect().await,
@@ -36,7 +36,7 @@ async fn a_length_of_zero_is_forwarded_wherever_the_stream_ends() {
     for path in ["/head", "/data"] {
         for method in ["GET", "POST"] {
             let request = || ask(method, path).header("content-length", 0);
-            let with_head = answer(new.begin(request(), true).await.0).await;
+            let with_head = read_response(new.start(request(), true).await.0).await;
             for response in [with_head, new.post(request(), b"", None).await] {
                 let response = response.unwrap();
                 assert_eq!(response.header("x-seen"), "0", "{method} {path}");
@@ -71,7 +71,7 @@ async fn the_limits_of_a_response_head_can_be_raised() {
     };
     let backend = upstream(server::Builder::new(), serve).await;
     let limited = |limits: &str| config("", &format!("http: h2\n{limits}"), &[backend.address]);
-    let mut rig = Rig::start(&limited("max_response_headers: 100")).await;
+    let mut rig = TestProxy::start(&limited("max_response_headers: 100")).await;
     let mut client = rig.connect().await;
     let mut get = async |(count, bytes): (usize, usize)| {
         client
@@ -103,7 +103,7 @@ async fn the_limits_of_a_response_head_can_be_raised() {
 
 /// A TLS upstream that prefers HTTP/2, and says over which version it accepted a WebSocket.
 async fn offering_both(ca: &Authority, has_rfc_8441: bool) -> Backend {
-    let acceptor = ca.server_of(&ca.issue("own", &["api.example"]), &["h2", "http/1.1"]);
+    let acceptor = ca.server_with_alpn(&ca.issue("own", &["api.example"]), &["h2", "http/1.1"]);
     Backend::raw(move |stream, _| {
         let accept = acceptor.accept(stream);
         async move {
@@ -145,7 +145,7 @@ async fn a_websocket_to_an_auto_cluster_uses_the_version_that_can_carry_it() {
             "http: auto\ntls: {{ trusted_ca: {}, sni: api.example }}",
             trusted.display()
         );
-        let rig = Rig::start(&config(
+        let rig = TestProxy::start(&config(
             "upgrades: [websocket]",
             &cluster,
             &[backend.address],

@@ -17,8 +17,8 @@ use store_api::etcdserverpb::{
 use store_client::prefix_end;
 
 use crate::client::session::{MeshCommand, Session};
-use crate::cmd::auth::toggle::{Done, Names};
-use crate::error::Failure;
+use crate::cmd::auth::toggle::{ChangeReport, NameList};
+use crate::error::CommandError;
 use crate::output::escape;
 use crate::output::table::Table;
 use crate::output::{Output, Report};
@@ -110,7 +110,7 @@ impl Keys {
 }
 
 impl MeshCommand for Add {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let name = self.name.clone();
         session
             .store()
@@ -121,14 +121,14 @@ impl MeshCommand for Add {
 }
 
 impl MeshCommand for List {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let roles = session.store().role_list(AuthRoleListRequest {}).await?;
-        output.show(&Names::roles(roles.roles))
+        output.show(&NameList::roles(roles.roles))
     }
 }
 
 impl MeshCommand for Get {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let role = self.name.clone();
         let found = session
             .store()
@@ -136,13 +136,13 @@ impl MeshCommand for Get {
             .await?;
         output.show(&RoleReport {
             role: self.name,
-            permissions: found.perm.iter().map(PermissionLine::of).collect(),
+            permissions: found.perm.iter().map(PermissionLine::new).collect(),
         })
     }
 }
 
 impl MeshCommand for Delete {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let role = self.name.clone();
         let request = AuthRoleDeleteRequest { role };
         session.store().role_delete(request).await?;
@@ -151,7 +151,7 @@ impl MeshCommand for Delete {
 }
 
 impl MeshCommand for GrantPermission {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let (key, range_end) = self.keys.to_etcd();
         let kind = match self.access {
             Access::Read => Type::Read,
@@ -172,7 +172,7 @@ impl MeshCommand for GrantPermission {
 }
 
 impl MeshCommand for RevokePermission {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let (key, range_end) = self.keys.to_etcd();
         let request = AuthRoleRevokePermissionRequest {
             role: self.name.clone(),
@@ -184,8 +184,8 @@ impl MeshCommand for RevokePermission {
     }
 }
 
-fn done<'a>(done: &'static str, role: &'a str) -> Done<'a> {
-    Done {
+fn done<'a>(done: &'static str, role: &'a str) -> ChangeReport<'a> {
+    ChangeReport {
         done,
         user: None,
         role: Some(role),
@@ -211,7 +211,7 @@ struct PermissionLine {
 }
 
 impl PermissionLine {
-    fn of(permission: &Permission) -> Self {
+    fn new(permission: &Permission) -> Self {
         let (key, end) = (&permission.key, &permission.range_end);
         let (range_end, shown) = match &end[..] {
             [] => (None, "itself".to_owned()),
@@ -301,7 +301,7 @@ mod tests {
         ];
         let report = RoleReport {
             role: "shop".to_owned(),
-            permissions: lines.iter().map(PermissionLine::of).collect(),
+            permissions: lines.iter().map(PermissionLine::new).collect(),
         };
         let (text, value) = rendered(&report);
         let expected = "\

@@ -8,7 +8,7 @@ use serde::Serialize;
 use store_api::etcdserverpb::{AuthDisableRequest, AuthEnableRequest, AuthStatusRequest};
 
 use crate::client::session::{MeshCommand, Session};
-use crate::error::Failure;
+use crate::error::CommandError;
 use crate::output::{Output, Report};
 
 /// The options of `skein auth enable`.
@@ -24,60 +24,60 @@ pub(crate) struct Disable {}
 pub(crate) struct Status {}
 
 impl MeshCommand for Enable {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         session.store().auth_enable(AuthEnableRequest {}).await?;
-        output.show(&Switched { enabled: true })
+        output.show(&ToggleReport { enabled: true })
     }
 }
 
 impl MeshCommand for Disable {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         session.store().auth_disable(AuthDisableRequest {}).await?;
-        output.show(&Switched { enabled: false })
+        output.show(&ToggleReport { enabled: false })
     }
 }
 
 impl MeshCommand for Status {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let status = session.store().auth_status(AuthStatusRequest {}).await?;
-        output.show(&Standing {
+        output.show(&StatusReport {
             enabled: status.enabled,
             auth_revision: status.auth_revision,
         })
     }
 }
 
-fn word(enabled: bool) -> &'static str {
+fn state_label(enabled: bool) -> &'static str {
     if enabled { "enabled" } else { "disabled" }
 }
 
 #[derive(Debug, Serialize)]
-struct Switched {
+struct ToggleReport {
     enabled: bool,
 }
 
-impl Report for Switched {
+impl Report for ToggleReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        writeln!(out, "auth is {}", word(self.enabled))
+        writeln!(out, "auth is {}", state_label(self.enabled))
     }
 }
 
 #[derive(Debug, Serialize)]
-struct Standing {
+struct StatusReport {
     enabled: bool,
     auth_revision: u64,
 }
 
-impl Report for Standing {
+impl Report for StatusReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let (word, revision) = (word(self.enabled), self.auth_revision);
-        writeln!(out, "auth is {word}, auth revision {revision}")
+        let (state, revision) = (state_label(self.enabled), self.auth_revision);
+        writeln!(out, "auth is {state}, auth revision {revision}")
     }
 }
 
 /// What was done to a user or a role.
 #[derive(Debug, Serialize)]
-pub(crate) struct Done<'a> {
+pub(crate) struct ChangeReport<'a> {
     /// In one word: "added", "deleted", …
     pub(crate) done: &'static str,
     /// The user it was done to, if one was.
@@ -88,7 +88,7 @@ pub(crate) struct Done<'a> {
     pub(crate) role: Option<&'a str>,
 }
 
-impl Report for Done<'_> {
+impl Report for ChangeReport<'_> {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let user = self.user.map(|user| format!("user {user}"));
         let role = self.role.map(|role| format!("role {role}"));
@@ -99,7 +99,7 @@ impl Report for Done<'_> {
 
 /// Names, one a line.
 #[derive(Debug, Serialize)]
-pub(crate) struct Names {
+pub(crate) struct NameList {
     /// In order.
     #[serde(skip)]
     pub(crate) names: Vec<String>,
@@ -111,7 +111,7 @@ pub(crate) struct Names {
     pub(crate) roles: Option<Vec<String>>,
 }
 
-impl Names {
+impl NameList {
     /// A list of users.
     pub(crate) fn users(names: Vec<String>) -> Self {
         Self {
@@ -131,7 +131,7 @@ impl Names {
     }
 }
 
-impl Report for Names {
+impl Report for NameList {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         self.names
             .iter()
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn what_was_done_is_told_in_both_forms() {
-        let done = Done {
+        let done = ChangeReport {
             done: "granted",
             user: Some("ann"),
             role: Some("shop"),
@@ -159,14 +159,14 @@ mod tests {
             value,
             json!({"done": "granted", "user": "ann", "role": "shop"})
         );
-        let (text, value) = rendered(&Names::users(vec!["ann".into(), "bob".into()]));
+        let (text, value) = rendered(&NameList::users(vec!["ann".into(), "bob".into()]));
         assert_eq!(text, "ann\nbob\n");
         assert_eq!(value, json!({"users": ["ann", "bob"]}));
-        let standing = Standing {
+        let report = StatusReport {
             enabled: true,
             auth_revision: 7,
         };
-        let (text, value) = rendered(&standing);
+        let (text, value) = rendered(&report);
         assert_eq!(text, "auth is enabled, auth revision 7\n");
         assert_eq!(value, json!({"enabled": true, "auth_revision": 7}));
     }

@@ -12,10 +12,10 @@ use store_api::etcdserverpb::{
     AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
 };
 
-use crate::client::options::password_in;
+use crate::client::options::read_password;
 use crate::client::session::{MeshCommand, Session};
-use crate::cmd::auth::toggle::{Done, Names};
-use crate::error::Failure;
+use crate::cmd::auth::toggle::{ChangeReport, NameList};
+use crate::error::CommandError;
 use crate::output::{Output, Report};
 
 /// The options of `skein user add`.
@@ -87,11 +87,11 @@ pub(crate) struct RevokeRole {
 }
 
 impl NewPassword {
-    fn read(self) -> Result<String, Failure> {
+    fn read(self) -> Result<String, CommandError> {
         match (self.new_password, self.new_password_file) {
             (Some(password), _) => Ok(password),
-            (None, Some(file)) => password_in(&file),
-            (None, None) => Err(Failure::usage(
+            (None, Some(file)) => read_password(&file),
+            (None, None) => Err(CommandError::usage(
                 "the new password is missing; name a file with --new-password-file (`-` is \
                  standard input)",
             )),
@@ -100,7 +100,7 @@ impl NewPassword {
 }
 
 impl MeshCommand for Add {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let password = match self.no_password {
             true => String::new(),
             false => self.password.read()?,
@@ -119,7 +119,7 @@ impl MeshCommand for Add {
 }
 
 impl MeshCommand for Passwd {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let request = AuthUserChangePasswordRequest {
             name: self.name.clone(),
             password: self.password.read()?,
@@ -131,14 +131,14 @@ impl MeshCommand for Passwd {
 }
 
 impl MeshCommand for List {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let users = session.store().user_list(AuthUserListRequest {}).await?;
-        output.show(&Names::users(users.users))
+        output.show(&NameList::users(users.users))
     }
 }
 
 impl MeshCommand for Get {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let name = self.name;
         let request = AuthUserGetRequest { name: name.clone() };
         let user = session.store().user_get(request).await?;
@@ -150,7 +150,7 @@ impl MeshCommand for Get {
 }
 
 impl MeshCommand for Delete {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let name = self.name.clone();
         let request = AuthUserDeleteRequest { name };
         session.store().user_delete(request).await?;
@@ -159,13 +159,13 @@ impl MeshCommand for Delete {
 }
 
 impl MeshCommand for GrantRole {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let request = AuthUserGrantRoleRequest {
             user: self.name.clone(),
             role: self.role.clone(),
         };
         session.store().user_grant_role(request).await?;
-        output.show(&Done {
+        output.show(&ChangeReport {
             role: Some(&self.role),
             ..done("granted", &self.name)
         })
@@ -173,21 +173,21 @@ impl MeshCommand for GrantRole {
 }
 
 impl MeshCommand for RevokeRole {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let request = AuthUserRevokeRoleRequest {
             name: self.name.clone(),
             role: self.role.clone(),
         };
         session.store().user_revoke_role(request).await?;
-        output.show(&Done {
+        output.show(&ChangeReport {
             role: Some(&self.role),
             ..done("revoked", &self.name)
         })
     }
 }
 
-fn done<'a>(done: &'static str, user: &'a str) -> Done<'a> {
-    Done {
+fn done<'a>(done: &'static str, user: &'a str) -> ChangeReport<'a> {
+    ChangeReport {
         done,
         user: Some(user),
         role: None,

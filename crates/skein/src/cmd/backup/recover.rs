@@ -15,18 +15,18 @@ use futures_util::future::{join, join_all};
 use model::{MeshId, NodeId};
 use serde::Serialize;
 use store_client::{Client, ClientOptions};
-use store_raft::{Left, Member, RecoverError};
+use store_raft::{Member, RecoverError, SurvivingState};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::client::options::duration;
 use crate::cmd::backup::root_password::{ResetRootPassword, check_all_stopped};
-use crate::error::{Failure, Kind};
+use crate::error::{CommandError, ErrorKind};
 use crate::output::age;
 use crate::output::{Format, Output, Report};
 
 /// Begins the name of the folder with the old content.
-const KEEP: &str = "before-recovery-";
+const BACKUP_PREFIX: &str = "before-recovery-";
 
 /// Entries that are listed one by one.
 const LISTED_MAX: usize = 20;
@@ -93,13 +93,13 @@ pub(super) struct VoterLine {
     pub(super) name: String,
     id: NodeId,
     client: String,
-    pub(super) answer: Answer,
+    pub(super) answer: Reachability,
 }
 
 /// How a member's address answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Answer {
+pub(super) enum Reachability {
     /// It is this node, which is stopped.
     This,
     /// As a member of the mesh.
@@ -120,156 +120,181 @@ struct Recovered {
 
 impl Recover {
     /// Leads through it.
-    pub(crate) fn run(self, output: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) fn run(self, output: &mut Output<'_>) -> Result<(), CommandError> {
         let new_password = self.root_password.read()?;
-        let mut left = Left::find(&self.data_dir).map_err(failure)?;
+        let mut salvage = SurvivingState::open(&self.data_dir).map_err(command_error)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
-            .map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
+            .map_err(|error| CommandError::failed(format!("cannot start: {error}")))?;
         // The interrupted run may have set another password, or none.
-        let resumed = left.resumed.as_ref().filter(|_| new_password.is_none());
-        if let Some(keep) = resumed.filter(|it| it.starts_with(KEEP)) {
+        let resumed = salvage.resumed.as_ref().filter(|_| new_password.is_none());
+        if let Some(backup) = resumed.filter(|it| it.starts_with(BACKUP_PREFIX)) {
             // The yes was said then.
-            let recovered = self.recovered(left.mesh_id, left.node_id, keep);
+            let recovered = self.recovered(salvage.mesh_id, salvage.node_id, backup);
             return output.show(&RecoverReport {
                 recovered: Some(recovered),
-                ..self.report(&left, Vec::new())
+                ..self.report(&salvage, Vec::new())
             });
         }
-        let asked = runtime.block_on(self.ask(&left));
-        if let Some(address) = asked.unclear {
-            return Err(Failure::new(
-                Kind::Refused,
+        let survey = runtime.block_on(self.survey(&salvage));
+        if let Some(address) = survey.unclear {
+            return Err(CommandError::new(
+                ErrorKind::Refused,
                 format!(
                     "something at {address} does not say what it is, and may be a member that lives; stop it, or \
                      leave it out of --endpoints. Nothing was changed"
                 ),
             ));
         }
-        let mut report = self.report(&left, asked.voters);
+        let mut report = self.report(&salvage, survey.voters);
         match new_password {
-            Some(_) => check_all_stopped(&report, asked.leader)?,
-            None => check_lost(&report, asked.leader)?,
+            Some(_) => check_all_stopped(&report, survey.leader)?,
+            None => check_quorum_lost(&report, survey.leader)?,
         }
-        if !self.agreed(output, &report)? {
-            return Err(Failure::new(
-                Kind::Refused,
+        if !self.confirm(output, &report)? {
+            return Err(CommandError::new(
+                ErrorKind::Refused,
                 "nothing was changed; give --yes to go on",
             ));
         }
         let now = age::unix_seconds(SystemTime::now());
-        let keep = format!("{KEEP}{now}");
+        let backup = format!("{BACKUP_PREFIX}{now}");
         let root_password_reset = new_password.is_some();
         if let Some(password) = new_password {
-            left.set_auth(password.set_in(left.image().auth()));
+            salvage.set_auth(password.set_in(salvage.image().auth()));
         }
-        let renewed = left.renew(&keep).map_err(failure)?;
+        let renewed = salvage.force_new_cluster(&backup).map_err(command_error)?;
         report.recovered = Some(Recovered {
             root_password_reset,
-            ..self.recovered(renewed.mesh_id, renewed.node_id, &keep)
+            ..self.recovered(renewed.mesh_id, renewed.node_id, &backup)
         });
         output.show(&report)
     }
 
-    fn recovered(&self, mesh_id: MeshId, node_id: NodeId, keep: &str) -> Recovered {
+    fn recovered(&self, mesh_id: MeshId, node_id: NodeId, backup: &str) -> Recovered {
         Recovered {
             mesh_id,
             node_id,
-            kept: self.data_dir.join(keep).display().to_string(),
+            kept: self.data_dir.join(backup).display().to_string(),
             root_password_reset: false,
         }
     }
 
-    fn report(&self, left: &Left, voters: Vec<VoterLine>) -> RecoverReport {
-        let image = left.image();
-        let line = |one: &store_raft::Uncertain| UncertainLine {
-            index: one.index,
-            term: one.term,
-            writes: one.writes,
+    fn report(&self, salvage: &SurvivingState, voters: Vec<VoterLine>) -> RecoverReport {
+        let image = salvage.image();
+        let line = |entry: &store_raft::UncommittedEntry| UncertainLine {
+            index: entry.index,
+            term: entry.term,
+            writes: entry.writes,
         };
         RecoverReport {
             data_dir: self.data_dir.display().to_string(),
-            node_id: left.node_id,
-            mesh_id: left.mesh_id,
+            node_id: salvage.node_id,
+            mesh_id: salvage.mesh_id,
             revision: image.revision(),
             config_revision: image.config_revision().0,
             keys: image.len(),
             leases: image.lease_count(),
-            last_index: left.last.0,
-            last_term: left.last.1,
-            committed_index: left.committed,
-            uncertain_entries: left.uncertain.len(),
-            uncertain_writes: left.uncertain.iter().map(|one| one.writes).sum(),
-            uncertain: left.uncertain.iter().take(LISTED_MAX).map(line).collect(),
-            log_fault: left.log_fault.clone(),
+            last_index: salvage.last.0,
+            last_term: salvage.last.1,
+            committed_index: salvage.committed,
+            uncertain_entries: salvage.uncommitted.len(),
+            uncertain_writes: salvage.uncommitted.iter().map(|entry| entry.writes).sum(),
+            uncertain: salvage
+                .uncommitted
+                .iter()
+                .take(LISTED_MAX)
+                .map(line)
+                .collect(),
+            log_fault: salvage.log_error.clone(),
             voters,
             recovered: None,
         }
     }
 
     /// How each voter answers, and whether somebody knows a leader.
-    async fn ask(&self, left: &Left) -> Asked {
-        let addresses: BTreeSet<&String> = left
+    async fn survey(&self, salvage: &SurvivingState) -> Survey {
+        let addresses: BTreeSet<&String> = salvage
             .voters
             .iter()
-            .chain(left.learners.iter())
-            .filter(|member| member.id != left.node_id)
+            .chain(salvage.learners.iter())
+            .filter(|member| member.id != salvage.node_id)
             .map(|member| &member.client_addr)
             .chain(&self.endpoints)
             .filter(|address| !address.is_empty())
             .collect();
-        let asked = addresses.into_iter().map(async |address| {
-            let told = ask(address, self.timeout).await;
-            (address.as_str(), told)
+        let probes = addresses.into_iter().map(async |address| {
+            let probed = probe(address, self.timeout).await;
+            (address.as_str(), probed)
         });
         // A member's client port may be open to its own machine alone; its peer port is there for others.
-        let voters = left.voters.iter().filter(|voter| voter.id != left.node_id);
-        let knocked =
-            voters.map(async |voter| (voter.id, is_there(&voter.peer_addr, self.timeout).await));
-        let (told, knocked) = join(join_all(asked), join_all(knocked)).await;
-        let of_mesh = |told: &Told| told.mesh == left.mesh_id.0;
-        let known = told.iter().filter_map(|(_, told)| told.as_ref().ok());
-        let leader = known.clone().any(|told| of_mesh(told) && told.leader);
+        let voters = salvage
+            .voters
+            .iter()
+            .filter(|voter| voter.id != salvage.node_id);
+        let peer_ports = voters.map(async |voter| {
+            (
+                voter.id,
+                accepts_connections(&voter.peer_addr, self.timeout).await,
+            )
+        });
+        let (probes_done, peer_ports_open) = join(join_all(probes), join_all(peer_ports)).await;
+        let in_mesh = |identity: &NodeIdentity| identity.mesh == salvage.mesh_id.0;
+        let known = probes_done
+            .iter()
+            .filter_map(|(_, probed)| probed.as_ref().ok());
+        let leader = known
+            .clone()
+            .any(|identity| in_mesh(identity) && identity.leader);
         let line = |voter: &Member| {
-            let lives = known
+            let is_live = known
                 .clone()
-                .any(|told| of_mesh(told) && told.member == voter.id.0);
-            let mut its = told
+                .any(|identity| in_mesh(identity) && identity.member == voter.id.0);
+            let mut own_probes = probes_done
                 .iter()
                 .filter(|(address, _)| *address == voter.client_addr);
-            let unclear = match its.next() {
+            let unclear = match own_probes.next() {
                 // At an address of this machine alone it may be somebody else's.
-                Some((address, told)) if !is_local(address) && *told != Err(false) => told.is_err(),
-                _ => knocked.contains(&(voter.id, true)),
+                Some((address, probed)) if !is_loopback(address) && *probed != Err(false) => {
+                    probed.is_err()
+                }
+                _ => peer_ports_open.contains(&(voter.id, true)),
             };
-            let answer = match (voter.id == left.node_id, lives, unclear) {
-                (true, _, _) => Answer::This,
-                (_, true, _) => Answer::Member,
-                (_, _, true) => Answer::Unclear,
-                _ => Answer::None,
+            let reachability = match (voter.id == salvage.node_id, is_live, unclear) {
+                (true, _, _) => Reachability::This,
+                (_, true, _) => Reachability::Member,
+                (_, _, true) => Reachability::Unclear,
+                _ => Reachability::None,
             };
             VoterLine {
                 name: voter.name.clone(),
                 id: voter.id,
                 client: voter.client_addr.clone(),
-                answer,
+                answer: reachability,
             }
         };
-        let is_voters = |address: &str| left.voters.iter().any(|it| it.client_addr == address);
+        let is_voter_address =
+            |address: &str| salvage.voters.iter().any(|it| it.client_addr == address);
         let is_given = |address: &str| self.endpoints.iter().any(|given| given == address);
-        let mut unclear = told.iter().filter(|(_, told)| *told == Err(true));
-        Asked {
-            voters: left.voters.iter().map(line).collect(),
+        let mut unclear = probes_done
+            .iter()
+            .filter(|(_, probed)| *probed == Err(true));
+        Survey {
+            voters: salvage.voters.iter().map(line).collect(),
             leader,
             unclear: unclear
-                .find(|(address, _)| is_given(address) && !is_voters(address))
+                .find(|(address, _)| is_given(address) && !is_voter_address(address))
                 .map(|(address, _)| (*address).to_owned()),
         }
     }
 
     /// Shows what is at stake, and asks.
-    fn agreed(&self, output: &mut Output<'_>, report: &RecoverReport) -> Result<bool, Failure> {
+    fn confirm(
+        &self,
+        output: &mut Output<'_>,
+        report: &RecoverReport,
+    ) -> Result<bool, CommandError> {
         if self.yes {
             return Ok(true);
         }
@@ -280,13 +305,13 @@ impl Recover {
         output.note("Make this a new mesh, for good? Type yes:");
         let mut line = String::new();
         let read = io::stdin().lock().read_line(&mut line);
-        read.map_err(|error| Failure::failed(format!("cannot read the answer: {error}")))?;
+        read.map_err(|error| CommandError::failed(format!("cannot read the answer: {error}")))?;
         Ok(line.trim() == "yes")
     }
 }
 
 /// What there is to know of the others.
-struct Asked {
+struct Survey {
     voters: Vec<VoterLine>,
     /// Somebody knows a leader.
     leader: bool,
@@ -296,17 +321,17 @@ struct Asked {
 
 /// What a node says of itself.
 #[derive(Debug, PartialEq, Eq)]
-struct Told {
+struct NodeIdentity {
     mesh: u64,
     member: u64,
     leader: bool,
 }
 
 /// Asks the node at `address`. `Err(true)`: something is there that does not say what it is.
-async fn ask(address: &str, patience: Duration) -> Result<Told, bool> {
+async fn probe(address: &str, timeout: Duration) -> Result<NodeIdentity, bool> {
     let options = ClientOptions {
-        deadline: patience,
-        connect_timeout: patience,
+        deadline: timeout,
+        connect_timeout: timeout,
         // What speaks TLS or asks for a user is there, and that is enough to know.
         tls: None,
         credentials: None,
@@ -319,7 +344,7 @@ async fn ask(address: &str, patience: Duration) -> Result<Told, bool> {
     let client = Client::new([address], options).map_err(|_| true)?;
     if let Ok(status) = client.status().await {
         let header = status.header.unwrap_or_default();
-        return Ok(Told {
+        return Ok(NodeIdentity {
             mesh: header.cluster_id,
             member: header.member_id,
             leader: status.leader != 0,
@@ -332,17 +357,17 @@ async fn ask(address: &str, patience: Duration) -> Result<Told, bool> {
         Ok(status.into_inner())
     });
     if status.await.is_ok_and(|status| status.mesh_id == 0) {
-        return Ok(Told {
+        return Ok(NodeIdentity {
             mesh: 0,
             member: 0,
             leader: false,
         });
     }
-    Err(is_there(address, patience).await)
+    Err(accepts_connections(address, timeout).await)
 }
 
 /// Whether others reach somebody else there.
-fn is_local(address: &str) -> bool {
+fn is_loopback(address: &str) -> bool {
     let address = address
         .split_once("://")
         .map_or(address, |(_, plain)| plain);
@@ -351,41 +376,41 @@ fn is_local(address: &str) -> bool {
         .is_ok_and(|it: SocketAddr| it.ip().is_loopback())
 }
 
-async fn is_there(address: &str, patience: Duration) -> bool {
-    let there = timeout(patience, TcpStream::connect(address)).await;
-    matches!(there, Ok(Ok(_)))
+async fn accepts_connections(address: &str, patience: Duration) -> bool {
+    let connected = timeout(patience, TcpStream::connect(address)).await;
+    matches!(connected, Ok(Ok(_)))
 }
 
 /// Refuses while the members that live could be a quorum, with this one or without it, and while one
 /// lives that has more than this one.
-fn check_lost(report: &RecoverReport, leader: bool) -> Result<(), Failure> {
-    let living: Vec<&str> = report
+fn check_quorum_lost(report: &RecoverReport, leader: bool) -> Result<(), CommandError> {
+    let live: Vec<&str> = report
         .voters
         .iter()
         .filter(|voter| match voter.answer {
             // It does not start by itself any more.
-            Answer::This => report.log_fault.is_none(),
-            answer => answer != Answer::None,
+            Reachability::This => report.log_fault.is_none(),
+            reachability => reachability != Reachability::None,
         })
         .map(|voter| match voter.answer {
-            Answer::This => "this one",
+            Reachability::This => "this one",
             _ => voter.name.as_str(),
         })
         .collect();
     let quorum = report.voters.len() / 2 + 1;
-    let why = if leader {
+    let reason = if leader {
         "a member answers that knows a leader".to_owned()
-    } else if living.len() >= quorum {
+    } else if live.len() >= quorum {
         format!(
             "{} of {} voters are there ({}), and {quorum} are enough",
-            living.len(),
+            live.len(),
             report.voters.len(),
-            living.join(", ")
+            live.join(", ")
         )
-    } else if report.log_fault.is_some() && !living.is_empty() {
-        let others = living.join(", ");
-        return Err(Failure::new(
-            Kind::Refused,
+    } else if report.log_fault.is_some() && !live.is_empty() {
+        let others = live.join(", ");
+        return Err(CommandError::new(
+            ErrorKind::Refused,
             format!(
                 "this node's log is damaged, and what it lost may be with another voter that is there \
                  ({others}); stop that one and run `skein recover` on its data directory instead. Nothing \
@@ -395,24 +420,24 @@ fn check_lost(report: &RecoverReport, leader: bool) -> Result<(), Failure> {
     } else {
         return Ok(());
     };
-    let instead = match report.log_fault {
+    let remedy = match report.log_fault {
         None => "start this node instead, and let dead ones come back with empty data directories",
         Some(_) => {
             "this node's log is damaged: start it, and it returns by itself with the data of the others"
         }
     };
-    Err(Failure::new(
-        Kind::Refused,
-        format!("the quorum is not lost: {why}; {instead}. Nothing was changed"),
+    Err(CommandError::new(
+        ErrorKind::Refused,
+        format!("the quorum is not lost: {reason}; {remedy}. Nothing was changed"),
     ))
 }
 
-fn failure(error: RecoverError) -> Failure {
+fn command_error(error: RecoverError) -> CommandError {
     let kind = match error {
-        RecoverError::NoMember(_) => Kind::NotFound,
-        _ => Kind::Failed,
+        RecoverError::NoMember(_) => ErrorKind::NotFound,
+        _ => ErrorKind::Failed,
     };
-    Failure::new(kind, error.to_string())
+    CommandError::new(kind, error.to_string())
 }
 
 impl Report for RecoverReport {
@@ -425,7 +450,7 @@ impl Report for RecoverReport {
             )?;
             writeln!(out, "What was there before is in {}", done.kept)?;
             if done.root_password_reset {
-                writeln!(out, "{}", crate::cmd::backup::root_password::DONE)?;
+                writeln!(out, "{}", crate::cmd::backup::root_password::RESET_NOTICE)?;
             }
             return out.write_all(
                 b"Next: start it as before. Then start the others on empty data directories, with --join.\n\
@@ -447,18 +472,18 @@ impl Report for RecoverReport {
             "  log to entry {} of term {}; known to be committed to entry {}",
             self.last_index, self.last_term, self.committed_index
         )?;
-        if let Some(fault) = &self.log_fault {
+        if let Some(error) = &self.log_fault {
             writeln!(
                 out,
-                "  the log is damaged ({fault}): rows and snapshots tell what was applied, and later entries \
+                "  the log is damaged ({error}): rows and snapshots tell what was applied, and later entries \
                  are lost"
             )?;
         }
-        for one in &self.uncertain {
+        for entry in &self.uncertain {
             writeln!(
                 out,
                 "  entry {} of term {}, {} writes: perhaps never committed; it will count",
-                one.index, one.term, one.writes
+                entry.index, entry.term, entry.writes
             )?;
         }
         let unlisted = self.uncertain_entries - self.uncertain.len();
@@ -466,13 +491,13 @@ impl Report for RecoverReport {
             writeln!(out, "  and {unlisted} more such entries")?;
         }
         for voter in &self.voters {
-            let answer = match voter.answer {
-                Answer::This => "this node",
-                Answer::Member => "lives",
-                Answer::Unclear => "something answers at its address",
-                Answer::None => "does not answer",
+            let state = match voter.answer {
+                Reachability::This => "this node",
+                Reachability::Member => "lives",
+                Reachability::Unclear => "something answers at its address",
+                Reachability::None => "does not answer",
             };
-            writeln!(out, "  voter {} at {}: {answer}", voter.name, voter.client)?;
+            writeln!(out, "  voter {} at {}: {state}", voter.name, voter.client)?;
         }
         writeln!(
             out,
@@ -487,12 +512,12 @@ impl Report for RecoverReport {
 mod tests {
     use super::*;
 
-    fn report(answers: &[Answer]) -> RecoverReport {
-        let voter = |(at, answer): (usize, &Answer)| VoterLine {
-            name: format!("n{at}"),
-            id: NodeId(at as u64),
+    fn report(responses: &[Reachability]) -> RecoverReport {
+        let voter = |(index, reachability): (usize, &Reachability)| VoterLine {
+            name: format!("n{index}"),
+            id: NodeId(index as u64),
             client: String::new(),
-            answer: *answer,
+            answer: *reachability,
         };
         RecoverReport {
             data_dir: "d".into(),
@@ -513,17 +538,17 @@ mod tests {
                 writes: 3,
             }],
             log_fault: None,
-            voters: answers.iter().enumerate().map(voter).collect(),
+            voters: responses.iter().enumerate().map(voter).collect(),
             recovered: None,
         }
     }
 
     #[test]
     fn it_is_refused_while_those_that_live_could_be_a_quorum() {
-        use Answer::{Member, None, This, Unclear};
-        let refused = |answers: &[Answer], leader| {
-            let checked = check_lost(&report(answers), leader);
-            checked.err().map(|failure| failure.message)
+        use Reachability::{Member, None, This, Unclear};
+        let refused = |responses: &[Reachability], leader| {
+            let checked = check_quorum_lost(&report(responses), leader);
+            checked.err().map(|error| error.message)
         };
         assert_eq!(refused(&[This, None, None], false), Option::None);
         assert_eq!(
@@ -541,14 +566,14 @@ mod tests {
 
     #[test]
     fn a_damaged_log_counts_only_where_no_other_voter_lives() {
-        use Answer::{Member, None, This, Unclear};
-        let refused = |answers: &[Answer], leader| {
+        use Reachability::{Member, None, This, Unclear};
+        let refused = |responses: &[Reachability], leader| {
             let report = RecoverReport {
                 log_fault: Some("gone".to_owned()),
-                ..report(answers)
+                ..report(responses)
             };
-            let checked = check_lost(&report, leader);
-            checked.err().map(|failure| failure.message)
+            let checked = check_quorum_lost(&report, leader);
+            checked.err().map(|error| error.message)
         };
         assert_eq!(refused(&[This], false), Option::None);
         assert_eq!(refused(&[This, None, None], false), Option::None);
@@ -557,17 +582,18 @@ mod tests {
             assert!(there.contains("n1") && there.contains("`skein recover`"));
         }
         // It cannot start with what it has.
-        for (answers, leader) in [([This, Member, Member], false), ([This, None, None], true)] {
-            let whole = refused(&answers, leader).unwrap();
+        for (responses, leader) in [([This, Member, Member], false), ([This, None, None], true)] {
+            let whole = refused(&responses, leader).unwrap();
             assert!(whole.contains("not lost") && whole.contains("returns by itself"));
         }
     }
 
     #[test]
     fn a_password_reset_needs_every_other_voter_stopped() {
-        use Answer::{Member, None, This, Unclear};
-        let allowed =
-            |answers: &[Answer], leader| check_all_stopped(&report(answers), leader).is_ok();
+        use Reachability::{Member, None, This, Unclear};
+        let allowed = |responses: &[Reachability], leader| {
+            check_all_stopped(&report(responses), leader).is_ok()
+        };
         assert!(allowed(&[This], false) && allowed(&[This, None, None], false));
         assert!(!allowed(&[This, Member, None, None, None], false));
         assert!(!allowed(&[This, Unclear, None], false));
@@ -576,7 +602,7 @@ mod tests {
 
     #[test]
     fn the_report_names_what_is_at_stake() {
-        let report = report(&[Answer::This, Answer::None, Answer::None]);
+        let report = report(&[Reachability::This, Reachability::None, Reachability::None]);
         let (text, json) = crate::output::rendered(&report);
         assert!(text.contains("entry 9 of term 2, 3 writes"), "{text}");
         assert!(text.contains("after entry 9 is lost"), "{text}");

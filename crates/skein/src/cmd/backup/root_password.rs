@@ -5,14 +5,15 @@
 
 use std::path::PathBuf;
 
-use store_mvcc::{Auth, Hash, TokenKey};
+use store_mvcc::{Auth, PasswordHash, TokenKey};
 
-use super::recover::{Answer, RecoverReport};
-use crate::client::options::password_in;
-use crate::error::{Failure, Kind};
+use super::recover::{Reachability, RecoverReport};
+use crate::client::options::read_password;
+use crate::error::{CommandError, ErrorKind};
 
 /// The line of a report after a reset.
-pub(crate) const DONE: &str = "The user root has the new password; all old tokens are invalid.";
+pub(crate) const RESET_NOTICE: &str =
+    "The user root has the new password; all old tokens are invalid.";
 
 /// The option that sets a new root password.
 #[derive(Debug, clap::Args)]
@@ -24,16 +25,16 @@ pub(crate) struct ResetRootPassword {
 }
 
 /// A new root password, hashed.
-pub(crate) struct NewRootPassword(Hash);
+pub(crate) struct NewRootPassword(PasswordHash);
 
 impl ResetRootPassword {
     /// Reads the new password, if the option was given.
-    pub(crate) fn read(&self) -> Result<Option<NewRootPassword>, Failure> {
+    pub(crate) fn read(&self) -> Result<Option<NewRootPassword>, CommandError> {
         let Some(file) = &self.reset_root_password else {
             return Ok(None);
         };
-        let hash = node::hash_password(&password_in(file)?)
-            .map_err(|error| Failure::usage(format!("--reset-root-password: {error}")))?;
+        let hash = node::hash_password(&read_password(file)?)
+            .map_err(|error| CommandError::usage(format!("--reset-root-password: {error}")))?;
         Ok(Some(NewRootPassword(hash)))
     }
 }
@@ -49,11 +50,14 @@ impl NewRootPassword {
 
 /// Refuses while another voter runs: it could go on with the old mesh and accept writes that the new
 /// one lacks.
-pub(super) fn check_all_stopped(report: &RecoverReport, has_leader: bool) -> Result<(), Failure> {
+pub(super) fn check_all_stopped(
+    report: &RecoverReport,
+    has_leader: bool,
+) -> Result<(), CommandError> {
     let running: Vec<&str> = report
         .voters
         .iter()
-        .filter(|voter| matches!(voter.answer, Answer::Member | Answer::Unclear))
+        .filter(|voter| matches!(voter.answer, Reachability::Member | Reachability::Unclear))
         .map(|voter| voter.name.as_str())
         .collect();
     let reason = match (running.is_empty(), has_leader) {
@@ -61,8 +65,8 @@ pub(super) fn check_all_stopped(report: &RecoverReport, has_leader: bool) -> Res
         (true, true) => "a member still knows a leader".to_owned(),
         (false, _) => format!("other voters still run ({})", running.join(", ")),
     };
-    Err(Failure::new(
-        Kind::Refused,
+    Err(CommandError::new(
+        ErrorKind::Refused,
         format!("{reason}; stop every node before --reset-root-password. Nothing was changed"),
     ))
 }

@@ -12,8 +12,8 @@ use model::{MeshId, NodeId};
 use serde::Serialize;
 use store_raft::{ArchiveInfo, ArchiveReadError, read_archive};
 
-use crate::cli::{Remote, local};
-use crate::error::{Failure, Kind};
+use crate::cli::{Remote, run_local};
+use crate::error::{CommandError, ErrorKind};
 use crate::output::age;
 use crate::output::{Format, Output, Report};
 
@@ -61,8 +61,8 @@ impl SnapshotCommand {
     pub(crate) fn run(self) -> ExitCode {
         match self {
             Self::Save(command) => command.run(),
-            Self::Status(command) => local(command.output, |output| command.run(output)),
-            Self::Restore(command) => local(command.output, |output| command.run(output)),
+            Self::Status(command) => run_local(command.output, |output| command.run(output)),
+            Self::Restore(command) => run_local(command.output, |output| command.run(output)),
         }
     }
 }
@@ -84,8 +84,8 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    fn run(&self, output: &mut Output<'_>) -> Result<(), Failure> {
-        output.show(&SnapshotReport::of(&self.file, &self.file)?)
+    fn run(&self, output: &mut Output<'_>) -> Result<(), CommandError> {
+        output.show(&SnapshotReport::read(&self.file, &self.file)?)
     }
 }
 
@@ -110,7 +110,7 @@ struct SnapshotReport {
 
 impl SnapshotReport {
     /// Checks the file at `path`, which people call `file`.
-    fn of(path: &Path, file: &Path) -> Result<Self, Failure> {
+    fn read(path: &Path, file: &Path) -> Result<Self, CommandError> {
         let read = read_archive(path).map_err(|error| unreadable(file, &error))?;
         let (info, image) = read;
         let ArchiveInfo {
@@ -143,16 +143,16 @@ impl SnapshotReport {
 }
 
 /// What a file that cannot be used means to a caller.
-fn unreadable(file: &Path, error: &ArchiveReadError) -> Failure {
+fn unreadable(file: &Path, error: &ArchiveReadError) -> CommandError {
     use store_disk::ArchiveError::Io;
     let kind = match error {
         ArchiveReadError::File(Io(error)) if error.kind() == io::ErrorKind::NotFound => {
-            Kind::NotFound
+            ErrorKind::NotFound
         }
-        ArchiveReadError::File(Io(_)) => Kind::Failed,
-        ArchiveReadError::File(_) | ArchiveReadError::Newer { .. } => Kind::Refused,
+        ArchiveReadError::File(Io(_)) => ErrorKind::Failed,
+        ArchiveReadError::File(_) | ArchiveReadError::Newer { .. } => ErrorKind::Refused,
     };
-    Failure::new(kind, format!("{}: {error}", file.display()))
+    CommandError::new(kind, format!("{}: {error}", file.display()))
 }
 
 impl Report for SnapshotReport {

@@ -14,8 +14,8 @@ use crate::client::options::duration;
 use crate::client::session::{MeshCommand, Session};
 use crate::cmd::config::changes::{Change, Summary};
 use crate::cmd::config::documents::Inputs;
-use crate::cmd::config::wait::{self, InForce};
-use crate::error::{Failure, FaultLine};
+use crate::cmd::config::wait::{self, Applied};
+use crate::error::{CommandError, DiagnosticLine};
 use crate::output::age;
 use crate::output::{Output, Report};
 
@@ -41,8 +41,8 @@ pub(crate) struct Apply {
 }
 
 impl MeshCommand for Apply {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
-        let written = self.inputs.load(session.namespace())?;
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        let loaded = self.inputs.load(session.namespace())?;
         let document = |resource: &Resource| v1::Document {
             source: resource
                 .location
@@ -51,7 +51,7 @@ impl MeshCommand for Apply {
                 .unwrap_or_default(),
             json: resource.canonical_json().into(),
         };
-        let documents = written.resources.iter().map(document).collect();
+        let documents = loaded.resources.iter().map(document).collect();
         let request = v1::ApplyRequest {
             documents,
             deletes: Vec::new(),
@@ -63,11 +63,11 @@ impl MeshCommand for Apply {
             Mode::Applied
         };
         let report = send(session, request, mode).await;
-        let mut report = report.map_err(|failure| written.locate(failure))?;
-        report.warnings = written.warnings(age::unix_seconds(SystemTime::now()));
-        if let Some(patience) = self.wait {
+        let mut report = report.map_err(|error| loaded.locate(error))?;
+        report.warnings = loaded.warnings(age::unix_seconds(SystemTime::now()));
+        if let Some(timeout) = self.wait {
             let revision = report.config_revision;
-            report.in_force = Some(wait::wait(session, revision, patience, output).await?);
+            report.in_force = Some(wait::wait(session, revision, timeout, output).await?);
         }
         output.show(&report)
     }
@@ -78,8 +78,8 @@ pub(crate) async fn send(
     session: &Session,
     request: v1::ApplyRequest,
     mode: Mode,
-) -> Result<ApplyReport, Failure> {
-    let report = ApplyReport::of(session.apply(request).await?, mode)?;
+) -> Result<ApplyReport, CommandError> {
+    let report = ApplyReport::from_response(session.apply(request).await?, mode)?;
     Ok(ApplyReport {
         endpoint: session.store().preferred_endpoint().to_owned(),
         ..report
@@ -103,8 +103,8 @@ pub(crate) struct ApplyReport {
     revision: i64,
     summary: Summary,
     changes: Vec<Change>,
-    warnings: Vec<FaultLine>,
-    in_force: Option<InForce>,
+    warnings: Vec<DiagnosticLine>,
+    in_force: Option<Applied>,
     /// The endpoint that responded.
     endpoint: String,
 }
@@ -115,17 +115,17 @@ impl ApplyReport {
         self.changes.is_empty()
     }
 
-    fn of(response: v1::ApplyResponse, mode: Mode) -> Result<Self, Failure> {
+    fn from_response(response: v1::ApplyResponse, mode: Mode) -> Result<Self, CommandError> {
         let changes = response
             .changes
             .into_iter()
-            .map(Change::of)
+            .map(Change::from_proto)
             .collect::<Result<Vec<_>, _>>()?;
         Ok(Self {
             dry_run: mode == Mode::DryRun,
             config_revision: response.config_revision,
             revision: response.revision,
-            summary: Summary::of(&changes),
+            summary: Summary::count(&changes),
             changes,
             warnings: Vec::new(),
             in_force: None,
@@ -167,7 +167,7 @@ impl Report for ApplyReport {
 }
 
 /// Tells what is odd in what was given.
-pub(crate) fn write_warnings(warnings: &[FaultLine], out: &mut dyn Write) -> io::Result<()> {
+pub(crate) fn write_warnings(warnings: &[DiagnosticLine], out: &mut dyn Write) -> io::Result<()> {
     let mut warnings = warnings.iter();
     warnings.try_for_each(|warning| writeln!(out, "warning: {}", warning.text))
 }
@@ -208,12 +208,12 @@ mod tests {
 
     #[test]
     fn an_applied_change_is_a_line_per_resource_and_a_summary() {
-        let mut report = ApplyReport::of(response(), Mode::Applied).unwrap();
-        report.in_force = Some(InForce {
+        let mut report = ApplyReport::from_response(response(), Mode::Applied).unwrap();
+        report.in_force = Some(Applied {
             nodes: vec!["n1".into(), "n2".into()],
             waited_ms: 41,
         });
-        report.warnings = vec![FaultLine::of("Secret/s: it is old; renew it")];
+        report.warnings = vec![DiagnosticLine::from_text("Secret/s: it is old; renew it")];
         let (text, json) = rendered(&report);
         let expected = "\
 changed    Cluster/a
@@ -245,7 +245,7 @@ in force on n1, n2 after 41 ms
 
     #[test]
     fn a_dry_run_shows_the_lines_that_would_change() {
-        let (text, json) = rendered(&ApplyReport::of(response(), Mode::DryRun).unwrap());
+        let (text, json) = rendered(&ApplyReport::from_response(response(), Mode::DryRun).unwrap());
         assert!(
             text.contains("    - balance: random\n    + balance: ip_hash\n"),
             "{text}"

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::cmd::config::manifest;
-use crate::error::Failure;
+use crate::error::CommandError;
 use crate::output::line_diff::changed_lines;
 
 /// What happens to a resource.
@@ -28,7 +28,7 @@ pub(crate) enum Action {
 }
 
 impl Action {
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Created => "created",
             Self::Changed => "changed",
@@ -64,7 +64,7 @@ impl Change {
         resource: v1::ResourceRef,
         before: Option<&[u8]>,
         after: Option<&[u8]>,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, CommandError> {
         let action = match (before, after) {
             (None, _) => Action::Created,
             (Some(_), None) => Action::Deleted,
@@ -82,7 +82,7 @@ impl Change {
     }
 
     /// The change that the leader tells of.
-    pub(crate) fn of(change: v1::Change) -> Result<Self, Failure> {
+    pub(crate) fn from_proto(change: v1::Change) -> Result<Self, CommandError> {
         let present = |bytes: &bytes::Bytes| {
             (!bytes.is_empty())
                 .then(|| manifest::parse(bytes))
@@ -111,7 +111,7 @@ impl Change {
 
     /// The change in one line.
     pub(crate) fn write_line(&self, out: &mut dyn Write) -> io::Result<()> {
-        writeln!(out, "{:9}  {}", self.action.word(), self.label())
+        writeln!(out, "{:9}  {}", self.action.as_str(), self.label())
     }
 
     /// The change in one line, and below it the changed lines of the resource's YAML.
@@ -127,7 +127,7 @@ impl Change {
 
 impl Summary {
     /// Counts `changes`.
-    pub(crate) fn of(changes: &[Change]) -> Self {
+    pub(crate) fn count(changes: &[Change]) -> Self {
         let mut summary = Self::default();
         for change in changes {
             *match change.action {
@@ -150,7 +150,7 @@ impl Summary {
         ];
         let parts = counts.iter().filter(|(count, _)| *count > 0);
         let parts: Vec<_> = parts
-            .map(|(count, action)| format!("{count} {}", action.word()))
+            .map(|(count, action)| format!("{count} {}", action.as_str()))
             .collect();
         if parts.is_empty() {
             "nothing to change".to_owned()
@@ -179,7 +179,7 @@ mod tests {
     const NEW: &[u8] =
         br#"{"schema":1,"kind":"Cluster","namespace":"default","name":"api","balance":"ip_hash"}"#;
 
-    fn shown(change: &Change) -> String {
+    fn diff_text(change: &Change) -> String {
         let mut out = Vec::new();
         change.write_diff(&mut out).unwrap();
         String::from_utf8(out).unwrap()
@@ -194,7 +194,7 @@ mod tests {
     - balance: random
     + balance: ip_hash
 ";
-        assert_eq!(shown(&change), expected);
+        assert_eq!(diff_text(&change), expected);
         let fields = serde_json::to_value(&change).unwrap();
         assert_eq!(fields["action"], "changed");
         assert_eq!(
@@ -221,14 +221,16 @@ mod tests {
 
     #[test]
     fn what_the_leader_tells_is_shown_the_same() {
-        let told = v1::Change {
+        let proto = v1::Change {
             resource: Some(resource("team")),
             action: v1::Action::Deleted.into(),
             before: OLD.into(),
             after: bytes::Bytes::new(),
         };
-        let change = Change::of(told).unwrap();
-        assert!(shown(&change).starts_with("deleted    Cluster/team/api\n    - kind: Cluster\n"));
+        let change = Change::from_proto(proto).unwrap();
+        assert!(
+            diff_text(&change).starts_with("deleted    Cluster/team/api\n    - kind: Cluster\n")
+        );
         assert_eq!(serde_json::to_value(&change).unwrap()["after"], json!(null));
     }
 
@@ -240,7 +242,7 @@ mod tests {
             change(Some(OLD), Some(NEW)),
             change(Some(OLD), Some(NEW)),
         ];
-        assert_eq!(Summary::of(&changes).line(), "1 created, 2 changed");
+        assert_eq!(Summary::count(&changes).line(), "1 created, 2 changed");
         assert_eq!(Summary::default().line(), "nothing to change");
     }
 }

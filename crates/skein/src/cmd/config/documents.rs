@@ -8,12 +8,13 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use node::doubt_secret;
+use node::secret_warning;
 use proxy_config::{
-    DEFAULT_NAMESPACE, Fault, INPUT_BYTES_MAX, Name, Resource, Written, decode_text, parse_sources,
+    DEFAULT_NAMESPACE, Diagnostic, INPUT_BYTES_MAX, Name, Resource, SourceMap, decode_text,
+    parse_sources,
 };
 
-use crate::error::{Failure, FaultLine};
+use crate::error::{CommandError, DiagnosticLine};
 
 /// The name that stands for standard input.
 const STDIN: &str = "-";
@@ -49,35 +50,35 @@ pub(crate) struct Documents {
 
 impl Documents {
     /// Adds to faults that are known by their text alone the places where their fields are written.
-    pub(crate) fn locate(&self, mut failure: Failure) -> Failure {
-        self.locate_lines(&mut failure.faults);
-        failure
+    pub(crate) fn locate(&self, mut error: CommandError) -> CommandError {
+        self.locate_lines(&mut error.diagnostics);
+        error
     }
 
     /// What is odd and refused by nobody, as of `now`, in seconds since the Unix epoch.
-    pub(crate) fn warnings(&self, now: u64) -> Vec<FaultLine> {
-        let doubts = self.resources.iter();
-        let doubts = doubts.filter_map(|resource| doubt_secret(resource, now));
-        let mut lines: Vec<_> = doubts
-            .map(|doubt| FaultLine::of(doubt.to_string()))
+    pub(crate) fn warnings(&self, now: u64) -> Vec<DiagnosticLine> {
+        let warnings = self.resources.iter();
+        let warnings = warnings.filter_map(|resource| secret_warning(resource, now));
+        let mut lines: Vec<_> = warnings
+            .map(|warning| DiagnosticLine::from_text(warning.to_string()))
             .collect();
         self.locate_lines(&mut lines);
         lines
     }
 
-    fn locate_lines(&self, faults: &mut [FaultLine]) {
-        let mut read: HashMap<&str, Written> = HashMap::new();
-        for fault in faults.iter_mut().filter(|fault| fault.line.is_none()) {
-            let about = |resource: &Resource| {
-                let rest = fault.text.strip_prefix(&resource.id().to_string())?;
+    fn locate_lines(&self, diagnostics: &mut [DiagnosticLine]) {
+        let mut read: HashMap<&str, SourceMap> = HashMap::new();
+        for diagnostic in diagnostics.iter_mut().filter(|error| error.line.is_none()) {
+            let strip_resource = |resource: &Resource| {
+                let rest = diagnostic.text.strip_prefix(&resource.id().to_string())?;
                 rest.strip_prefix(": ").map(str::to_owned)
             };
             let mut resources = self.resources.iter();
-            let found = resources.find_map(|resource| Some((resource, about(resource)?)));
+            let found = resources.find_map(|resource| Some((resource, strip_resource(resource)?)));
             let Some((resource, rest)) = found else {
                 continue;
             };
-            fault.resource = Some(resource.id().to_string());
+            diagnostic.resource = Some(resource.id().to_string());
             let Some(document) = &resource.location else {
                 continue;
             };
@@ -88,13 +89,15 @@ impl Documents {
                 texts
                     .find(|(name, _)| **name == *document.file)
                     .and_then(|(name, text)| {
-                        let written = read.entry(name).or_insert_with(|| Written::new(name, text));
+                        let written = read
+                            .entry(name)
+                            .or_insert_with(|| SourceMap::new(name, text));
                         written.locate(document, path)
                     });
-            let place = field.as_ref().unwrap_or(document);
-            fault.text = format!("{} ({place})", fault.text);
-            fault.file = Some(place.file.to_string());
-            (fault.line, fault.column) = (Some(place.line), Some(place.column));
+            let position = field.as_ref().unwrap_or(document);
+            diagnostic.text = format!("{} ({position})", diagnostic.text);
+            diagnostic.file = Some(position.file.to_string());
+            (diagnostic.line, diagnostic.column) = (Some(position.line), Some(position.column));
         }
     }
 }
@@ -102,10 +105,10 @@ impl Documents {
 impl Inputs {
     /// Reads all documents; no resource comes twice. Resources of the namespace `default`, which is
     /// also that of those that say none, get `namespace` if it is given.
-    pub(crate) fn load(&self, namespace: Option<&str>) -> Result<Documents, Failure> {
+    pub(crate) fn load(&self, namespace: Option<&str>) -> Result<Documents, CommandError> {
         let namespace = namespace.map(parse_namespace).transpose()?;
         if self.inputs.iter().filter(|path| is_stdin(path)).count() > 1 {
-            return Err(Failure::usage(
+            return Err(CommandError::usage(
                 "-f - may be given once: standard input can be read only once",
             ));
         }
@@ -118,7 +121,8 @@ impl Inputs {
             texts.push((path.display().to_string(), read(&path)?));
         }
         let sources = texts.iter().map(|(source, text)| (&**source, &**text));
-        let mut resources = parse_sources(sources).map_err(|faults| Failure::invalid(&faults))?;
+        let mut resources =
+            parse_sources(sources).map_err(|diagnostics| CommandError::invalid(&diagnostics))?;
         if let Some(namespace) = namespace {
             for metadata in resources.iter_mut().map(|resource| &mut resource.metadata) {
                 if metadata.namespace.as_str() == DEFAULT_NAMESPACE {
@@ -129,13 +133,13 @@ impl Inputs {
         let piped = texts
             .iter()
             .filter(|(source, _)| is_stdin(Path::new(source)));
-        let nothing = piped.clone().any(|(_, text)| text.trim().is_empty());
-        if resources.is_empty() || nothing {
+        let stdin_is_empty = piped.clone().any(|(_, text)| text.trim().is_empty());
+        if resources.is_empty() || stdin_is_empty {
             let all = texts
                 .iter()
-                .filter(|(source, _)| !nothing || is_stdin(Path::new(source)));
+                .filter(|(source, _)| !stdin_is_empty || is_stdin(Path::new(source)));
             let all = all.map(|(source, _)| &**source);
-            return Err(Failure::failed(format!(
+            return Err(CommandError::failed(format!(
                 "there is no document in {}; what writes it may have failed",
                 all.collect::<Vec<_>>().join(", ")
             )));
@@ -144,9 +148,9 @@ impl Inputs {
     }
 }
 
-fn parse_namespace(text: &str) -> Result<Name, Failure> {
+fn parse_namespace(text: &str) -> Result<Name, CommandError> {
     text.parse()
-        .map_err(|error| Failure::usage(format!("--namespace: {error}")))
+        .map_err(|error| CommandError::usage(format!("--namespace: {error}")))
 }
 
 fn is_stdin(path: &Path) -> bool {
@@ -154,7 +158,7 @@ fn is_stdin(path: &Path) -> bool {
 }
 
 /// Adds `path`, or the files in it when it is a folder, in the order of their names.
-fn find_files(path: &Path, files: &mut Vec<PathBuf>) -> Result<(), Failure> {
+fn find_files(path: &Path, files: &mut Vec<PathBuf>) -> Result<(), CommandError> {
     if is_stdin(path) || !path.is_dir() {
         files.push(path.to_owned());
         return Ok(());
@@ -162,18 +166,19 @@ fn find_files(path: &Path, files: &mut Vec<PathBuf>) -> Result<(), Failure> {
     let before = files.len();
     search(path, DEPTH_MAX, files)?;
     if files.len() == before {
-        let folder = path.display();
-        return Err(Failure::failed(format!(
-            "{folder} holds no .yaml, .yml or .json file"
+        let directory = path.display();
+        return Err(CommandError::failed(format!(
+            "{directory} holds no .yaml, .yml or .json file"
         )));
     }
     Ok(())
 }
 
-fn search(folder: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<(), Failure> {
-    let unreadable =
-        |error: io::Error| Failure::failed(format!("cannot read {}: {error}", folder.display()));
-    let entries: Result<Vec<_>, _> = fs::read_dir(folder).map_err(unreadable)?.collect();
+fn search(directory: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<(), CommandError> {
+    let unreadable = |error: io::Error| {
+        CommandError::failed(format!("cannot read {}: {error}", directory.display()))
+    };
+    let entries: Result<Vec<_>, _> = fs::read_dir(directory).map_err(unreadable)?.collect();
     let mut entries = entries.map_err(unreadable)?;
     entries.sort_by_key(fs::DirEntry::file_name);
     for entry in entries {
@@ -188,27 +193,27 @@ fn search(folder: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<(), F
                     "{} is nested deeper than {DEPTH_MAX} folders",
                     path.display()
                 );
-                return Err(Failure::failed(text));
+                return Err(CommandError::failed(text));
             }
             search(&path, depth - 1, files)?;
         } else if path
             .extension()
-            .is_some_and(|end| EXTENSIONS.iter().any(|known| end == *known))
+            .is_some_and(|extension| EXTENSIONS.iter().any(|known| extension == *known))
         {
             files.push(path);
         }
         if files.len() > FILES_MAX {
             let text = format!(
                 "{} holds more than {FILES_MAX} files; apply it in parts",
-                folder.display()
+                directory.display()
             );
-            return Err(Failure::failed(text));
+            return Err(CommandError::failed(text));
         }
     }
     Ok(())
 }
 
-fn read(path: &Path) -> Result<String, Failure> {
+fn read(path: &Path) -> Result<String, CommandError> {
     let mut bytes = Vec::new();
     let result = if is_stdin(path) {
         io::stdin()
@@ -219,32 +224,32 @@ fn read(path: &Path) -> Result<String, Failure> {
         File::open(path).and_then(|file| file.take(READ_BYTES_MAX).read_to_end(&mut bytes))
     };
     let name = path.display();
-    result.map_err(|error| Failure::failed(format!("cannot read {name}: {error}")))?;
+    result.map_err(|error| CommandError::failed(format!("cannot read {name}: {error}")))?;
     match decode_text(&name.to_string(), &bytes) {
         Ok(text) => Ok(text.into_owned()),
-        Err(faults) => Err(invalid_file(&faults, path)),
+        Err(diagnostics) => Err(invalid_file(&diagnostics, path)),
     }
 }
 
 /// A failure whose errors name their file, even those that have no line.
-fn invalid_file(faults: &[Fault], path: &Path) -> Failure {
-    let line = |fault| FaultLine {
+fn invalid_file(diagnostics: &[Diagnostic], path: &Path) -> CommandError {
+    let line = |diagnostic| DiagnosticLine {
         file: Some(path.display().to_string()),
         resource: None,
-        ..FaultLine::from(fault)
+        ..DiagnosticLine::from(diagnostic)
     };
-    Failure::invalid_lines(faults.iter().map(line).collect())
+    CommandError::invalid_lines(diagnostics.iter().map(line).collect())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cmd::config::manifest;
-    use crate::error::Kind;
+    use crate::error::ErrorKind;
 
     const CLUSTER: &str = "kind: Cluster\nname: api\nendpoints: [\"10.0.0.1:80\"]\n";
 
-    fn load(paths: &[&Path], namespace: Option<&str>) -> Result<Vec<Resource>, Failure> {
+    fn load(paths: &[&Path], namespace: Option<&str>) -> Result<Vec<Resource>, CommandError> {
         let inputs = paths.iter().map(|path| (*path).to_owned()).collect();
         Ok(Inputs { inputs }.load(namespace)?.resources)
     }
@@ -284,48 +289,54 @@ mod tests {
                 "/skein/config/other/Cluster/api"
             ]
         );
-        assert_eq!(load(&[&path], Some("a/b")).unwrap_err().kind, Kind::Usage);
+        assert_eq!(
+            load(&[&path], Some("a/b")).unwrap_err().kind,
+            ErrorKind::Usage
+        );
     }
 
     #[test]
     fn broken_documents_are_refused_with_their_places() {
         let dir = tempfile::tempdir().unwrap();
-        let (one, two) = (dir.path().join("one.yaml"), dir.path().join("two.yaml"));
+        let (item, two) = (dir.path().join("one.yaml"), dir.path().join("two.yaml"));
         fs::write(
-            &one,
+            &item,
             "kind: Cluster\nname: api\nendpoints: []\ncolour: red\n",
         )
         .unwrap();
         fs::write(&two, "kind: [\n").unwrap();
-        let failure = load(&[&one, &two], None).unwrap_err();
-        assert_eq!(failure.kind, Kind::Refused);
-        let colour = failure
-            .faults
+        let error = load(&[&item, &two], None).unwrap_err();
+        assert_eq!(error.kind, ErrorKind::Refused);
+        let colour = error
+            .diagnostics
             .iter()
-            .find(|fault| fault.text.contains("colour"))
+            .find(|diagnostic| diagnostic.text.contains("colour"))
             .unwrap();
         assert_eq!((colour.line, colour.column), (Some(4), Some(1)));
-        assert_eq!(colour.file.as_deref(), one.to_str());
+        assert_eq!(colour.file.as_deref(), item.to_str());
         assert!(
-            failure
-                .faults
+            error
+                .diagnostics
                 .iter()
-                .any(|fault| fault.file.as_deref() == two.to_str())
+                .any(|diagnostic| diagnostic.file.as_deref() == two.to_str())
         );
     }
 
     #[test]
     fn one_resource_in_two_files_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let (one, two) = (dir.path().join("one.yaml"), dir.path().join("two.yaml"));
-        fs::write(&one, CLUSTER).unwrap();
+        let (item, two) = (dir.path().join("one.yaml"), dir.path().join("two.yaml"));
+        fs::write(&item, CLUSTER).unwrap();
         fs::write(&two, CLUSTER).unwrap();
-        let failure = load(&[&one, &two], None).unwrap_err();
-        assert_eq!((failure.kind, failure.faults.len()), (Kind::Refused, 1));
+        let error = load(&[&item, &two], None).unwrap_err();
+        assert_eq!(
+            (error.kind, error.diagnostics.len()),
+            (ErrorKind::Refused, 1)
+        );
         assert!(
-            failure.faults[0].text.contains("one.yaml"),
+            error.diagnostics[0].text.contains("one.yaml"),
             "{}",
-            failure.faults[0].text
+            error.diagnostics[0].text
         );
     }
 
@@ -333,15 +344,15 @@ mod tests {
     fn what_cannot_be_read_is_named() {
         let dir = tempfile::tempdir().unwrap();
         let missing = load(&[&dir.path().join("nothing.yaml")], None).unwrap_err();
-        assert_eq!(missing.kind, Kind::Failed);
+        assert_eq!(missing.kind, ErrorKind::Failed);
         assert!(missing.message.contains("nothing.yaml"));
         let empty = load(&[dir.path()], None).unwrap_err();
         assert!(empty.message.contains("no .yaml"), "{}", empty.message);
         let binary = dir.path().join("b.yaml");
         fs::write(&binary, b"kind: \xff").unwrap();
-        assert_eq!(load(&[&binary], None).unwrap_err().kind, Kind::Refused);
+        assert_eq!(load(&[&binary], None).unwrap_err().kind, ErrorKind::Refused);
         let twice = load(&[Path::new("-"), Path::new("-")], None).unwrap_err();
-        assert_eq!(twice.kind, Kind::Usage);
+        assert_eq!(twice.kind, ErrorKind::Usage);
     }
 
     #[test]
@@ -349,13 +360,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("huge.yaml");
         fs::write(&path, "é".repeat(10 << 20)).unwrap();
-        let failure = load(&[&path], None).unwrap_err();
-        assert_eq!(failure.kind, Kind::Refused);
+        let error = load(&[&path], None).unwrap_err();
+        assert_eq!(error.kind, ErrorKind::Refused);
         let cause = "huge.yaml: the input is larger than the limit of 8 MiB; split it";
         assert!(
-            failure.faults[0].text.ends_with(cause),
+            error.diagnostics[0].text.ends_with(cause),
             "{}",
-            failure.faults[0].text
+            error.diagnostics[0].text
         );
     }
 
@@ -369,10 +380,10 @@ mod tests {
         )
         .unwrap();
         let inputs = vec![path.clone()];
-        let written = Inputs { inputs }.load(None).unwrap();
+        let loaded = Inputs { inputs }.load(None).unwrap();
         let located = |text: &str| {
-            let failure = written.locate(Failure::refused(vec![FaultLine::of(text)]));
-            failure.faults.into_iter().next().unwrap()
+            let error = loaded.locate(CommandError::refused(vec![DiagnosticLine::from_text(text)]));
+            error.diagnostics.into_iter().next().unwrap()
         };
         let path = path.display();
         for (text, line, column) in [
@@ -382,12 +393,15 @@ mod tests {
             ("Cluster/api-b: it is odd: all of it", 5, 1),
             ("Cluster/api: it is odd", 1, 1),
         ] {
-            let fault = located(text);
-            assert_eq!(fault.text, format!("{text} ({path}:{line}:{column})"));
-            assert_eq!((fault.line, fault.column), (Some(line), Some(column)));
+            let diagnostic = located(text);
+            assert_eq!(diagnostic.text, format!("{text} ({path}:{line}:{column})"));
+            assert_eq!(
+                (diagnostic.line, diagnostic.column),
+                (Some(line), Some(column))
+            );
         }
         let other = "Listener/edge: x: y; z";
-        assert_eq!(located(other), FaultLine::of(other));
+        assert_eq!(located(other), DiagnosticLine::from_text(other));
     }
 
     #[test]
@@ -407,15 +421,15 @@ mod tests {
             format!("kind: Secret\nname: shop\n{}", manifest::yaml(&secret)),
         )
         .unwrap();
-        let written = Inputs { inputs: vec![path] }.load(None).unwrap();
+        let loaded = Inputs { inputs: vec![path] }.load(None).unwrap();
         let year = 365 * 86_400;
-        assert!(written.warnings(2 * year).is_empty());
-        let [warning] = &*written.warnings(4 * year) else {
+        assert!(loaded.warnings(2 * year).is_empty());
+        let [warning] = &*loaded.warnings(4 * year) else {
             panic!("there is one certificate");
         };
-        let fault =
+        let expected =
             "Secret/shop: certificate_chain: the certificate expired on 1973-01-01 00:00 UTC";
-        assert!(warning.text.starts_with(fault), "{}", warning.text);
+        assert!(warning.text.starts_with(expected), "{}", warning.text);
         // Where the text begins, behind the field's name.
         assert_eq!((warning.line, warning.column), (Some(4), Some(3)));
     }

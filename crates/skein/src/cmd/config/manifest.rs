@@ -5,13 +5,13 @@
 use proxy_config::DEFAULT_NAMESPACE;
 use serde_json::{Map, Value};
 
-use crate::error::Failure;
+use crate::error::CommandError;
 use crate::output::escape;
 
 /// The resource in the store's canonical JSON.
-pub(crate) fn parse(json: &[u8]) -> Result<Value, Failure> {
+pub(crate) fn parse(json: &[u8]) -> Result<Value, CommandError> {
     serde_json::from_slice(json).map_err(|error| {
-        Failure::failed(format!(
+        CommandError::failed(format!(
             "the mesh holds a resource that is no JSON: {error}"
         ))
     })

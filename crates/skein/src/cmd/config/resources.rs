@@ -20,8 +20,8 @@ use crate::cmd::config::apply::{self, Mode};
 use crate::cmd::config::changes::{Change, Summary};
 use crate::cmd::config::documents::Inputs;
 use crate::cmd::config::manifest;
-use crate::cmd::config::selector::Which;
-use crate::error::Failure;
+use crate::cmd::config::selector::Selector;
+use crate::error::CommandError;
 use crate::output::table::Table;
 use crate::output::{Output, Report};
 
@@ -29,7 +29,7 @@ use crate::output::{Output, Report};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Get {
     #[command(flatten)]
-    which: Which,
+    which: Selector,
 }
 
 /// The options of `skein config list`.
@@ -43,7 +43,7 @@ pub(crate) struct List {
 #[derive(Debug, clap::Args)]
 pub(crate) struct Delete {
     #[command(flatten)]
-    which: Which,
+    which: Selector,
 }
 
 /// The options of `skein config diff`.
@@ -57,9 +57,9 @@ pub(crate) struct Diff {
 #[derive(Debug, clap::Args)]
 pub(crate) struct Export {}
 
-fn missing(reference: &v1::ResourceRef) -> Failure {
+fn not_found(reference: &v1::ResourceRef) -> CommandError {
     let label = manifest::label(&reference.kind, &reference.namespace, &reference.name);
-    Failure::not_found(format!("no {label}; `skein config list` shows all"))
+    CommandError::not_found(format!("no {label}; `skein config list` shows all"))
 }
 
 fn key(reference: &v1::ResourceRef) -> String {
@@ -72,7 +72,7 @@ fn key(reference: &v1::ResourceRef) -> String {
 }
 
 /// All resources of a namespace, or of all.
-async fn read_all(session: &Session) -> Result<RangeResponse, Failure> {
+async fn read_all(session: &Session) -> Result<RangeResponse, CommandError> {
     let prefix = match session.namespace() {
         Some(namespace) => format!("{CONFIG_PREFIX}{namespace}/"),
         None => CONFIG_PREFIX.to_owned(),
@@ -91,7 +91,7 @@ fn revision(response: &RangeResponse) -> i64 {
 }
 
 impl MeshCommand for Get {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let reference = self.which.reference(session)?;
         let request = RangeRequest {
             key: key(&reference).into(),
@@ -99,25 +99,25 @@ impl MeshCommand for Get {
         };
         let response = session.store().range(request).await?;
         let Some(kv) = response.kvs.first() else {
-            return Err(missing(&reference));
+            return Err(not_found(&reference));
         };
         output.show(&GetReport {
-            entry: Entry::of(kv),
+            entry: Entry::new(kv),
             resource: manifest::parse(&kv.value)?,
         })
     }
 }
 
 impl MeshCommand for List {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
-        output.show(&ListReport::of(&read_all(session).await?, self.kind))
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        output.show(&ListReport::new(&read_all(session).await?, self.kind))
     }
 }
 
 impl MeshCommand for Delete {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let reference = self.which.reference(session)?;
-        let missing = missing(&reference);
+        let missing = not_found(&reference);
         let request = v1::ApplyRequest {
             deletes: vec![reference],
             ..Default::default()
@@ -132,7 +132,7 @@ impl MeshCommand for Delete {
 }
 
 impl MeshCommand for Diff {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let resources = self.inputs.load(session.namespace())?.resources;
         let prefix_end = prefix_end(CONFIG_PREFIX.as_bytes());
         let request = RangeRequest {
@@ -140,7 +140,7 @@ impl MeshCommand for Diff {
             range_end: prefix_end,
             ..Default::default()
         };
-        output.show(&DiffReport::of(
+        output.show(&DiffReport::new(
             &session.store().range(request).await?,
             &resources,
         )?)
@@ -148,8 +148,8 @@ impl MeshCommand for Diff {
 }
 
 impl MeshCommand for Export {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
-        output.show(&ExportReport::of(&read_all(session).await?)?)
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        output.show(&ExportReport::new(&read_all(session).await?)?)
     }
 }
 
@@ -163,7 +163,7 @@ struct Entry {
 }
 
 impl Entry {
-    fn of(kv: &KeyValue) -> Self {
+    fn new(kv: &KeyValue) -> Self {
         Self {
             key: String::from_utf8_lossy(&kv.key).into_owned(),
             create_revision: kv.create_revision,
@@ -191,11 +191,11 @@ impl Report for GetReport {
 #[derive(Debug, Serialize)]
 struct ListReport {
     revision: i64,
-    resources: Vec<Listed>,
+    resources: Vec<ListEntry>,
 }
 
 #[derive(Debug, Serialize)]
-struct Listed {
+struct ListEntry {
     kind: String,
     namespace: String,
     name: String,
@@ -204,17 +204,17 @@ struct Listed {
 }
 
 impl ListReport {
-    fn of(response: &RangeResponse, only: Option<Kind>) -> Self {
+    fn new(response: &RangeResponse, kind_filter: Option<Kind>) -> Self {
         let listed = |kv: &KeyValue| {
-            let entry = Entry::of(kv);
+            let entry = Entry::new(kv);
             let mut parts = entry
                 .key
                 .strip_prefix(CONFIG_PREFIX)?
                 .splitn(3, '/')
                 .map(str::to_owned);
             let (namespace, kind, name) = (parts.next()?, parts.next()?, parts.next()?);
-            let wanted = only.is_none_or(|only| kind == only.as_str());
-            wanted.then_some(Listed {
+            let wanted = kind_filter.is_none_or(|only| kind == only.as_str());
+            wanted.then_some(ListEntry {
                 kind,
                 namespace,
                 name,
@@ -252,8 +252,8 @@ struct DiffReport {
 }
 
 impl DiffReport {
-    fn of(response: &RangeResponse, resources: &[Resource]) -> Result<Self, Failure> {
-        let held: BTreeMap<&[u8], &[u8]> = response
+    fn new(response: &RangeResponse, resources: &[Resource]) -> Result<Self, CommandError> {
+        let stored: BTreeMap<&[u8], &[u8]> = response
             .kvs
             .iter()
             .map(|kv| (&*kv.key, &*kv.value))
@@ -265,8 +265,8 @@ impl DiffReport {
                 namespace: name.namespace.to_string(),
                 name: name.name.to_string(),
             };
-            let before = held.get(resource.key().as_bytes()).copied();
-            Change::between(reference, before, Some(&shown(resource, before)))
+            let before = stored.get(resource.key().as_bytes()).copied();
+            Change::between(reference, before, Some(&redacted_json(resource, before)))
         };
         let changes = resources
             .iter()
@@ -274,7 +274,7 @@ impl DiffReport {
             .collect::<Result<Vec<_>, _>>()?;
         Ok(Self {
             revision: revision(response),
-            summary: Summary::of(&changes),
+            summary: Summary::count(&changes),
             changes,
         })
     }
@@ -282,12 +282,12 @@ impl DiffReport {
 
 /// A resource as it would be held: nobody is shown a private key, and one that the mesh has for the same
 /// certificate is the same.
-fn shown(resource: &Resource, before: Option<&[u8]>) -> Vec<u8> {
+fn redacted_json(resource: &Resource, before: Option<&[u8]>) -> Vec<u8> {
     let before = before.filter(|_| resource.kind() == Kind::Secret);
     let before = before.and_then(|before| parse_value(&resource.key(), before).ok());
     match before {
-        Some(before) => resource.clone().with_key_of(&before).shown_json(),
-        None => resource.shown_json(),
+        Some(before) => resource.clone().with_key_of(&before).redacted_json(),
+        None => resource.redacted_json(),
     }
 }
 
@@ -308,7 +308,7 @@ struct ExportReport {
 }
 
 impl ExportReport {
-    fn of(response: &RangeResponse) -> Result<Self, Failure> {
+    fn new(response: &RangeResponse) -> Result<Self, CommandError> {
         let resources = response.kvs.iter().map(|kv| manifest::parse(&kv.value));
         Ok(Self {
             revision: revision(response),
@@ -354,7 +354,7 @@ protocol: http
         parse_documents("test", DOCUMENTS).unwrap()
     }
 
-    fn held(resources: &[Resource]) -> RangeResponse {
+    fn stored(resources: &[Resource]) -> RangeResponse {
         let kv = |resource: &Resource| KeyValue {
             key: resource.key().into(),
             value: resource.canonical_json().into(),
@@ -375,7 +375,7 @@ protocol: http
 
     #[test]
     fn what_is_exported_can_be_applied_as_it_is() {
-        let (text, json) = rendered(&ExportReport::of(&held(&documents())).unwrap());
+        let (text, json) = rendered(&ExportReport::new(&stored(&documents())).unwrap());
         assert_eq!(
             parse_documents("export", &text).unwrap(),
             documents(),
@@ -387,7 +387,7 @@ protocol: http
 
     #[test]
     fn a_list_is_filtered_by_kind() {
-        let (text, json) = rendered(&ListReport::of(&held(&documents()), None));
+        let (text, json) = rendered(&ListReport::new(&stored(&documents()), None));
         let expected = "\
 NAMESPACE  KIND      NAME  REVISION
 default    Cluster   no    5
@@ -402,16 +402,16 @@ team       Listener  edge  5
                 "create_revision": 3, "mod_revision": 5, "version": 2,
             })
         );
-        let only = ListReport::of(&held(&documents()), Some(Kind::Cluster));
+        let only = ListReport::new(&stored(&documents()), Some(Kind::Cluster));
         assert_eq!(only.resources.len(), 1);
     }
 
     #[test]
     fn one_resource_is_its_yaml() {
-        let response = held(&documents());
+        let response = stored(&documents());
         let kv = &response.kvs[0];
         let report = GetReport {
-            entry: Entry::of(kv),
+            entry: Entry::new(kv),
             resource: manifest::parse(&kv.value).unwrap(),
         };
         let (text, json) = rendered(&report);
@@ -435,7 +435,7 @@ name: new
 endpoints: [\"10.0.0.9:80\"]
 ";
         let wanted = parse_documents("test", wanted).unwrap();
-        let (text, json) = rendered(&DiffReport::of(&held(&documents()), &wanted).unwrap());
+        let (text, json) = rendered(&DiffReport::new(&stored(&documents()), &wanted).unwrap());
         assert!(text.starts_with("changed    Cluster/no\n"), "{text}");
         assert!(text.ends_with("1 created, 1 changed\n"), "{text}");
         assert_eq!(json["summary"]["deleted"], 0);

@@ -8,11 +8,11 @@ use control_api::v1;
 use proxy_config::{DEFAULT_NAMESPACE, Kind, ParseKindError};
 
 use crate::client::session::Session;
-use crate::error::Failure;
+use crate::error::CommandError;
 
 /// Names one resource: `Cluster api`, or as errors do, `Cluster/api`.
 #[derive(Debug, clap::Args)]
-pub(super) struct Which {
+pub(super) struct Selector {
     /// The kind: Listener, VirtualHost, Cluster, Secret or Defaults, in any case; or kind and name at once, as in
     /// Cluster/api
     kind: Label,
@@ -20,11 +20,11 @@ pub(super) struct Which {
     name: Option<String>,
 }
 
-impl Which {
-    pub(super) fn reference(self, session: &Session) -> Result<v1::ResourceRef, Failure> {
+impl Selector {
+    pub(super) fn reference(self, session: &Session) -> Result<v1::ResourceRef, CommandError> {
         let Label { kind, path } = self.kind;
         let Some(path) = self.name.xor(path) else {
-            return Err(Failure::usage(format!(
+            return Err(CommandError::usage(format!(
                 "name one {kind}, as in `{kind} api` or `{kind}/api`; `skein config list {kind}` shows all"
             )));
         };
@@ -32,17 +32,20 @@ impl Which {
             Some((namespace, name)) => (Some(namespace), name),
             None => (None, &*path),
         };
-        let asked = session.namespace();
-        if let (Some(namespace), Some(asked)) = (namespace, asked)
+        let requested = session.namespace();
+        if let (Some(namespace), Some(asked)) = (namespace, requested)
             && namespace != asked
         {
-            return Err(Failure::usage(format!(
+            return Err(CommandError::usage(format!(
                 "{kind}/{path} is not in the namespace {asked} of `--namespace`; leave one of them out"
             )));
         }
         Ok(v1::ResourceRef {
             kind: kind.to_string(),
-            namespace: namespace.or(asked).unwrap_or(DEFAULT_NAMESPACE).to_owned(),
+            namespace: namespace
+                .or(requested)
+                .unwrap_or(DEFAULT_NAMESPACE)
+                .to_owned(),
             name: name.to_owned(),
         })
     }

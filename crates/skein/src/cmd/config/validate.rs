@@ -5,13 +5,13 @@
 use std::io::{self, Write};
 use std::time::SystemTime;
 
-use node::check_secret;
-use proxy_config::{ConfigSet, check};
+use node::validate_secret;
+use proxy_config::{ConfigSet, validate_config};
 use serde::Serialize;
 
 use crate::cmd::config::apply::write_warnings;
 use crate::cmd::config::documents::Inputs;
-use crate::error::{Failure, FaultLine};
+use crate::error::{CommandError, DiagnosticLine};
 use crate::output::age;
 use crate::output::{Format, Output, Report};
 
@@ -39,29 +39,33 @@ pub(crate) struct Validate {
 struct ValidateReport {
     valid: bool,
     resources: usize,
-    warnings: Vec<FaultLine>,
+    warnings: Vec<DiagnosticLine>,
 }
 
 impl Validate {
     /// Checks the documents as if they were the whole config.
-    pub(crate) fn run(&self, output: &mut Output<'_>) -> Result<(), Failure> {
-        let written = self.inputs.load(self.namespace.as_deref())?;
-        let set: ConfigSet = written.resources.iter().cloned().collect();
-        check(&set).map_err(|mut faults| {
+    pub(crate) fn run(&self, output: &mut Output<'_>) -> Result<(), CommandError> {
+        let loaded = self.inputs.load(self.namespace.as_deref())?;
+        let set: ConfigSet = loaded.resources.iter().cloned().collect();
+        validate_config(&set).map_err(|mut diagnostics| {
             // Linking knows where a resource is written, and not its fields.
-            faults.iter_mut().for_each(|fault| fault.location = None);
-            written.locate(Failure::invalid(&faults))
+            diagnostics
+                .iter_mut()
+                .for_each(|diagnostic| diagnostic.location = None);
+            loaded.locate(CommandError::invalid(&diagnostics))
         })?;
-        let unfit = written.resources.iter();
-        let unfit = unfit.filter_map(|one| check_secret(one).err());
-        let unfit: Vec<_> = unfit.map(|it| FaultLine::of(it.to_string())).collect();
-        if !unfit.is_empty() {
-            return Err(written.locate(Failure::invalid_lines(unfit)));
+        let invalid = loaded.resources.iter();
+        let invalid = invalid.filter_map(|resource| validate_secret(resource).err());
+        let invalid: Vec<_> = invalid
+            .map(|it| DiagnosticLine::from_text(it.to_string()))
+            .collect();
+        if !invalid.is_empty() {
+            return Err(loaded.locate(CommandError::invalid_lines(invalid)));
         }
         output.show(&ValidateReport {
             valid: true,
             resources: set.len(),
-            warnings: written.warnings(age::unix_seconds(SystemTime::now())),
+            warnings: loaded.warnings(age::unix_seconds(SystemTime::now())),
         })
     }
 }
@@ -79,9 +83,9 @@ impl Report for ValidateReport {
 }
 
 /// Writes the JSON Schema of all kinds.
-pub(crate) fn write_schema(output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn write_schema(output: &mut Output<'_>) -> Result<(), CommandError> {
     let schema = serde_json::to_string_pretty(&proxy_config::json_schema())
-        .map_err(|error| Failure::failed(format!("the schema has no JSON form: {error}")))?;
+        .map_err(|error| CommandError::failed(format!("the schema has no JSON form: {error}")))?;
     output.raw(format!("{schema}\n").as_bytes())
 }
 

@@ -9,16 +9,16 @@ use control_api::v1;
 use serde::Serialize;
 
 use crate::client::session::Session;
-use crate::cmd::inspect::status::state_word;
-use crate::error::{Failure, FaultLine, Kind};
+use crate::cmd::inspect::status::state_label;
+use crate::error::{CommandError, DiagnosticLine, ErrorKind};
 use crate::output::Output;
 
 /// How often the mesh is asked.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A config that every live node runs.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct InForce {
+pub(crate) struct Applied {
     /// The live nodes.
     pub(crate) nodes: Vec<String>,
     /// How long it took since the answer to the change.
@@ -27,46 +27,46 @@ pub(crate) struct InForce {
 
 /// What the nodes' states say about a config revision.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum Progress {
     /// All live nodes run it.
-    InForce(Vec<String>),
+    Applied(Vec<String>),
     /// Some do not yet: each with its state.
     Waiting { behind: Vec<String>, live: usize },
     /// Some kept a previous version of something: each fault.
-    Kept(Vec<FaultLine>),
+    Rejected(Vec<DiagnosticLine>),
 }
 
 /// Waits until all live nodes are SYNCED at `config_revision` or later.
 pub(crate) async fn wait(
     session: &Session,
     config_revision: u64,
-    patience: Duration,
+    timeout: Duration,
     output: &mut Output<'_>,
-) -> Result<InForce, Failure> {
-    let began = Instant::now();
+) -> Result<Applied, CommandError> {
+    let started = Instant::now();
     let mut last_note = String::new();
     loop {
         let missing = match session
             .status()
             .await
-            .map(|status| judge(&status, config_revision))
+            .map(|status| progress(&status, config_revision))
         {
-            Ok(Verdict::InForce(nodes)) => {
-                let waited_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-                return Ok(InForce { nodes, waited_ms });
+            Ok(Progress::Applied(nodes)) => {
+                let waited_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+                return Ok(Applied { nodes, waited_ms });
             }
-            Ok(Verdict::Kept(faults)) => {
+            Ok(Progress::Rejected(diagnostics)) => {
                 let message = format!(
                     "config revision {config_revision} was accepted, but not every \
                      node could bring it into force"
                 );
-                return Err(Failure {
-                    kind: Kind::NotInForce,
+                return Err(CommandError {
+                    kind: ErrorKind::NotInForce,
                     message,
-                    faults,
+                    diagnostics,
                 });
             }
-            Ok(Verdict::Waiting { behind, live }) => {
+            Ok(Progress::Waiting { behind, live }) => {
                 let note = format!("in force on {} of {live} nodes", live - behind.len());
                 if note != last_note {
                     output.note(&note);
@@ -74,12 +74,12 @@ pub(crate) async fn wait(
                 }
                 behind.join(", ")
             }
-            Err(failure) => failure.message,
+            Err(error) => error.message,
         };
-        if began.elapsed() + ASK_EVERY > patience {
-            let seconds = patience.as_secs_f32();
-            return Err(Failure::new(
-                Kind::NotInForce,
+        if started.elapsed() + POLL_INTERVAL > timeout {
+            let seconds = timeout.as_secs_f32();
+            return Err(CommandError::new(
+                ErrorKind::NotInForce,
                 format!(
                     "config revision {config_revision} was accepted, but after {seconds} s \
                      it is not in force everywhere ({missing}); \
@@ -87,11 +87,11 @@ pub(crate) async fn wait(
                 ),
             ));
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn judge(status: &v1::StatusResponse, config_revision: u64) -> Verdict {
+fn progress(status: &v1::StatusResponse, config_revision: u64) -> Progress {
     let live = || {
         status
             .nodes
@@ -100,13 +100,13 @@ fn judge(status: &v1::StatusResponse, config_revision: u64) -> Verdict {
     };
     // A node that is still at an older revision may say REFUSED for what this change mends.
     let arrived = |node: &&v1::NodeStatus| node.config_revision >= config_revision;
-    let kept: Vec<_> = live()
+    let rejected: Vec<_> = live()
         .filter(arrived)
         .filter(|node| node.state() == v1::ConfigState::Refused)
         .flat_map(refusals)
         .collect();
-    if !kept.is_empty() {
-        return Verdict::Kept(kept);
+    if !rejected.is_empty() {
+        return Progress::Rejected(rejected);
     }
     let synced = |node: &&v1::NodeStatus| arrived(node) && node.state() == v1::ConfigState::Synced;
     let behind: Vec<_> = live()
@@ -115,23 +115,23 @@ fn judge(status: &v1::StatusResponse, config_revision: u64) -> Verdict {
             format!(
                 "{} is {} at {}",
                 node.name,
-                state_word(node.state()),
+                state_label(node.state()),
                 node.config_revision
             )
         })
         .collect();
     match live().count() {
-        0 => Verdict::Waiting {
+        0 => Progress::Waiting {
             behind: vec!["no node is known to be live".to_owned()],
             live: 1,
         },
-        _ if behind.is_empty() => Verdict::InForce(live().map(|node| node.name.clone()).collect()),
-        live => Verdict::Waiting { behind, live },
+        _ if behind.is_empty() => Progress::Applied(live().map(|node| node.name.clone()).collect()),
+        live => Progress::Waiting { behind, live },
     }
 }
 
-fn refusals(node: &v1::NodeStatus) -> Vec<FaultLine> {
-    let line = |text: String| FaultLine {
+fn refusals(node: &v1::NodeStatus) -> Vec<DiagnosticLine> {
+    let line = |text: String| DiagnosticLine {
         text: format!("{}: {text}", node.name),
         ..Default::default()
     };
@@ -145,11 +145,11 @@ fn refusals(node: &v1::NodeStatus) -> Vec<FaultLine> {
         .filter(|listener| !listener.fault.is_empty());
     let listeners =
         listeners.map(|listener| format!("Listener {}: {}", listener.name, listener.fault));
-    let faults: Vec<_> = refused.chain(listeners).map(line).collect();
-    if faults.is_empty() {
+    let diagnostics: Vec<_> = refused.chain(listeners).map(line).collect();
+    if diagnostics.is_empty() {
         vec![line("kept the previous version of a resource".to_owned())]
     } else {
-        faults
+        diagnostics
     }
 }
 
@@ -166,8 +166,8 @@ mod tests {
         }
     }
 
-    fn judged(nodes: Vec<v1::NodeStatus>) -> Verdict {
-        judge(
+    fn progress_of(nodes: Vec<v1::NodeStatus>) -> Progress {
+        progress(
             &v1::StatusResponse {
                 nodes,
                 ..Default::default()
@@ -184,8 +184,8 @@ mod tests {
             node("c", v1::ConfigState::Synced, 6),
         ];
         assert_eq!(
-            judged(nodes),
-            Verdict::InForce(vec!["a".into(), "c".into()])
+            progress_of(nodes),
+            Progress::Applied(vec!["a".into(), "c".into()])
         );
     }
 
@@ -197,8 +197,8 @@ mod tests {
             node("c", v1::ConfigState::Synced, 5),
         ];
         let behind = vec!["a is SYNCED at 4".into(), "b is REFUSED at 4".into()];
-        assert_eq!(judged(nodes), Verdict::Waiting { behind, live: 3 });
-        assert!(matches!(judged(Vec::new()), Verdict::Waiting { .. }));
+        assert_eq!(progress_of(nodes), Progress::Waiting { behind, live: 3 });
+        assert!(matches!(progress_of(Vec::new()), Progress::Waiting { .. }));
     }
 
     #[test]
@@ -211,10 +211,11 @@ mod tests {
             refused: vec![refusal],
             ..node("b", v1::ConfigState::Refused, 5)
         };
-        let Verdict::Kept(faults) = judged(vec![node("a", v1::ConfigState::Stale, 4), refusing])
+        let Progress::Rejected(diagnostics) =
+            progress_of(vec![node("a", v1::ConfigState::Stale, 4), refusing])
         else {
             panic!("not kept")
         };
-        assert_eq!(faults[0].text, "b: Cluster/a: bad; mend it");
+        assert_eq!(diagnostics[0].text, "b: Cluster/a: bad; mend it");
     }
 }

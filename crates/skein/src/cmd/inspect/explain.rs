@@ -6,12 +6,12 @@
 use std::io::{self, Write};
 
 use control_api::v1;
-use proxy_config::{Ask, AskFault, Explanation};
+use proxy_config::{ExplainRequest, ExplainRequestError, Explanation};
 use serde::Serialize;
 
 use crate::client::session::{MeshCommand, Session};
 use crate::cmd::config::manifest::map_strings;
-use crate::error::Failure;
+use crate::error::CommandError;
 use crate::output::escape;
 use crate::output::{Output, Report};
 
@@ -36,8 +36,8 @@ pub(crate) struct Explain {
 }
 
 /// Takes what the node will be able to read.
-fn url(text: &str) -> Result<String, AskFault> {
-    Ask::get(text).map(|_| text.to_owned())
+fn url(text: &str) -> Result<String, ExplainRequestError> {
+    ExplainRequest::get(text).map(|_| text.to_owned())
 }
 
 /// Reads `name: value`.
@@ -51,7 +51,7 @@ fn header(text: &str) -> Result<v1::Header, String> {
 }
 
 impl MeshCommand for Explain {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let request = v1::ExplainRequest {
             url: self.url,
             host: self.host.unwrap_or_default(),
@@ -61,7 +61,7 @@ impl MeshCommand for Explain {
         let response = session.explain(self.node.as_deref(), request).await?;
         let node = response.answered_by;
         let explanation = serde_json::from_slice(&response.json).map_err(|error| {
-            Failure::failed(format!(
+            CommandError::failed(format!(
                 "the answer of {node} cannot be read ({error}); is it of the same release?"
             ))
         })?;

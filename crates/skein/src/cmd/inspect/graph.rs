@@ -8,7 +8,7 @@ use proxy_config::Graph;
 use serde::Serialize;
 
 use crate::client::session::{MeshCommand, Session};
-use crate::error::Failure;
+use crate::error::CommandError;
 use crate::output::escape;
 use crate::output::{Output, Report};
 
@@ -22,12 +22,12 @@ pub(crate) struct GraphCommand {
         hide_possible_values = true,
         default_value = "text"
     )]
-    format: Form,
+    format: GraphFormat,
 }
 
 /// The forms of the graph's text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Form {
+enum GraphFormat {
     /// Indented lines, to read.
     Text,
     /// Graphviz: `| dot -Tsvg`.
@@ -37,11 +37,11 @@ enum Form {
 }
 
 impl MeshCommand for GraphCommand {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let response = session.graph().await?;
         let graph = serde_json::from_slice(&response.json).map_err(|error| {
             let node = response.answered_by;
-            Failure::failed(format!(
+            CommandError::failed(format!(
                 "the graph of {node} cannot be read ({error}); is it of the same release?"
             ))
         })?;
@@ -58,16 +58,16 @@ impl MeshCommand for GraphCommand {
 struct GraphReport {
     graph: Graph,
     #[serde(skip)]
-    form: Form,
+    form: GraphFormat,
 }
 
 impl Report for GraphReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let graph = escaped(self.graph.clone());
         let text = match self.form {
-            Form::Text => graph.to_text(),
-            Form::Dot => graph.to_dot(),
-            Form::Mermaid => graph.to_mermaid(),
+            GraphFormat::Text => graph.to_text(),
+            GraphFormat::Dot => graph.to_dot(),
+            GraphFormat::Mermaid => graph.to_mermaid(),
         };
         out.write_all(text.as_bytes())
     }
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
     use crate::output::rendered;
 
-    fn report(form: Form) -> GraphReport {
+    fn report(form: GraphFormat) -> GraphReport {
         let graph = serde_json::from_value(json!({
             "nodes": [
                 {"id": "listener:default/edge", "kind": "listener", "label": "edge http 0.0.0.0:80"},
@@ -114,25 +114,25 @@ mod tests {
     fn each_form_is_its_own_language() {
         let text = |form| rendered(&report(form)).0;
         assert!(
-            text(Form::Text).contains("\n  cluster web"),
+            text(GraphFormat::Text).contains("\n  cluster web"),
             "{}",
-            text(Form::Text)
+            text(GraphFormat::Text)
         );
         assert!(
-            text(Form::Dot).starts_with("digraph"),
+            text(GraphFormat::Dot).starts_with("digraph"),
             "{}",
-            text(Form::Dot)
+            text(GraphFormat::Dot)
         );
         assert!(
-            text(Form::Mermaid).starts_with("flowchart"),
+            text(GraphFormat::Mermaid).starts_with("flowchart"),
             "{}",
-            text(Form::Mermaid)
+            text(GraphFormat::Mermaid)
         );
     }
 
     #[test]
     fn programs_see_nodes_and_edges_whatever_the_form() {
-        let json = rendered(&report(Form::Dot)).1;
+        let json = rendered(&report(GraphFormat::Dot)).1;
         assert_eq!(json["nodes"][1]["id"], "cluster:default/web");
         assert_eq!(json["edges"][0]["to"], "cluster:default/web");
     }

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::client::session::{MeshCommand, Session};
 use crate::cmd::inspect::status::Addresses;
-use crate::error::Failure;
+use crate::error::CommandError;
 use crate::output::age;
 use crate::output::table::Table;
 use crate::output::{Output, Report};
@@ -22,8 +22,8 @@ use crate::output::{Output, Report};
 pub(crate) struct Peers {}
 
 impl MeshCommand for Peers {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
-        output.show(&PeersReport::of(
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        output.show(&PeersReport::new(
             session.peers().await?,
             age::unix_seconds(SystemTime::now()),
         ))
@@ -56,7 +56,7 @@ struct Peer {
     load_percent: u32,
 }
 
-fn liveness_word(liveness: v1::Liveness) -> &'static str {
+fn liveness_label(liveness: v1::Liveness) -> &'static str {
     match liveness {
         v1::Liveness::Alive => "ALIVE",
         v1::Liveness::Down => "DOWN",
@@ -68,7 +68,7 @@ fn liveness_word(liveness: v1::Liveness) -> &'static str {
 impl From<v1::Peer> for Peer {
     fn from(peer: v1::Peer) -> Self {
         Self {
-            liveness: liveness_word(peer.liveness()),
+            liveness: liveness_label(peer.liveness()),
             name: peer.name,
             id: NodeId(peer.id),
             mesh_id: (peer.mesh_id != 0).then_some(MeshId(peer.mesh_id)),
@@ -86,7 +86,7 @@ impl From<v1::Peer> for Peer {
 }
 
 impl PeersReport {
-    fn of(response: v1::PeersResponse, now: u64) -> Self {
+    fn new(response: v1::PeersResponse, now: u64) -> Self {
         let peers = response.peers.into_iter().map(Peer::from).collect();
         Self {
             answered_by: response.answered_by,
@@ -156,7 +156,7 @@ mod tests {
             load_percent: 37,
             ..Default::default()
         };
-        let stranger = v1::Peer {
+        let foreign = v1::Peer {
             name: "x".into(),
             id: 2,
             mesh_id: 0xdead,
@@ -165,14 +165,14 @@ mod tests {
             ..Default::default()
         };
         v1::PeersResponse {
-            peers: vec![peer, stranger],
+            peers: vec![peer, foreign],
             answered_by: "n1".into(),
         }
     }
 
     #[test]
     fn people_see_a_table_and_who_is_kept_out() {
-        let (text, _) = rendered(&PeersReport::of(response(), 1_061));
+        let (text, _) = rendered(&PeersReport::new(response(), 1_061));
         let expected = "\
 PEER  ID                LIVENESS  SINCE  GOSSIP         VERSION  ZONE  ROLES        CONFIG  LOAD
 n1    0000000000000001  ALIVE     1m     10.0.0.1:7946  0.1.0    west  store,proxy  12      37%
@@ -184,7 +184,7 @@ x: belongs to mesh 000000000000dead and is kept out; give it other --join addres
 
     #[test]
     fn programs_see_every_field() {
-        let (_, json) = rendered(&PeersReport::of(response(), 0));
+        let (_, json) = rendered(&PeersReport::new(response(), 0));
         assert_eq!(
             json["peers"][0],
             json!({

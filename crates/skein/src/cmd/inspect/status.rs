@@ -12,7 +12,7 @@ use serde::Serialize;
 use store_api::etcdserverpb::MemberListRequest;
 
 use crate::client::session::{MeshCommand, Session};
-use crate::error::Failure;
+use crate::error::CommandError;
 use crate::output::age;
 use crate::output::table::Table;
 use crate::output::{Output, Report};
@@ -25,7 +25,7 @@ const WARN_PERCENT: u128 = 80;
 pub(crate) struct Status {}
 
 impl MeshCommand for Status {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let status = session.status().await?;
         // Roles do not show a voter whose store has stopped, so the member list is read too. The status
         // is shown without it if the node's store is not open.
@@ -124,7 +124,7 @@ struct Warning {
 }
 
 /// How a node's state is spelled.
-pub(crate) fn state_word(state: v1::ConfigState) -> &'static str {
+pub(crate) fn state_label(state: v1::ConfigState) -> &'static str {
     match state {
         v1::ConfigState::Synced => "SYNCED",
         v1::ConfigState::Stale => "STALE",
@@ -134,7 +134,7 @@ pub(crate) fn state_word(state: v1::ConfigState) -> &'static str {
     }
 }
 
-fn role_word(role: v1::Role) -> &'static str {
+fn role_label(role: v1::Role) -> &'static str {
     match role {
         v1::Role::Leader => "leader",
         v1::Role::Follower => "follower",
@@ -144,7 +144,7 @@ fn role_word(role: v1::Role) -> &'static str {
     }
 }
 
-fn listener_word(state: v1::ListenerState) -> &'static str {
+fn listener_label(state: v1::ListenerState) -> &'static str {
     match state {
         v1::ListenerState::Listening => "listening",
         v1::ListenerState::Draining => "draining",
@@ -176,7 +176,7 @@ impl From<Option<v1::Addresses>> for Addresses {
 
 impl From<v1::ListenerStatus> for Listener {
     fn from(listener: v1::ListenerStatus) -> Self {
-        let state = listener_word(listener.state());
+        let state = listener_label(listener.state());
         Self {
             name: listener.name,
             bind: listener.bind,
@@ -197,8 +197,8 @@ impl From<v1::NodeStatus> for Node {
             fault: warning.fault,
         };
         Self {
-            role: role_word(node.role()),
-            state: state_word(node.state()),
+            role: role_label(node.role()),
+            state: state_label(node.state()),
             name: node.name,
             id: (node.id != 0).then_some(NodeId(node.id)),
             config_revision: node.config_revision,
@@ -310,10 +310,10 @@ impl Node {
             .join(", ")
     }
 
-    fn faults(&self) -> impl Iterator<Item = String> {
+    fn problems(&self) -> impl Iterator<Item = String> {
         let listeners = self.listeners.iter().filter_map(|listener| {
-            let fault = listener.fault.as_ref()?;
-            Some(format!("Listener {}: {fault}", listener.name))
+            let error = listener.fault.as_ref()?;
+            Some(format!("Listener {}: {error}", listener.name))
         });
         let refused = self
             .refused
@@ -323,8 +323,8 @@ impl Node {
             .warnings
             .iter()
             .map(|warning| format!("warning: {}: {}", warning.about, warning.fault));
-        let faults = listeners.chain(refused).chain(self.store_fault.clone());
-        faults.chain(warnings)
+        let errors = listeners.chain(refused).chain(self.store_fault.clone());
+        errors.chain(warnings)
     }
 }
 
@@ -362,8 +362,8 @@ impl Report for StatusReport {
             writeln!(out, "{warning}")?;
         }
         for node in &self.nodes {
-            for fault in node.faults() {
-                writeln!(out, "{}: {fault}", node.name)?;
+            for problem in node.problems() {
+                writeln!(out, "{}: {problem}", node.name)?;
             }
         }
         Ok(())

@@ -14,9 +14,9 @@ use store_api::etcdserverpb::{
 use store_client::prefix_end;
 
 use crate::client::session::{MeshCommand, Session};
-use crate::error::Failure;
+use crate::error::CommandError;
 use crate::output::escape;
-use crate::output::key_value::Row;
+use crate::output::key_value::KeyValueReport;
 use crate::output::{Format, Output, Report};
 
 /// The largest value that `put KEY -` reads; the store's own limit is lower and answers for itself.
@@ -82,7 +82,7 @@ pub(crate) fn range(key: &OsStr, prefix: bool) -> (Vec<u8>, Vec<u8>) {
 }
 
 impl MeshCommand for Put {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let value = match self.value.as_bytes() {
             b"-" => value_from(io::stdin().lock())?,
             value => value.to_vec(),
@@ -93,23 +93,23 @@ impl MeshCommand for Put {
             value: value.into(),
             ..Default::default()
         };
-        output.show(&PutReport::of(&session.store().put(request).await?))
+        output.show(&PutReport::new(&session.store().put(request).await?))
     }
 }
 
-fn value_from(input: impl Read) -> Result<Vec<u8>, Failure> {
+fn value_from(input: impl Read) -> Result<Vec<u8>, CommandError> {
     let mut value = Vec::new();
     input
         .take(STDIN_BYTES_MAX + 1)
         .read_to_end(&mut value)
         .map_err(|error| {
-            Failure::failed(format!(
+            CommandError::failed(format!(
                 "cannot read the value from standard input: {error}"
             ))
         })?;
     if value.len() as u64 > STDIN_BYTES_MAX {
         let max = STDIN_BYTES_MAX >> 20;
-        return Err(Failure::failed(format!(
+        return Err(CommandError::failed(format!(
             "the value on standard input is larger than {max} MiB"
         )));
     }
@@ -117,11 +117,11 @@ fn value_from(input: impl Read) -> Result<Vec<u8>, Failure> {
 }
 
 impl MeshCommand for Get {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         if self.print_value_only && output.format() == Format::Json {
             let text = "--print-value-only and -o json exclude each other: \
                         JSON holds the bytes in value_base64";
-            return Err(Failure::usage(text));
+            return Err(CommandError::usage(text));
         }
         let (key, range_end) = range(&self.key, self.prefix);
         let request = RangeRequest {
@@ -136,7 +136,7 @@ impl MeshCommand for Get {
         let response = session.store().range(request).await?;
         if response.kvs.is_empty() && !self.prefix {
             let key = escape::line(self.key.as_bytes());
-            return Err(Failure::not_found(format!("no key `{key}`")));
+            return Err(CommandError::not_found(format!("no key `{key}`")));
         }
         if self.print_value_only {
             let values = response
@@ -145,20 +145,20 @@ impl MeshCommand for Get {
                 .flat_map(|kv| kv.value.iter().chain(b"\n"));
             return output.raw(&values.copied().collect::<Vec<_>>());
         }
-        let report = GetReport::of(&response, &self);
-        if let (Shape::Value, [row]) = (report.shape, &report.rows[..])
+        let report = GetReport::new(&response, &self);
+        if let (Shape::Value, [entry]) = (report.shape, &report.rows[..])
             && output.format() == Format::Text
             && !output.is_terminal()
         {
             // A script gets a text value as it is, bidirectional marks included.
-            return output.raw(format!("{}\n", row.value_block()).as_bytes());
+            return output.raw(format!("{}\n", entry.value_block()).as_bytes());
         }
         output.show(&report)
     }
 }
 
 impl MeshCommand for Del {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let (key, range_end) = range(&self.key, self.prefix);
         let request = DeleteRangeRequest {
             key: key.into(),
@@ -168,9 +168,9 @@ impl MeshCommand for Del {
         let response = session.store().delete_range(request).await?;
         if response.deleted == 0 && !self.prefix {
             let key = escape::line(self.key.as_bytes());
-            return Err(Failure::not_found(format!("no key `{key}`")));
+            return Err(CommandError::not_found(format!("no key `{key}`")));
         }
-        output.show(&DelReport::of(&response))
+        output.show(&DelReport::new(&response))
     }
 }
 
@@ -181,7 +181,7 @@ struct PutReport {
 }
 
 impl PutReport {
-    fn of(response: &PutResponse) -> Self {
+    fn new(response: &PutResponse) -> Self {
         Self {
             revision: response.header.as_ref().map_or(0, |header| header.revision),
         }
@@ -202,7 +202,7 @@ struct DelReport {
 }
 
 impl DelReport {
-    fn of(response: &DeleteRangeResponse) -> Self {
+    fn new(response: &DeleteRangeResponse) -> Self {
         Self {
             revision: response.header.as_ref().map_or(0, |header| header.revision),
             deleted: response.deleted,
@@ -227,7 +227,7 @@ struct GetReport {
     revision: i64,
     count: i64,
     more: bool,
-    rows: Vec<Row>,
+    rows: Vec<KeyValueReport>,
     #[serde(skip)]
     shape: Shape,
 }
@@ -241,20 +241,20 @@ enum Shape {
 }
 
 impl GetReport {
-    fn of(response: &RangeResponse, asked: &Get) -> Self {
-        let row = |kv| {
-            if asked.keys_only {
-                Row::without_value(kv)
+    fn new(response: &RangeResponse, options: &Get) -> Self {
+        let entry = |kv| {
+            if options.keys_only {
+                KeyValueReport::without_value(kv)
             } else {
-                Row::of(kv)
+                KeyValueReport::new(kv)
             }
         };
         Self {
             revision: response.header.as_ref().map_or(0, |header| header.revision),
             count: response.count,
             more: response.more,
-            rows: response.kvs.iter().map(row).collect(),
-            shape: match (asked.keys_only, asked.prefix) {
+            rows: response.kvs.iter().map(entry).collect(),
+            shape: match (options.keys_only, options.prefix) {
                 (true, _) => Shape::Key,
                 (false, true) => Shape::KeyAndValue,
                 (false, false) => Shape::Value,
@@ -265,11 +265,11 @@ impl GetReport {
 
 impl Report for GetReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        for row in &self.rows {
+        for entry in &self.rows {
             let text = match self.shape {
-                Shape::Key => row.key_line(),
-                Shape::KeyAndValue => format!("{}\t{}", row.key_line(), row.value_line()),
-                Shape::Value => row.value_block(),
+                Shape::Key => entry.key_line(),
+                Shape::KeyAndValue => format!("{}\t{}", entry.key_line(), entry.value_line()),
+                Shape::Value => entry.value_block(),
             };
             out.write_all(text.as_bytes())?;
             out.write_all(b"\n")?;
@@ -295,7 +295,7 @@ mod tests {
     }
 
     fn response() -> RangeResponse {
-        let row = |key: &'static [u8], value: &'static [u8]| KeyValue {
+        let entry = |key: &'static [u8], value: &'static [u8]| KeyValue {
             key: key.into(),
             value: value.into(),
             create_revision: 3,
@@ -303,7 +303,7 @@ mod tests {
             version: 2,
             lease: 0,
         };
-        let kvs = vec![row(b"app/a", b"two\nlines"), row(b"app/\xff", b"\x00")];
+        let kvs = vec![entry(b"app/a", b"two\nlines"), entry(b"app/\xff", b"\x00")];
         RangeResponse {
             header: header(),
             kvs,
@@ -312,7 +312,7 @@ mod tests {
         }
     }
 
-    fn asked(prefix: bool, keys_only: bool) -> Get {
+    fn options(prefix: bool, keys_only: bool) -> Get {
         Get {
             key: "app/".into(),
             prefix,
@@ -333,7 +333,7 @@ mod tests {
 
     #[test]
     fn get_shows_every_byte() {
-        let (text, json) = rendered(&GetReport::of(&response(), &asked(true, false)));
+        let (text, json) = rendered(&GetReport::new(&response(), &options(true, false)));
         assert_eq!(text, "app/a\ttwo\\nlines\napp/\\xff\t\\x00\n");
         assert_eq!(json["revision"], 7);
         assert_eq!((&json["count"], &json["more"]), (&json!(3), &json!(true)));
@@ -349,16 +349,16 @@ mod tests {
 
     #[test]
     fn one_key_is_its_value_and_keys_only_has_none() {
-        let (text, _) = rendered(&GetReport::of(&response(), &asked(false, false)));
+        let (text, _) = rendered(&GetReport::new(&response(), &options(false, false)));
         assert!(text.starts_with("two\nlines\n"), "{text}");
-        let (text, json) = rendered(&GetReport::of(&response(), &asked(true, true)));
+        let (text, json) = rendered(&GetReport::new(&response(), &options(true, true)));
         assert_eq!(text, "app/a\napp/\\xff\n");
         assert!(json["rows"][0].get("value").is_none());
     }
 
     #[test]
     fn put_and_del_tell_the_revision() {
-        let put = PutReport::of(&PutResponse {
+        let put = PutReport::new(&PutResponse {
             header: header(),
             ..Default::default()
         });
@@ -371,7 +371,7 @@ mod tests {
             deleted,
             ..Default::default()
         };
-        let (text, json) = rendered(&DelReport::of(&response(1)));
+        let (text, json) = rendered(&DelReport::new(&response(1)));
         assert_eq!(
             (&*text, json),
             (
@@ -380,7 +380,7 @@ mod tests {
             )
         );
         assert_eq!(
-            rendered(&DelReport::of(&response(0))).0,
+            rendered(&DelReport::new(&response(0))).0,
             "0 keys deleted, revision 7\n"
         );
     }

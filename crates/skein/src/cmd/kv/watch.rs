@@ -13,8 +13,8 @@ use store_client::WatchError;
 
 use crate::client::session::{MeshCommand, Session};
 use crate::cmd::kv::keys::range;
-use crate::error::Failure;
-use crate::output::key_value::Row;
+use crate::error::CommandError;
+use crate::output::key_value::KeyValueReport;
 use crate::output::{Output, Report};
 
 /// The options of `skein watch`.
@@ -34,7 +34,7 @@ pub(crate) struct Watch {
 }
 
 impl MeshCommand for Watch {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let (key, range_end) = range(&self.key, self.prefix);
         // A watch by itself would wait for a timeout at each silent endpoint.
         session.store().select_endpoint().await;
@@ -44,15 +44,15 @@ impl MeshCommand for Watch {
             start_revision: self.rev.unwrap_or(0),
             ..Default::default()
         });
-        let mut left = self.limit.unwrap_or(u64::MAX);
-        while left > 0 {
+        let mut remaining = self.limit.unwrap_or(u64::MAX);
+        while remaining > 0 {
             for event in watcher.next().await?.events {
-                if left == 0 {
+                if remaining == 0 {
                     break;
                 }
-                if let Some(report) = EventReport::of(&event) {
+                if let Some(report) = EventReport::new(&event) {
                     output.stream(&report)?;
-                    left -= 1;
+                    remaining -= 1;
                 }
             }
         }
@@ -60,7 +60,7 @@ impl MeshCommand for Watch {
     }
 }
 
-impl From<WatchError> for Failure {
+impl From<WatchError> for CommandError {
     fn from(error: WatchError) -> Self {
         match error {
             WatchError::Unavailable(error) => error.into(),
@@ -75,7 +75,7 @@ struct EventReport {
     #[serde(rename = "type")]
     change: Change,
     #[serde(flatten)]
-    row: Row,
+    row: KeyValueReport,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -87,16 +87,16 @@ enum Change {
 
 impl EventReport {
     /// `None` for an event without a row, which etcd's interface allows and nobody sends.
-    fn of(event: &Event) -> Option<Self> {
+    fn new(event: &Event) -> Option<Self> {
         let kv = event.kv.as_ref()?;
         Some(match event.r#type() {
             EventType::Put => Self {
                 change: Change::Put,
-                row: Row::of(kv),
+                row: KeyValueReport::new(kv),
             },
             EventType::Delete => Self {
                 change: Change::Delete,
-                row: Row::without_value(kv),
+                row: KeyValueReport::without_value(kv),
             },
         })
     }
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn an_event_is_one_line() {
-        let (text, json) = rendered(&EventReport::of(&event(EventType::Put)).unwrap());
+        let (text, json) = rendered(&EventReport::new(&event(EventType::Put)).unwrap());
         assert_eq!(text, "put\ta\t1\\n2\n");
         assert_eq!(
             json,
@@ -151,7 +151,7 @@ mod tests {
                 "create_revision": 0, "mod_revision": 9, "version": 0, "lease": null,
             })
         );
-        let (text, json) = rendered(&EventReport::of(&event(EventType::Delete)).unwrap());
+        let (text, json) = rendered(&EventReport::new(&event(EventType::Delete)).unwrap());
         assert_eq!(text, "delete\ta\n");
         assert_eq!((&json["type"], json.get("value")), (&json!("delete"), None));
     }

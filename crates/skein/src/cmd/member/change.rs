@@ -19,11 +19,11 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use crate::client::session::{MeshCommand, Session};
-use crate::error::{Failure, Kind};
+use crate::error::{CommandError, ErrorKind};
 use crate::output::{Output, Report};
 
 /// Between two looks at who leads.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The options of `skein member add`.
 #[derive(Debug, clap::Args)]
@@ -78,70 +78,79 @@ fn peer_url(text: &str) -> Result<String, &'static str> {
 }
 
 impl MeshCommand for Add {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let request = MemberAddRequest {
             peer_ur_ls: vec![self.peer],
             is_learner: true,
         };
         let response = session.store().member_add(request).await;
-        let response = response.map_err(|error| refusal(error, &Member::default()))?;
+        let response = response.map_err(|error| map_refusal(error, &Member::default()))?;
         let added = response.member.unwrap_or_default();
-        output.show(&ChangeReport::of("added", &added, &response.members))
+        output.show(&ChangeReport::new("added", &added, &response.members))
     }
 }
 
 impl MeshCommand for Update {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
-        let member = choose(&list(session).await?, &self.member)?;
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        let member = find_member(&list(session).await?, &self.member)?;
         let request = MemberUpdateRequest {
             id: member.id,
             peer_ur_ls: vec![self.peer],
         };
         let response = session.store().member_update(request).await;
-        let members = response.map_err(|error| refusal(error, &member))?.members;
-        output.show(&ChangeReport::of("updated", &member, &members))
+        let members = response
+            .map_err(|error| map_refusal(error, &member))?
+            .members;
+        output.show(&ChangeReport::new("updated", &member, &members))
     }
 }
 
 impl MeshCommand for Remove {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
-        let member = choose(&list(session).await?, &self.member)?;
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        let member = find_member(&list(session).await?, &self.member)?;
         let request = MemberRemoveRequest { id: member.id };
-        let answer = session.store().member_remove(request).await;
-        let members = answer.map_err(|error| refusal(error, &member))?.members;
-        output.show(&ChangeReport::of("removed", &member, &members))
+        let response = session.store().member_remove(request).await;
+        let members = response
+            .map_err(|error| map_refusal(error, &member))?
+            .members;
+        output.show(&ChangeReport::new("removed", &member, &members))
     }
 }
 
 impl MeshCommand for Promote {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
-        let member = choose(&list(session).await?, &self.member)?;
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        let member = find_member(&list(session).await?, &self.member)?;
         let request = MemberPromoteRequest { id: member.id };
-        let answer = session.store().member_promote(request).await;
-        let members = answer.map_err(|error| refusal(error, &member))?.members;
-        output.show(&ChangeReport::of("promoted", &member, &members))
+        let response = session.store().member_promote(request).await;
+        let members = response
+            .map_err(|error| map_refusal(error, &member))?
+            .members;
+        output.show(&ChangeReport::new("promoted", &member, &members))
     }
 }
 
 impl MeshCommand for MoveLeader {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let members = list(session).await?;
-        let to = choose(&members, &self.to)?;
+        let to = find_member(&members, &self.to)?;
         let before = session.store().status().await?.leader;
         if before != to.id {
             let leader = members.iter().find(|member| member.id == before);
             let url = leader.and_then(|leader| leader.client_ur_ls.first());
             let url = url.ok_or_else(|| {
-                Failure::new(Kind::Unreachable, "no leader is known; see `skein status`")
+                CommandError::new(
+                    ErrorKind::Unreachable,
+                    "no leader is known; see `skein status`",
+                )
             })?;
             let request = MoveLeaderRequest { target_id: to.id };
-            let moved = session.at(url)?.move_leader(request).await;
-            moved.map_err(|error| refusal(error, &to))?;
+            let moved = session.client_for(url)?.move_leader(request).await;
+            moved.map_err(|error| map_refusal(error, &to))?;
         }
         let (leader, term) = next_leader(session, before, to.id).await?;
         let name = members.into_iter().find(|member| member.id == leader);
         output.show(&LeaderReport {
-            leader: Named {
+            leader: MemberRef {
                 name: name.map(|member| member.name).unwrap_or_default(),
                 id: NodeId(leader),
             },
@@ -151,28 +160,28 @@ impl MeshCommand for MoveLeader {
 }
 
 /// The members, as the leader knows them: a change must not be decided on old knowledge.
-async fn list(session: &Session) -> Result<Vec<Member>, Failure> {
+async fn list(session: &Session) -> Result<Vec<Member>, CommandError> {
     let request = MemberListRequest { linearizable: true };
     Ok(session.store().member_list(request).await?.members)
 }
 
 /// The member of this name or id.
-fn choose(members: &[Member], named: &str) -> Result<Member, Failure> {
-    let id = (named.len() == 16).then(|| named.parse::<NodeId>().ok());
+fn find_member(members: &[Member], name_or_id: &str) -> Result<Member, CommandError> {
+    let id = (name_or_id.len() == 16).then(|| name_or_id.parse::<NodeId>().ok());
     let by_id = id
         .flatten()
         .and_then(|id| members.iter().find(|member| member.id == id.0));
-    let mut by_name = members.iter().filter(|member| member.name == named);
+    let mut by_name = members.iter().filter(|member| member.name == name_or_id);
     match (by_id, by_name.next(), by_name.next()) {
         (Some(member), _, _) | (None, Some(member), None) => Ok(member.clone()),
-        (None, Some(_), Some(_)) => Err(Failure::usage(format!(
-            "several members are called `{named}`; give the id of one (`skein member list`)"
+        (None, Some(_), Some(_)) => Err(CommandError::usage(format!(
+            "several members are called `{name_or_id}`; give the id of one (`skein member list`)"
         ))),
         (None, None, _) => {
             let mut names: Vec<_> = members.iter().map(|member| &*member.name).collect();
             names.sort_unstable();
-            Err(Failure::not_found(format!(
-                "no member is called `{named}`; there are: {}",
+            Err(CommandError::not_found(format!(
+                "no member is called `{name_or_id}`; there are: {}",
                 names.join(", ")
             )))
         }
@@ -180,17 +189,17 @@ fn choose(members: &[Member], named: &str) -> Result<Member, Failure> {
 }
 
 /// What the leader turned down, and what to do about it.
-fn refusal(error: ClientError, member: &Member) -> Failure {
+fn map_refusal(error: ClientError, member: &Member) -> CommandError {
     let ClientError::Answered {
         code: Code::FailedPrecondition,
         message,
     } = error
     else {
-        return Failure::from(error);
+        return CommandError::from(error);
     };
     let name = &member.name;
     let is = |known: fn() -> tonic::Status| known().message() == message;
-    let said = if is(errors::member_not_enough_started) {
+    let text = if is(errors::member_not_enough_started) {
         format!(
             "{name} stays a member: of the voters that would remain, too few answer to write; start \
              those that are down (`skein status`), or let others join, before {name} is removed"
@@ -209,11 +218,11 @@ fn refusal(error: ClientError, member: &Member) -> Failure {
     } else {
         message
     };
-    Failure::new(Kind::Refused, said)
+    CommandError::new(ErrorKind::Refused, text)
 }
 
 /// Who leads once it is no longer `before`, or already is `to`; and in which term.
-async fn next_leader(session: &Session, before: u64, to: u64) -> Result<(u64, u64), Failure> {
+async fn next_leader(session: &Session, before: u64, to: u64) -> Result<(u64, u64), CommandError> {
     let deadline = Instant::now() + session.timeout();
     loop {
         let status = session.store().status().await?;
@@ -223,14 +232,14 @@ async fn next_leader(session: &Session, before: u64, to: u64) -> Result<(u64, u6
         if Instant::now() >= deadline {
             let text = "leadership was handed over, but nobody is known to lead yet; see \
                         `skein status`";
-            return Err(Failure::failed(text));
+            return Err(CommandError::failed(text));
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 #[derive(Debug, Serialize)]
-struct Named {
+struct MemberRef {
     name: String,
     id: NodeId,
 }
@@ -239,19 +248,19 @@ struct Named {
 #[derive(Debug, Serialize)]
 struct ChangeReport {
     change: &'static str,
-    member: Named,
+    member: MemberRef,
     voters: usize,
     quorum: usize,
     may_fail: usize,
 }
 
 impl ChangeReport {
-    fn of(change: &'static str, member: &Member, members: &[Member]) -> Self {
+    fn new(change: &'static str, member: &Member, members: &[Member]) -> Self {
         let voters = members.iter().filter(|member| !member.is_learner).count();
         let quorum = voters / 2 + 1;
         Self {
             change,
-            member: Named {
+            member: MemberRef {
                 name: member.name.clone(),
                 id: NodeId(member.id),
             },
@@ -264,7 +273,7 @@ impl ChangeReport {
 
 impl Report for ChangeReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let Named { name, id } = &self.member;
+        let MemberRef { name, id } = &self.member;
         match self.change {
             "removed" => writeln!(
                 out,
@@ -300,13 +309,13 @@ impl Report for ChangeReport {
 /// What `move-leader` answers.
 #[derive(Debug, Serialize)]
 struct LeaderReport {
-    leader: Named,
+    leader: MemberRef,
     term: u64,
 }
 
 impl Report for LeaderReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let Named { name, id } = &self.leader;
+        let MemberRef { name, id } = &self.leader;
         writeln!(out, "{name} ({id}) leads, in term {}", self.term)
     }
 }
@@ -350,25 +359,31 @@ mod tests {
             member(3, "twin", true),
             member(255, "n4", false),
         ];
-        assert_eq!(choose(&members, "n1").unwrap().id, 1);
-        assert_eq!(choose(&members, hex).unwrap().id, 255);
-        assert_eq!(choose(&members, "0000000000000003").unwrap().id, 3);
-        assert_eq!(choose(&members, "twin").unwrap_err().kind, Kind::Usage);
-        let missing = choose(&members, "n9").unwrap_err();
-        assert_eq!(missing.kind, Kind::NotFound);
+        assert_eq!(find_member(&members, "n1").unwrap().id, 1);
+        assert_eq!(find_member(&members, hex).unwrap().id, 255);
+        assert_eq!(find_member(&members, "0000000000000003").unwrap().id, 3);
+        assert_eq!(
+            find_member(&members, "twin").unwrap_err().kind,
+            ErrorKind::Usage
+        );
+        let missing = find_member(&members, "n9").unwrap_err();
+        assert_eq!(missing.kind, ErrorKind::NotFound);
         assert!(
             missing.message.contains("n1, n4, twin"),
             "{}",
             missing.message
         );
         // No id is meant by fewer digits: a name may look like some.
-        assert_eq!(choose(&members, "ff").unwrap_err().kind, Kind::NotFound);
+        assert_eq!(
+            find_member(&members, "ff").unwrap_err().kind,
+            ErrorKind::NotFound
+        );
     }
 
     #[test]
     fn people_see_what_a_change_means_to_the_quorum() {
         let left = [member(1, "n1", false), member(2, "n2", false)];
-        let report = ChangeReport::of("removed", &member(3, "n3", false), &left);
+        let report = ChangeReport::new("removed", &member(3, "n3", false), &left);
         let (text, json) = rendered(&report);
         assert!(text.contains("n3 (0000000000000003) is no longer a member"));
         assert!(text.contains("voters: 2; a write needs 2: none of them may fail"));
@@ -380,7 +395,7 @@ mod tests {
             })
         );
         let all = [&left[..], &[member(3, "n3", false), member(4, "n4", true)]].concat();
-        let report = ChangeReport::of("promoted", &all[2], &all);
+        let report = ChangeReport::new("promoted", &all[2], &all);
         let (text, _) = rendered(&report);
         assert!(
             text.contains("votes now") && text.contains("1 of them may fail"),
@@ -395,12 +410,15 @@ mod tests {
                 code: status.code(),
                 message: status.message().to_owned(),
             };
-            refusal(error, &member(3, "n3", false))
+            map_refusal(error, &member(3, "n3", false))
         };
         let failure = refused(errors::member_not_enough_started());
-        assert_eq!(failure.kind, Kind::Refused);
+        assert_eq!(failure.kind, ErrorKind::Refused);
         assert!(failure.message.contains("n3 stays a member"));
-        assert_eq!(refused(errors::learner_not_ready()).kind, Kind::Refused);
-        assert_eq!(refused(errors::request_too_large()).kind, Kind::Failed);
+        assert_eq!(
+            refused(errors::learner_not_ready()).kind,
+            ErrorKind::Refused
+        );
+        assert_eq!(refused(errors::request_too_large()).kind, ErrorKind::Failed);
     }
 }

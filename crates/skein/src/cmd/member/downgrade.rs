@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 
 use crate::cli::Remote;
 use crate::client::session::{MeshCommand, Session};
-use crate::error::{Failure, Kind};
+use crate::error::{CommandError, ErrorKind};
 use crate::output::{Output, Report};
 
 /// Every command about going back to an older version. Going forward needs none.
@@ -73,55 +73,55 @@ impl DowngradeCommand {
 }
 
 impl MeshCommand for Validate {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let (action, step) = (DowngradeAction::Validate, Step::Possible);
-        output.show(&ask(session, action, step, Some(self.version)).await?)
+        output.show(&send(session, action, step, Some(self.version)).await?)
     }
 }
 
 impl MeshCommand for Enable {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let (action, step) = (DowngradeAction::Enable, Step::Enabled);
-        output.show(&ask(session, action, step, Some(self.version)).await?)
+        output.show(&send(session, action, step, Some(self.version)).await?)
     }
 }
 
 impl MeshCommand for Cancel {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let (action, step) = (DowngradeAction::Cancel, Step::Cancelled);
-        output.show(&ask(session, action, step, None).await?)
+        output.show(&send(session, action, step, None).await?)
     }
 }
 
-async fn ask(
+async fn send(
     session: &Session,
     action: DowngradeAction,
     downgrade: Step,
     target: Option<String>,
-) -> Result<DowngradeReport, Failure> {
+) -> Result<DowngradeReport, CommandError> {
     let request = DowngradeRequest {
         action: action.into(),
         version: target.clone().unwrap_or_default(),
     };
-    let answer = session.store().downgrade(request).await;
+    let response = session.store().downgrade(request).await;
     Ok(DowngradeReport {
         downgrade,
-        from: answer.map_err(refusal)?.version,
+        from: response.map_err(map_refusal)?.version,
         target,
     })
 }
 
 /// What the mesh turned down, and what to do about it.
-fn refusal(error: ClientError) -> Failure {
+fn map_refusal(error: ClientError) -> CommandError {
     let ClientError::Answered {
         code: code @ (Code::InvalidArgument | Code::FailedPrecondition),
         message,
     } = error
     else {
-        return Failure::from(error);
+        return CommandError::from(error);
     };
     let is = |known: fn() -> Status| known().message() == message;
-    let said = if is(errors::wrong_downgrade_version_format) {
+    let text = if is(errors::wrong_downgrade_version_format) {
         "that is no version; give it as MAJOR.MINOR, such as 0.1".to_owned()
     } else if is(errors::invalid_downgrade_target_version) {
         "a mesh goes back by one minor version at a time, and not below 0.1; `skein status` shows \
@@ -137,8 +137,8 @@ fn refusal(error: ClientError) -> Failure {
         message
     };
     match code {
-        Code::InvalidArgument => Failure::usage(said),
-        _ => Failure::new(Kind::Refused, said),
+        Code::InvalidArgument => CommandError::usage(text),
+        _ => CommandError::new(ErrorKind::Refused, text),
     }
 }
 
@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn people_see_what_comes_next_and_programs_which_step_it_was() {
-        for (downgrade, target, said, name) in [
+        for (downgrade, target, expected, name) in [
             (
                 Step::Possible,
                 Some("0.1"),
@@ -212,7 +212,7 @@ mod tests {
                 target: target.map(str::to_owned),
             };
             let (text, json) = rendered(&report);
-            assert!(text.contains(said), "{text}");
+            assert!(text.contains(expected), "{text}");
             let fields = json!({ "downgrade": name, "from": "0.2", "target": target });
             assert_eq!(json, fields);
         }
@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn what_is_turned_down_comes_with_a_remedy() {
         let refused = |status: Status| {
-            refusal(ClientError::Answered {
+            map_refusal(ClientError::Answered {
                 code: status.code(),
                 message: status.message().to_owned(),
             })
@@ -229,36 +229,40 @@ mod tests {
         for (status, kind, remedy) in [
             (
                 errors::wrong_downgrade_version_format(),
-                Kind::Usage,
+                ErrorKind::Usage,
                 "MAJOR.MINOR",
             ),
             (
                 errors::invalid_downgrade_target_version(),
-                Kind::Usage,
+                ErrorKind::Usage,
                 "one minor version",
             ),
             (
                 errors::downgrade_in_process(),
-                Kind::Refused,
+                ErrorKind::Refused,
                 "downgrade cancel",
             ),
-            (errors::no_inflight_downgrade(), Kind::Refused, "under way"),
+            (
+                errors::no_inflight_downgrade(),
+                ErrorKind::Refused,
+                "under way",
+            ),
             (
                 errors::cluster_version_unavailable(),
-                Kind::Refused,
+                ErrorKind::Refused,
                 "try again",
             ),
             // What the mesh says itself is said as it is: it names the nodes.
             (
                 Status::failed_precondition("skein: take back n3"),
-                Kind::Refused,
+                ErrorKind::Refused,
                 "n3",
             ),
-            (errors::request_too_large(), Kind::Usage, "too large"),
+            (errors::request_too_large(), ErrorKind::Usage, "too large"),
         ] {
-            let failure = refused(status);
-            assert_eq!(failure.kind, kind, "{}", failure.message);
-            assert!(failure.message.contains(remedy), "{}", failure.message);
+            let error = refused(status);
+            assert_eq!(error.kind, kind, "{}", error.message);
+            assert!(error.message.contains(remedy), "{}", error.message);
         }
     }
 }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use store_api::etcdserverpb::{Member, MemberListRequest};
 
 use crate::client::session::{MeshCommand, Session};
-use crate::error::Failure;
+use crate::error::CommandError;
 use crate::output::table::Table;
 use crate::output::{Output, Report};
 
@@ -18,14 +18,18 @@ use crate::output::{Output, Report};
 pub(crate) struct Members {}
 
 impl MeshCommand for Members {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         // The asked node's own knowledge: members must show when the quorum is gone, too.
         let request = MemberListRequest {
             linearizable: false,
         };
         let members = session.store().member_list(request).await?.members;
         let status = session.store().status().await?;
-        output.show(&MembersReport::of(members, status.leader, status.raft_term))
+        output.show(&MembersReport::new(
+            members,
+            status.leader,
+            status.raft_term,
+        ))
     }
 }
 
@@ -46,7 +50,7 @@ struct MemberLine {
 }
 
 impl MembersReport {
-    fn of(members: Vec<Member>, leader: u64, term: u64) -> Self {
+    fn new(members: Vec<Member>, leader: u64, term: u64) -> Self {
         let line = |member: Member| MemberLine {
             name: member.name,
             id: NodeId(member.id),
@@ -101,7 +105,7 @@ mod tests {
             member(2, "n2", false),
             member(3, "n3", true),
         ];
-        MembersReport::of(members, 2, 5)
+        MembersReport::new(members, 2, 5)
     }
 
     #[test]

@@ -255,7 +255,7 @@ fn label(text: &str) -> Result<(String, String), String> {
 
 impl Node {
     /// These flags where they were given, else what the file says.
-    pub(super) fn over(self, file: Self) -> Self {
+    pub(super) fn merged_with(self, file: Self) -> Self {
         let mut labels = file.labels;
         labels.extend(self.label);
         Self {

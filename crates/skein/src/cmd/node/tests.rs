@@ -9,7 +9,7 @@ struct Line {
     node: Node,
 }
 
-fn resolve(arguments: &[&str]) -> Result<NodeOptions, Failure> {
+fn resolve(arguments: &[&str]) -> Result<NodeOptions, CommandError> {
     let line = Line::try_parse_from(["node"].iter().chain(arguments)).unwrap();
     line.node.resolve().map(|(options, _)| options)
 }
@@ -59,7 +59,7 @@ fn the_stores_limits_come_from_flags_and_file() {
     let limits = from(&["--history-min-revisions", "5"]);
     assert_eq!(limits.quota_bytes, 1 << 30);
     let expected = HistoryLimits {
-        keep: Duration::from_secs(7_200),
+        retention: Duration::from_secs(7_200),
         min_revisions: 5,
         max_bytes: 64 << 20,
     };
@@ -71,25 +71,25 @@ fn a_misspelled_name_in_the_file_is_refused_with_its_place() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.yaml");
     std::fs::write(&file, "name: n1\nworker: 3\n").unwrap();
-    let fault = resolve(&["--config", file.to_str().unwrap()]).unwrap_err();
-    assert_eq!(fault.kind.exit_code(), 2);
-    assert!(fault.message.contains("worker"), "{}", fault.message);
-    assert!(fault.message.contains("node.yaml:2:1"), "{}", fault.message);
+    let error = resolve(&["--config", file.to_str().unwrap()]).unwrap_err();
+    assert_eq!(error.kind.exit_code(), 2);
+    assert!(error.message.contains("worker"), "{}", error.message);
+    assert!(error.message.contains("node.yaml:2:1"), "{}", error.message);
 }
 
 #[test]
 fn scheduled_snapshots_need_a_folder() {
-    let told = resolve(&["--name", "n", "--snapshot-dir", "/backup"]).unwrap();
-    let schedule = told.snapshots.expect("a schedule");
+    let options = resolve(&["--name", "n", "--snapshot-dir", "/backup"]).unwrap();
+    let schedule = options.snapshots.expect("a schedule");
     assert_eq!(
-        (schedule.every, schedule.keep),
-        (SNAPSHOT_EVERY, SNAPSHOT_KEEP)
+        (schedule.interval, schedule.keep),
+        (SNAPSHOT_INTERVAL, SNAPSHOT_KEEP)
     );
-    let fault = resolve(&["--name", "n", "--snapshot-keep", "3"]).unwrap_err();
+    let error = resolve(&["--name", "n", "--snapshot-keep", "3"]).unwrap_err();
     assert!(
-        fault.message.contains("--snapshot-dir"),
+        error.message.contains("--snapshot-dir"),
         "{}",
-        fault.message
+        error.message
     );
 }
 
@@ -102,18 +102,18 @@ fn settings_that_cannot_be_meant_are_usage_errors() {
         resolve_dead("never").unwrap().limits.remove_dead_after,
         None
     );
-    let fault = resolve_dead("soon").unwrap_err();
-    assert!(fault.message.contains("never"), "{}", fault.message);
+    let error = resolve_dead("soon").unwrap_err();
+    assert!(error.message.contains("never"), "{}", error.message);
     let resolve_compare = |text| {
-        let told = resolve(&["--name", "n", "--compare-every", text]);
-        told.map(|told| told.compare_every)
+        let resolved = resolve(&["--name", "n", "--compare-every", text]);
+        resolved.map(|options| options.corruption_check_interval)
     };
     assert_eq!(resolve_compare("24h").unwrap(), day);
     assert_eq!(resolve_compare("never").unwrap(), None);
     assert!(resolve_compare("0s").is_err(), "it would do nothing else");
-    let fault = resolve(&["--name", "n", "--client-addr", "192.0.2.7:2379"]).unwrap_err();
-    assert_eq!(fault.kind.exit_code(), 2);
-    assert!(fault.message.contains("--insecure"), "{}", fault.message);
+    let error = resolve(&["--name", "n", "--client-addr", "192.0.2.7:2379"]).unwrap_err();
+    assert_eq!(error.kind.exit_code(), 2);
+    assert!(error.message.contains("--insecure"), "{}", error.message);
 }
 
 #[test]
@@ -136,7 +136,10 @@ fn addresses_are_lists_in_flags_and_in_the_file() {
         options.limits.lease_ttl_min, 5,
         "a lease outlasts an election"
     );
-    assert_eq!(options.limits.watch_progress_every, Duration::from_secs(5));
+    assert_eq!(
+        options.limits.watch_progress_interval,
+        Duration::from_secs(5)
+    );
 }
 
 #[test]

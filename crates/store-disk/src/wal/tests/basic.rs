@@ -137,7 +137,7 @@ fn one_large_append_spans_segments() {
 fn the_cache_keeps_to_its_limit_and_reads_go_on_from_the_files() {
     let log = Log::new();
     log.append(0..300, "entry");
-    assert!(log.wal.shared.lock().ledger.cache_bytes() <= small().cache_bytes);
+    assert!(log.wal.shared.lock().log_index.cache_bytes() <= small().cache_bytes);
     assert_eq!(log.read_all(), entries(0..300, "entry"));
 }
 
@@ -213,14 +213,14 @@ fn the_last_handle_may_be_dropped_by_an_answer() {
     handle.append(
         entries(0..1, "a"),
         Box::new(move |_| {
-            gone.recv_timeout(PATIENCE).unwrap();
+            gone.recv_timeout(TIMEOUT).unwrap();
             drop(kept);
             sender.send(()).unwrap();
         }),
     );
     drop((wal, handle));
     go.send(()).unwrap();
-    receiver.recv_timeout(PATIENCE).unwrap();
+    receiver.recv_timeout(TIMEOUT).unwrap();
     drop(temp);
 }
 
@@ -228,7 +228,7 @@ fn the_last_handle_may_be_dropped_by_an_answer() {
 fn a_log_can_be_shared_among_threads() {
     fn shared<T: Send + Sync + Clone>() {}
     shared::<Wal>();
-    shared::<crate::Rows>();
+    shared::<crate::Backend>();
     shared::<crate::SnapshotStore>();
     shared::<DataDir>();
 }

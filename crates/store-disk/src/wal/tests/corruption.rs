@@ -22,9 +22,9 @@ impl Stage {
 fn staged() -> (tempfile::TempDir, Vec<Stage>) {
     let log = Log::new();
     let mut end =
-        segment::FIRST_RECORD + record::stored_bytes(Outline::default().to_head().payload.len());
+        segment::FIRST_RECORD + record::stored_bytes(Summary::default().to_head().payload.len());
     let mut stages = Vec::new();
-    let mut note = |log: &Log| {
+    let mut record_stage = |log: &Log| {
         let written = log.wal.counters().bytes;
         stages.push(Stage {
             end: end + written,
@@ -32,23 +32,23 @@ fn staged() -> (tempfile::TempDir, Vec<Stage>) {
             entries: log.read_all(),
         });
     };
-    note(&log);
+    record_stage(&log);
     log.vote("vote-1");
-    note(&log);
+    record_stage(&log);
     for round in 0..4_u64 {
         log.append(round * 5..round * 5 + 5, &"entry".repeat(8));
-        note(&log);
+        record_stage(&log);
     }
     log.truncate_after(Some(14));
-    note(&log);
+    record_stage(&log);
     log.append(15..16, "shorter");
-    note(&log);
+    record_stage(&log);
     log.purge_to(3);
-    note(&log);
+    record_stage(&log);
     log.append(16..17, &"x".repeat(700));
-    note(&log);
+    record_stage(&log);
     log.append(17..19, "last");
-    note(&log);
+    record_stage(&log);
     end = stages.last().unwrap().end;
     assert!(end < 4096, "all in one segment");
     (log.close(), stages)
@@ -62,22 +62,22 @@ fn outcome(temp: tempfile::TempDir) -> Result<(WalState, Vec<(u64, Bytes)>), Wal
 /// A log's folder with these bytes as its only segment.
 fn with_segment(bytes: &[u8]) -> tempfile::TempDir {
     let temp = tempfile::tempdir().unwrap();
-    let dir = temp.path().join(FOLDER);
+    let dir = temp.path().join(DIR_NAME);
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join(format!("{:016x}.wal", 1)), bytes).unwrap();
     temp
 }
 
-fn recover(bytes: &[u8]) -> Result<(Outline, Option<TornTail>), WalError> {
+fn recover(bytes: &[u8]) -> Result<(Summary, Option<TornTail>), WalError> {
     let temp = with_segment(bytes);
-    let found = recovery::recover(&temp.path().join(FOLDER), 0)?.expect("there is a segment");
-    Ok((found.ledger.outline().clone(), found.torn))
+    let found = recovery::recover(&temp.path().join(DIR_NAME), 0)?.expect("there is a segment");
+    Ok((found.log_index.summary().clone(), found.torn))
 }
 
-fn matches(outline: &Outline, stage: &Stage) -> bool {
-    let first = (!outline.is_empty()).then_some(outline.first);
-    let last = (!outline.is_empty()).then(|| outline.next - 1);
-    (first, last, &outline.vote, &outline.purged)
+fn matches(summary: &Summary, stage: &Stage) -> bool {
+    let first = (!summary.is_empty()).then_some(summary.first);
+    let last = (!summary.is_empty()).then(|| summary.next - 1);
+    (first, last, &summary.vote, &summary.purged)
         == (
             stage.state.first,
             stage.state.last,
@@ -93,25 +93,25 @@ fn a_tail_torn_at_any_byte_leaves_the_acknowledged_prefix_or_is_refused() {
     let path = segments(&temp).remove(0);
     let whole = fs::read(&path).unwrap();
     let (begin, end) = (stages[0].end, stages.last().unwrap().end);
-    let mut refused = 0;
+    let mut rejected = 0;
     for cut in begin..=end {
         let mut torn = whole.clone();
         torn[usize::try_from(cut).unwrap()..].fill(0);
         match recover(&torn) {
-            Ok((outline, tail)) => {
+            Ok((summary, tail)) => {
                 let kept = |stage: &&Stage| torn[..stage.at()] == whole[..stage.at()];
                 let expected = stages.iter().rfind(kept).unwrap();
-                assert!(matches(&outline, expected), "cut at {cut}: {outline:?}");
+                assert!(matches(&summary, expected), "cut at {cut}: {summary:?}");
                 let clean = tail.is_none();
                 let unwritten = torn[expected.at()..].iter().all(|byte| *byte == 0);
                 assert_eq!(clean, unwritten, "cut at {cut}");
             }
             // Less than a sector is missing, which no disk leaves behind.
-            Err(WalError::Damaged { .. }) if cut % 512 != 0 => refused += 1,
+            Err(WalError::Corrupt { .. }) if cut % 512 != 0 => rejected += 1,
             Err(error) => panic!("cut at {cut}: {error}"),
         }
     }
-    assert!(refused > 0);
+    assert!(rejected > 0);
     assert_eq!(outcome(temp).unwrap().1, stages.last().unwrap().entries);
 }
 
@@ -124,7 +124,7 @@ fn a_file_cut_at_any_byte_is_refused() {
     for cut in (0..end).chain([whole.len() - 1]) {
         let error = recover(&whole[..cut]).unwrap_err();
         assert!(
-            matches!(error, WalError::Damaged { .. }),
+            matches!(error, WalError::Corrupt { .. }),
             "cut at {cut}: {error}"
         );
     }
@@ -141,13 +141,13 @@ fn every_flipped_byte_is_refused_with_file_and_offset() {
         flipped[at] ^= 0x41;
         match recover(&flipped) {
             // Zeros behind a record, for its alignment.
-            Ok((outline, None)) => {
+            Ok((summary, None)) => {
                 assert_eq!(whole[at], 0, "byte {at}");
-                assert!(matches(&outline, all), "byte {at}");
+                assert!(matches(&summary, all), "byte {at}");
             }
             Ok((_, torn)) => panic!("byte {at} was taken for {torn:?}"),
             Err(error) => {
-                let WalError::Damaged { path, offset, .. } = &error else {
+                let WalError::Corrupt { path, offset, .. } = &error else {
                     panic!("{error}")
                 };
                 assert!(
@@ -173,7 +173,7 @@ fn a_sector_lost_ahead_of_later_batches_is_refused() {
         bad[sector..sector + 512].fill(0);
         let error = recover(&bad).unwrap_err();
         assert!(
-            matches!(error, WalError::Damaged { .. }),
+            matches!(error, WalError::Corrupt { .. }),
             "sector at {sector}: {error}"
         );
         lost += 1;
@@ -230,7 +230,7 @@ fn damage_ahead_of_the_last_segment_is_refused() {
         fs::write(&paths[1], &bad).unwrap();
         let data_dir = DataDir::open(temp.path()).unwrap();
         let error = Wal::open(&data_dir, small()).unwrap_err();
-        let WalError::Damaged { path, .. } = &error else {
+        let WalError::Corrupt { path, .. } = &error else {
             panic!("{error}")
         };
         assert_eq!(path, &paths[1], "{error}");
@@ -251,7 +251,7 @@ fn a_missing_segment_is_refused() {
             }
         }
         let error = outcome(temp).unwrap_err();
-        assert!(matches!(error, WalError::Damaged { .. }), "{error}");
+        assert!(matches!(error, WalError::Corrupt { .. }), "{error}");
         assert!(error.to_string().contains(hint), "{error}");
     }
 }
@@ -281,7 +281,7 @@ fn a_half_made_segment_is_removed() {
     let log = Log::new();
     log.append(0..10, "entry");
     let temp = log.close();
-    let half = temp.path().join(FOLDER).join("0000000000000002.wal.tmp");
+    let half = temp.path().join(DIR_NAME).join("0000000000000002.wal.tmp");
     File::create(&half).unwrap().write_all(b"SKEIN").unwrap();
     let log = Log::open(temp, small()).unwrap();
     assert!(!half.exists());

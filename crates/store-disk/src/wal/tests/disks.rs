@@ -38,7 +38,7 @@ impl GatedDisk {
         let state = self.state.lock().unwrap();
         let waited = self
             .changed
-            .wait_timeout_while(state, PATIENCE, |gate| gate.waiting == 0);
+            .wait_timeout_while(state, TIMEOUT, |gate| gate.waiting == 0);
         assert!(!waited.unwrap().1.timed_out(), "no sync came");
     }
 }
@@ -108,14 +108,14 @@ type Write = (u64, Vec<u8>);
 /// Keeps what was written in a cache until it is synced. At one sync the power goes: of what was
 /// in the cache, each sector gets to the file or does not, as the seed has it.
 #[derive(Debug)]
-pub(super) struct ForgetfulDisk {
+pub(super) struct PowerLossDisk {
     /// By file descriptor.
     cache: Mutex<HashMap<i32, Vec<Write>>>,
     syncs_left: AtomicU64,
     seed: AtomicU64,
 }
 
-impl ForgetfulDisk {
+impl PowerLossDisk {
     pub(super) fn new(syncs: u64, seed: u64) -> Self {
         let cache = Mutex::new(HashMap::new());
         Self {
@@ -136,7 +136,7 @@ impl ForgetfulDisk {
     }
 }
 
-impl Disk for ForgetfulDisk {
+impl Disk for PowerLossDisk {
     fn write_all_at(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut cache = self.cache.lock().unwrap();
         cache

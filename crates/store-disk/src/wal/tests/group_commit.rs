@@ -14,15 +14,15 @@ fn what_queues_during_a_sync_shares_the_next_one() {
     let before = disk.syncs();
     disk.set_closed(true);
     let (sender, receiver) = mpsc::channel();
-    let answer = |name: usize| -> Done {
+    let callback = |name: usize| -> Done {
         let sender = sender.clone();
         Box::new(move |outcome| sender.send((name, outcome.is_ok())).unwrap())
     };
-    log.wal.append(entries(0..1, "first"), answer(0));
+    log.wal.append(entries(0..1, "first"), callback(0));
     disk.await_sync();
     thread::scope(|scope| {
         for name in 1..=CALLERS {
-            let (wal, done) = (log.wal.clone(), answer(name));
+            let (wal, done) = (log.wal.clone(), callback(name));
             scope.spawn(move || wal.save_vote(bytes("v"), done));
         }
     });
@@ -31,13 +31,13 @@ fn what_queues_during_a_sync_shares_the_next_one() {
         "nobody is answered ahead of the sync"
     );
     disk.set_closed(false);
-    let mut answers: Vec<_> = (0..=CALLERS)
-        .map(|_| receiver.recv_timeout(PATIENCE).unwrap())
+    let mut results: Vec<_> = (0..=CALLERS)
+        .map(|_| receiver.recv_timeout(TIMEOUT).unwrap())
         .collect();
-    assert_eq!(answers[0], (0, true));
-    answers.sort();
+    assert_eq!(results[0], (0, true));
+    results.sort();
     assert_eq!(
-        answers,
+        results,
         (0..=CALLERS).map(|name| (name, true)).collect::<Vec<_>>()
     );
     assert_eq!(disk.syncs() - before, 2);
@@ -80,10 +80,10 @@ fn a_full_queue_holds_callers_up_and_loses_nothing() {
     let (sender, receiver) = mpsc::channel();
     let wal = log.wal.clone();
     let caller = thread::spawn(move || {
-        let answered = sender.clone();
+        let completed = sender.clone();
         wal.append(
             entries(1..2, "held"),
-            Box::new(move |_| answered.send("answered").unwrap()),
+            Box::new(move |_| completed.send("answered").unwrap()),
         );
         sender.send("returned").unwrap();
     });
@@ -93,9 +93,9 @@ fn a_full_queue_holds_callers_up_and_loses_nothing() {
     );
     disk.set_closed(false);
     caller.join().unwrap();
-    let mut heard = [(); 2].map(|()| receiver.recv_timeout(PATIENCE).unwrap());
-    heard.sort_unstable();
-    assert_eq!(heard, ["answered", "returned"]);
+    let mut events = [(); 2].map(|()| receiver.recv_timeout(TIMEOUT).unwrap());
+    events.sort_unstable();
+    assert_eq!(events, ["answered", "returned"]);
     assert_eq!(log.reopen().indices(), [0, 1]);
 }
 
@@ -137,14 +137,14 @@ fn a_failure_answers_everything_that_was_queued() {
             Box::new(move |o| sender.send((index, o.is_ok())).unwrap()),
         );
     }
-    let answers: Vec<_> = (0..500)
-        .map(|_| receiver.recv_timeout(PATIENCE).unwrap())
+    let results: Vec<_> = (0..500)
+        .map(|_| receiver.recv_timeout(TIMEOUT).unwrap())
         .collect();
-    assert!(answers.iter().map(|answer| answer.0).eq(0..500));
-    let kept = answers.iter().take_while(|answer| answer.1).count();
+    assert!(results.iter().map(|response| response.0).eq(0..500));
+    let kept = results.iter().take_while(|response| response.1).count();
     assert!(kept < 500);
     assert!(
-        answers[kept..].iter().all(|answer| !answer.1),
+        results[kept..].iter().all(|response| !response.1),
         "no success after a failure"
     );
     let found = log.reopen().indices().len();

@@ -120,7 +120,7 @@ impl Model {
     }
 
     /// Whether the log is this one; `committed` may be older after a crash.
-    pub(super) fn is_of(&self, wal: &Wal) -> bool {
+    pub(super) fn matches(&self, wal: &Wal) -> bool {
         let state = wal.state();
         let entries: BTreeMap<_, _> = wal.read(0..u64::MAX).unwrap().into_iter().collect();
         entries == self.entries
@@ -143,7 +143,7 @@ proptest! {
                 log = log.reopen();
                 prop_assert_eq!(&log.recovered.torn, &None);
             }
-            prop_assert!(model.is_of(&log.wal), "{:?} is not {:?}", log.wal, model);
+            prop_assert!(model.matches(&log.wal), "{:?} is not {:?}", log.wal, model);
             prop_assert_eq!(&log.wal.state().committed, &model.committed);
         }
     }

@@ -27,7 +27,7 @@ fn nest(success: Vec<Op>, failure: Vec<Op>) -> Op {
 }
 
 fn duplicate(success: Vec<Op>) -> bool {
-    match txn(success, Vec::new()).check(TXN_OPS_MAX) {
+    match txn(success, Vec::new()).validate(TXN_OPS_MAX) {
         Ok(()) => false,
         Err(CommandError::DuplicateKey) => true,
         Err(other) => panic!("{other}"),
@@ -84,7 +84,7 @@ fn the_branches_of_one_transaction_exclude_each_other() {
         vec![delete("a", "")]
     )]));
     let both = txn(vec![put("a")], vec![put("a")]);
-    assert_eq!(both.check(TXN_OPS_MAX), Ok(()));
+    assert_eq!(both.validate(TXN_OPS_MAX), Ok(()));
 }
 
 #[test]
@@ -114,10 +114,13 @@ fn the_longest_list_counts_and_nesting_eats_into_the_limit() {
     let keys = ["a", "b", "c", "d"];
     let puts = |n: usize| keys[..n].iter().map(|key| put(key)).collect::<Vec<_>>();
     let too_many = Err(CommandError::TooManyOps { limit: 3 });
-    assert_eq!(txn(puts(3), puts(3)).check(3), Ok(()));
-    assert_eq!(txn(puts(3), puts(4)).check(3), too_many);
-    assert_eq!(txn(vec![nest(puts(2), vec![])], vec![]).check(3), Ok(()));
-    assert_eq!(txn(vec![nest(puts(3), vec![])], vec![]).check(3), too_many);
+    assert_eq!(txn(puts(3), puts(3)).validate(3), Ok(()));
+    assert_eq!(txn(puts(3), puts(4)).validate(3), too_many);
+    assert_eq!(txn(vec![nest(puts(2), vec![])], vec![]).validate(3), Ok(()));
+    assert_eq!(
+        txn(vec![nest(puts(3), vec![])], vec![]).validate(3),
+        too_many
+    );
 
     let compare = Compare {
         range: KeyRange::key("a"),
@@ -130,7 +133,7 @@ fn the_longest_list_counts_and_nesting_eats_into_the_limit() {
             compares,
             ..TxnOp::default()
         }
-        .check(3),
+        .validate(3),
         too_many
     );
 }
@@ -139,15 +142,15 @@ fn the_longest_list_counts_and_nesting_eats_into_the_limit() {
 fn keys_are_never_empty_and_options_never_contradict() {
     let empty = KeyRange::from_etcd(Bytes::new(), Bytes::from("\0"));
     assert_eq!(
-        RangeOp::new(empty.clone()).check(),
+        RangeOp::new(empty.clone()).validate(),
         Err(CommandError::EmptyKey)
     );
     assert_eq!(
-        DeleteOp::new(empty.clone()).check(),
+        DeleteOp::new(empty.clone()).validate(),
         Err(CommandError::EmptyKey)
     );
     assert_eq!(
-        Command::Put(PutOp::new("", "v")).check(1),
+        Command::Put(PutOp::new("", "v")).validate(1),
         Err(CommandError::EmptyKey)
     );
     let inside = txn(
@@ -155,7 +158,7 @@ fn keys_are_never_empty_and_options_never_contradict() {
         vec![],
     );
     assert_eq!(
-        Command::Txn(inside).check(TXN_OPS_MAX),
+        Command::Txn(inside).validate(TXN_OPS_MAX),
         Err(CommandError::EmptyKey)
     );
     let compare = Compare {
@@ -167,19 +170,19 @@ fn keys_are_never_empty_and_options_never_contradict() {
         compares: vec![compare],
         ..TxnOp::default()
     };
-    assert_eq!(compared.check(TXN_OPS_MAX), Err(CommandError::EmptyKey));
+    assert_eq!(compared.validate(TXN_OPS_MAX), Err(CommandError::EmptyKey));
 
     let value = PutOp {
         ignore_value: true,
         ..PutOp::new("a", "v")
     };
-    assert_eq!(value.check(), Err(CommandError::ValueProvided));
+    assert_eq!(value.validate(), Err(CommandError::ValueProvided));
     let lease = PutOp {
         ignore_lease: true,
         lease: 7,
         ..PutOp::new("a", "v")
     };
-    assert_eq!(lease.check(), Err(CommandError::LeaseProvided));
+    assert_eq!(lease.validate(), Err(CommandError::LeaseProvided));
 }
 
 #[test]
@@ -192,5 +195,5 @@ fn thousands_of_deletes_are_checked_in_no_time() {
         0 => Op::Delete(DeleteOp::new(KeyRange::key(key.clone()))),
         _ => Op::Put(PutOp::new(key.clone(), "v")),
     });
-    assert_eq!(txn(ops.collect(), Vec::new()).check(usize::MAX), Ok(()));
+    assert_eq!(txn(ops.collect(), Vec::new()).validate(usize::MAX), Ok(()));
 }

@@ -7,26 +7,26 @@ use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::watch_request::RequestUnion;
 use store_api::{authpb, mvccpb, v3electionpb, v3lockpb};
 
-pub(super) struct Pair {
+pub(super) struct Case {
     pub(super) path: &'static str,
-    pub(super) json: Value,
+    pub(super) request_json: Value,
     pub(super) request: Bytes,
-    pub(super) answer: Bytes,
-    pub(super) told: Value,
+    pub(super) response: Bytes,
+    pub(super) response_json: Value,
     pub(super) streams: bool,
 }
 
-fn pair(
+fn case(
     path: &'static str,
     (json, request): (Value, impl Message),
-    (answer, told): (impl Message, Value),
-) -> Pair {
-    Pair {
+    (response, response_json): (impl Message, Value),
+) -> Case {
+    Case {
         path,
-        json,
+        request_json: json,
         request: request.encode_to_vec().into(),
-        answer: answer.encode_to_vec().into(),
-        told,
+        response: response.encode_to_vec().into(),
+        response_json,
         streams: [
             "watch",
             "lease/keepalive",
@@ -47,7 +47,7 @@ fn header() -> Option<pb::ResponseHeader> {
     })
 }
 
-fn head() -> Value {
+fn header_json() -> Value {
     json!({
         "cluster_id": "18446744073709551615", "member_id": "9007199254740993",
         "revision": "7", "raft_term": "2",
@@ -56,14 +56,14 @@ fn head() -> Value {
 
 /// The answer that is only a header, whatever it is called.
 fn only_header() -> (pb::PutResponse, Value) {
-    let answer = pb::PutResponse {
+    let response = pb::PutResponse {
         header: header(),
         prev_kv: None,
     };
-    (answer, json!({ "header": head() }))
+    (response, json!({ "header": header_json() }))
 }
 
-fn row() -> mvccpb::KeyValue {
+fn key_value() -> mvccpb::KeyValue {
     mvccpb::KeyValue {
         key: "foo".into(),
         create_revision: 2,
@@ -74,7 +74,7 @@ fn row() -> mvccpb::KeyValue {
     }
 }
 
-fn row_json() -> Value {
+fn key_value_json() -> Value {
     json!({
         "key": "Zm9v", "create_revision": "2", "mod_revision": "7", "version": "3",
         "value": "YmFy", "lease": "9",
@@ -88,7 +88,7 @@ fn key(key: &'static str) -> pb::RangeRequest {
     }
 }
 
-pub(super) fn all() -> Vec<Pair> {
+pub(super) fn all() -> Vec<Case> {
     let groups = [
         ranges_and_writes(),
         vec![txn()],
@@ -97,9 +97,9 @@ pub(super) fn all() -> Vec<Pair> {
         locks(),
         elections(),
         members(),
-        states(),
-        chores(),
-        sign_in(),
+        status_and_hashes(),
+        maintenance(),
+        authentication(),
         users(),
         roles(),
     ];
@@ -158,43 +158,43 @@ fn delete() -> (Value, pb::DeleteRangeRequest) {
 }
 
 fn deleted() -> (pb::DeleteRangeResponse, Value) {
-    let answer = pb::DeleteRangeResponse {
+    let response = pb::DeleteRangeResponse {
         header: header(),
         deleted: 1,
-        prev_kvs: vec![row()],
+        prev_kvs: vec![key_value()],
     };
-    let told = json!({ "header": head(), "deleted": "1", "prev_kvs": [row_json()] });
-    (answer, told)
+    let expected =
+        json!({ "header": header_json(), "deleted": "1", "prev_kvs": [key_value_json()] });
+    (response, expected)
 }
 
-fn ranges_and_writes() -> Vec<Pair> {
+fn ranges_and_writes() -> Vec<Case> {
     let found = pb::RangeResponse {
         header: header(),
-        kvs: vec![row(), mvccpb::KeyValue::default()],
+        kvs: vec![key_value(), mvccpb::KeyValue::default()],
         more: true,
         count: 4,
     };
-    let found_json =
-        json!({ "header": head(), "kvs": [row_json(), {}], "more": true, "count": "4" });
+    let found_json = json!({ "header": header_json(), "kvs": [key_value_json(), {}], "more": true, "count": "4" });
     let written = pb::PutResponse {
         header: header(),
-        prev_kv: Some(row()),
+        prev_kv: Some(key_value()),
     };
-    let written_json = json!({ "header": head(), "prev_kv": row_json() });
+    let written_json = json!({ "header": header_json(), "prev_kv": key_value_json() });
     let compact = pb::CompactionRequest {
         revision: 5,
         physical: true,
     };
     let compact_json = json!({ "revision": "5", "physical": true });
     vec![
-        pair("kv/range", range(), (found, found_json)),
-        pair("kv/put", put(), (written, written_json)),
-        pair("kv/deleterange", delete(), deleted()),
-        pair("kv/compaction", (compact_json, compact), only_header()),
+        case("kv/range", range(), (found, found_json)),
+        case("kv/put", put(), (written, written_json)),
+        case("kv/deleterange", delete(), deleted()),
+        case("kv/compaction", (compact_json, compact), only_header()),
     ]
 }
 
-fn txn() -> Pair {
+fn txn() -> Case {
     use pb::compare::TargetUnion;
     use pb::request_op::Request as Op;
     use pb::response_op::Response as Part;
@@ -244,17 +244,17 @@ fn txn() -> Pair {
             part(Part::ResponseTxn(nested)),
         ],
     };
-    let told = json!({
-        "header": head(), "succeeded": true,
+    let expected = json!({
+        "header": header_json(), "succeeded": true,
         "responses": [
             { "response_put": {} },
             { "response_txn": { "responses": [{ "response_delete_range": deleted().1 }] } },
         ],
     });
-    pair("kv/txn", (json, request), (answer, told))
+    case("kv/txn", (json, request), (answer, expected))
 }
 
-fn watches() -> Vec<Pair> {
+fn watches() -> Vec<Case> {
     let watch = |request| pb::WatchRequest {
         request_union: Some(request),
     };
@@ -276,13 +276,13 @@ fn watches() -> Vec<Pair> {
         watch_id: 8,
     }));
     let put = mvccpb::Event {
-        kv: Some(row()),
+        kv: Some(key_value()),
         ..Default::default()
     };
     let delete = mvccpb::Event {
         r#type: 1,
         kv: None,
-        prev_kv: Some(row()),
+        prev_kv: Some(key_value()),
     };
     let events = pb::WatchResponse {
         header: header(),
@@ -295,19 +295,19 @@ fn watches() -> Vec<Pair> {
         events: vec![put, delete],
     };
     let events_json = json!({
-        "header": head(), "watch_id": "-1", "created": true, "canceled": true,
+        "header": header_json(), "watch_id": "-1", "created": true, "canceled": true,
         "compact_revision": "4", "cancel_reason": "why", "fragment": true,
-        "events": [{ "kv": row_json() }, { "type": "DELETE", "prev_kv": row_json() }],
+        "events": [{ "kv": key_value_json() }, { "type": "DELETE", "prev_kv": key_value_json() }],
     });
     let cancel_json = json!({ "cancelRequest": { "watchId": 8 } });
     let nothing = (pb::WatchResponse::default(), json!({}));
     vec![
-        pair("watch", (create_json, create), (events, events_json)),
-        pair("watch", (cancel_json, cancel), nothing),
+        case("watch", (create_json, create), (events, events_json)),
+        case("watch", (cancel_json, cancel), nothing),
     ]
 }
 
-fn leases() -> Vec<Pair> {
+fn leases() -> Vec<Case> {
     let id = || (json!({ "ID": "9" }), pb::LeaseRevokeRequest { id: 9 });
     let grant = pb::LeaseGrantRequest { ttl: 5, id: 9 };
     let granted = pb::LeaseGrantResponse {
@@ -316,32 +316,32 @@ fn leases() -> Vec<Pair> {
         ttl: 5,
         error: "why".to_owned(),
     };
-    let granted_json = json!({ "header": head(), "ID": "9", "TTL": "5", "error": "why" });
-    let ask_left = || {
+    let granted_json = json!({ "header": header_json(), "ID": "9", "TTL": "5", "error": "why" });
+    let ttl_request = || {
         let request = pb::LeaseTimeToLiveRequest { id: 9, keys: true };
         (json!({ "ID": "9", "keys": true }), request)
     };
-    let left = || {
-        let answer = pb::LeaseTimeToLiveResponse {
+    let ttl_response = || {
+        let response = pb::LeaseTimeToLiveResponse {
             header: header(),
             id: 9,
             ttl: -1,
             granted_ttl: 5,
             keys: vec!["foo".into()],
         };
-        let told = json!({
-            "header": head(), "ID": "9", "TTL": "-1", "grantedTTL": "5", "keys": ["Zm9v"],
+        let expected = json!({
+            "header": header_json(), "ID": "9", "TTL": "-1", "grantedTTL": "5", "keys": ["Zm9v"],
         });
-        (answer, told)
+        (response, expected)
     };
     let all = || {
-        let answer = pb::LeaseLeasesResponse {
+        let response = pb::LeaseLeasesResponse {
             header: header(),
             leases: vec![pb::LeaseStatus { id: 9 }],
         };
         (
-            answer,
-            json!({ "header": head(), "leases": [{ "ID": "9" }] }),
+            response,
+            json!({ "header": header_json(), "leases": [{ "ID": "9" }] }),
         )
     };
     let alive = pb::LeaseKeepAliveResponse {
@@ -349,22 +349,22 @@ fn leases() -> Vec<Pair> {
         id: 9,
         ttl: 5,
     };
-    let alive_json = json!({ "header": head(), "ID": "9", "TTL": "5" });
+    let alive_json = json!({ "header": header_json(), "ID": "9", "TTL": "5" });
     let grant_json = json!({ "TTL": "5", "ID": "9" });
     let nothing = || (json!({}), ());
     vec![
-        pair("lease/grant", (grant_json, grant), (granted, granted_json)),
-        pair("lease/revoke", id(), only_header()),
-        pair("kv/lease/revoke", id(), only_header()),
-        pair("lease/keepalive", id(), (alive, alive_json)),
-        pair("lease/timetolive", ask_left(), left()),
-        pair("kv/lease/timetolive", ask_left(), left()),
-        pair("lease/leases", nothing(), all()),
-        pair("kv/lease/leases", nothing(), all()),
+        case("lease/grant", (grant_json, grant), (granted, granted_json)),
+        case("lease/revoke", id(), only_header()),
+        case("kv/lease/revoke", id(), only_header()),
+        case("lease/keepalive", id(), (alive, alive_json)),
+        case("lease/timetolive", ttl_request(), ttl_response()),
+        case("kv/lease/timetolive", ttl_request(), ttl_response()),
+        case("lease/leases", nothing(), all()),
+        case("kv/lease/leases", nothing(), all()),
     ]
 }
 
-fn locks() -> Vec<Pair> {
+fn locks() -> Vec<Case> {
     let lock = v3lockpb::LockRequest {
         name: "foo".into(),
         lease: 9,
@@ -375,12 +375,12 @@ fn locks() -> Vec<Pair> {
     };
     let unlock = v3lockpb::UnlockRequest { key: "bar".into() };
     vec![
-        pair(
+        case(
             "lock/lock",
             (json!({ "name": "Zm9v", "lease": "9" }), lock),
-            (locked, json!({ "header": head(), "key": "YmFy" })),
+            (locked, json!({ "header": header_json(), "key": "YmFy" })),
         ),
-        pair(
+        case(
             "lock/unlock",
             (json!({ "key": "YmFy" }), unlock),
             only_header(),
@@ -388,8 +388,8 @@ fn locks() -> Vec<Pair> {
     ]
 }
 
-fn elections() -> Vec<Pair> {
-    let place = || {
+fn elections() -> Vec<Case> {
+    let leader_key = || {
         Some(v3electionpb::LeaderKey {
             name: "foo".into(),
             key: "bar".into(),
@@ -397,7 +397,7 @@ fn elections() -> Vec<Pair> {
             lease: 9,
         })
     };
-    let place_json = || json!({ "name": "Zm9v", "key": "YmFy", "rev": "7", "lease": "9" });
+    let leader_key_json = || json!({ "name": "Zm9v", "key": "YmFy", "rev": "7", "lease": "9" });
     let campaign = v3electionpb::CampaignRequest {
         name: "foo".into(),
         lease: 9,
@@ -405,49 +405,60 @@ fn elections() -> Vec<Pair> {
     };
     let elected = v3electionpb::CampaignResponse {
         header: header(),
-        leader: place(),
+        leader: leader_key(),
     };
     let proclaim = v3electionpb::ProclaimRequest {
-        leader: place(),
+        leader: leader_key(),
         value: "bar".into(),
     };
-    let resign = v3electionpb::ResignRequest { leader: place() };
-    let who = || {
+    let resign = v3electionpb::ResignRequest {
+        leader: leader_key(),
+    };
+    let leader_request = || {
         let request = v3electionpb::LeaderRequest { name: "foo".into() };
         (json!({ "name": "Zm9v" }), request)
     };
     let leader = || {
-        let answer = v3electionpb::LeaderResponse {
+        let response = v3electionpb::LeaderResponse {
             header: header(),
-            kv: Some(row()),
+            kv: Some(key_value()),
         };
-        (answer, json!({ "header": head(), "kv": row_json() }))
+        (
+            response,
+            json!({ "header": header_json(), "kv": key_value_json() }),
+        )
     };
     vec![
-        pair(
+        case(
             "election/campaign",
             (
                 json!({ "name": "Zm9v", "lease": "9", "value": "YmFy" }),
                 campaign,
             ),
-            (elected, json!({ "header": head(), "leader": place_json() })),
+            (
+                elected,
+                json!({ "header": header_json(), "leader": leader_key_json() }),
+            ),
         ),
-        pair(
+        case(
             "election/proclaim",
-            (json!({ "leader": place_json(), "value": "YmFy" }), proclaim),
+            (
+                json!({ "leader": leader_key_json(), "value": "YmFy" }),
+                proclaim,
+            ),
             only_header(),
         ),
-        pair("election/leader", who(), leader()),
-        pair("election/observe", who(), leader()),
-        pair(
+        case("election/leader", leader_request(), leader()),
+        case("election/observe", leader_request(), leader()),
+        case(
             "election/resign",
-            (json!({ "leader": place_json() }), resign),
+            (json!({ "leader": leader_key_json() }), resign),
             only_header(),
         ),
     ]
 }
 
-fn members() -> Vec<Pair> {
+fn members() -> Vec<Case> {
     let urls = || vec!["http://a:2380".to_owned(), "http://b:2380".to_owned()];
     let member = || pb::Member {
         id: 3,
@@ -461,13 +472,13 @@ fn members() -> Vec<Pair> {
         "isLearner": true,
     });
     let list = || {
-        let answer = pb::MemberListResponse {
+        let response = pb::MemberListResponse {
             header: header(),
             members: vec![member()],
         };
         (
-            answer,
-            json!({ "header": head(), "members": [member_json] }),
+            response,
+            json!({ "header": header_json(), "members": [member_json] }),
         )
     };
     let add = pb::MemberAddRequest {
@@ -479,7 +490,8 @@ fn members() -> Vec<Pair> {
         member: Some(member()),
         members: vec![member()],
     };
-    let added_json = json!({ "header": head(), "member": member_json, "members": [member_json] });
+    let added_json =
+        json!({ "header": header_json(), "member": member_json, "members": [member_json] });
     let update = pb::MemberUpdateRequest {
         id: 3,
         peer_ur_ls: urls(),
@@ -489,19 +501,19 @@ fn members() -> Vec<Pair> {
     let add_json = json!({ "peerURLs": urls(), "isLearner": true });
     let update_json = json!({ "ID": "3", "peerURLs": urls() });
     vec![
-        pair("cluster/member/add", (add_json, add), (added, added_json)),
-        pair("cluster/member/remove", id(), list()),
-        pair("cluster/member/update", (update_json, update), list()),
-        pair(
+        case("cluster/member/add", (add_json, add), (added, added_json)),
+        case("cluster/member/remove", id(), list()),
+        case("cluster/member/update", (update_json, update), list()),
+        case(
             "cluster/member/list",
             (json!({ "linearizable": true }), linearizable),
             list(),
         ),
-        pair("cluster/member/promote", id(), list()),
+        case("cluster/member/promote", id(), list()),
     ]
 }
 
-fn states() -> Vec<Pair> {
+fn status_and_hashes() -> Vec<Case> {
     let status = pb::StatusResponse {
         header: header(),
         version: "3.7.0".to_owned(),
@@ -521,7 +533,7 @@ fn states() -> Vec<Pair> {
         }),
     };
     let status_json = json!({
-        "header": head(), "version": "3.7.0", "dbSize": "1", "leader": "3", "raftIndex": "4",
+        "header": header_json(), "version": "3.7.0", "dbSize": "1", "leader": "3", "raftIndex": "4",
         "raftTerm": "5", "raftAppliedIndex": "6", "errors": ["why"], "dbSizeInUse": "7",
         "isLearner": true, "storageVersion": "3.7.0", "dbSizeQuota": "8",
         "downgradeInfo": { "enabled": true, "targetVersion": "3.6.0" },
@@ -533,7 +545,7 @@ fn states() -> Vec<Pair> {
         hash_revision: 6,
     };
     let hash_kv_json = json!({
-        "header": head(), "hash": 4_294_967_295_u32, "compact_revision": "4", "hash_revision": "6",
+        "header": header_json(), "hash": 4_294_967_295_u32, "compact_revision": "4", "hash_revision": "6",
     });
     let hash = pb::HashResponse {
         header: header(),
@@ -542,11 +554,11 @@ fn states() -> Vec<Pair> {
     let revision = pb::HashKvRequest { revision: 6 };
     let revision_json = json!({ "revision": "6" });
     let nothing = || (json!({}), ());
-    let hashed = (hash, json!({ "header": head(), "hash": 1 }));
+    let hashed = (hash, json!({ "header": header_json(), "hash": 1 }));
     vec![
-        pair("maintenance/status", nothing(), (status, status_json)),
-        pair("maintenance/hash", nothing(), hashed),
-        pair(
+        case("maintenance/status", nothing(), (status, status_json)),
+        case("maintenance/hash", nothing(), hashed),
+        case(
             "maintenance/hashkv",
             (revision_json, revision),
             (hash_kv, hash_kv_json),
@@ -554,7 +566,7 @@ fn states() -> Vec<Pair> {
     ]
 }
 
-fn chores() -> Vec<Pair> {
+fn maintenance() -> Vec<Case> {
     let alarm = pb::AlarmRequest {
         action: 2,
         member_id: 3,
@@ -568,16 +580,16 @@ fn chores() -> Vec<Pair> {
         }],
     };
     let alarms_json =
-        json!({ "header": head(), "alarms": [{ "memberID": "3", "alarm": "CORRUPT" }] });
+        json!({ "header": header_json(), "alarms": [{ "memberID": "3", "alarm": "CORRUPT" }] });
     let alarm_json = json!({ "action": "DEACTIVATE", "memberID": "3", "alarm": "NOSPACE" });
-    let piece = pb::SnapshotResponse {
+    let chunk = pb::SnapshotResponse {
         header: header(),
         remaining_bytes: 5,
         blob: "bar".into(),
         version: "3.7.0".to_owned(),
     };
     let piece_json = json!({
-        "header": head(), "remaining_bytes": "5", "blob": "YmFy", "version": "3.7.0",
+        "header": header_json(), "remaining_bytes": "5", "blob": "YmFy", "version": "3.7.0",
     });
     let downgrade = pb::DowngradeRequest {
         action: 1,
@@ -590,34 +602,37 @@ fn chores() -> Vec<Pair> {
     let nothing = || (json!({}), ());
     let target = pb::MoveLeaderRequest { target_id: 3 };
     vec![
-        pair(
+        case(
             "maintenance/alarm",
             (alarm_json, alarm),
             (alarms, alarms_json),
         ),
-        pair("maintenance/defragment", nothing(), only_header()),
-        pair("maintenance/snapshot", nothing(), (piece, piece_json)),
-        pair(
+        case("maintenance/defragment", nothing(), only_header()),
+        case("maintenance/snapshot", nothing(), (chunk, piece_json)),
+        case(
             "maintenance/transfer-leadership",
             (json!({ "targetID": "3" }), target),
             only_header(),
         ),
-        pair(
+        case(
             "maintenance/downgrade",
             (json!({ "action": "ENABLE", "version": "3.6" }), downgrade),
-            (downgraded, json!({ "header": head(), "version": "3.6.0" })),
+            (
+                downgraded,
+                json!({ "header": header_json(), "version": "3.6.0" }),
+            ),
         ),
     ]
 }
 
-fn sign_in() -> Vec<Pair> {
+fn authentication() -> Vec<Case> {
     let nothing = || (json!({}), ());
     let status = pb::AuthStatusResponse {
         header: header(),
         enabled: true,
         auth_revision: 4,
     };
-    let sign_in = pb::AuthenticateRequest {
+    let authenticate = pb::AuthenticateRequest {
         name: "u".to_owned(),
         password: "p".to_owned(),
     };
@@ -625,22 +640,22 @@ fn sign_in() -> Vec<Pair> {
         header: header(),
         token: "abc.7".to_owned(),
     };
-    let status_json = json!({ "header": head(), "enabled": true, "authRevision": "4" });
-    let token_json = json!({ "header": head(), "token": "abc.7" });
-    let sign_in_json = json!({ "name": "u", "password": "p" });
+    let status_json = json!({ "header": header_json(), "enabled": true, "authRevision": "4" });
+    let token_json = json!({ "header": header_json(), "token": "abc.7" });
+    let authenticate_json = json!({ "name": "u", "password": "p" });
     vec![
-        pair("auth/enable", nothing(), only_header()),
-        pair("auth/disable", nothing(), only_header()),
-        pair("auth/status", nothing(), (status, status_json)),
-        pair(
+        case("auth/enable", nothing(), only_header()),
+        case("auth/disable", nothing(), only_header()),
+        case("auth/status", nothing(), (status, status_json)),
+        case(
             "auth/authenticate",
-            (sign_in_json, sign_in),
+            (authenticate_json, authenticate),
             (token, token_json),
         ),
     ]
 }
 
-fn users() -> Vec<Pair> {
+fn users() -> Vec<Case> {
     let nothing = || (json!({}), ());
     let name = || {
         let request = pb::AuthUserGetRequest {
@@ -680,25 +695,25 @@ fn users() -> Vec<Pair> {
         role: "r".to_owned(),
     };
     vec![
-        pair("auth/user/add", (add_json, add), only_header()),
-        pair(
+        case("auth/user/add", (add_json, add), only_header()),
+        case(
             "auth/user/get",
             name(),
-            (roles, json!({ "header": head(), "roles": ["r"] })),
+            (roles, json!({ "header": header_json(), "roles": ["r"] })),
         ),
-        pair(
+        case(
             "auth/user/list",
             nothing(),
-            (users, json!({ "header": head(), "users": ["u"] })),
+            (users, json!({ "header": header_json(), "users": ["u"] })),
         ),
-        pair("auth/user/delete", name(), only_header()),
-        pair("auth/user/changepw", (change_json, change), only_header()),
-        pair(
+        case("auth/user/delete", name(), only_header()),
+        case("auth/user/changepw", (change_json, change), only_header()),
+        case(
             "auth/user/grant",
             (json!({ "user": "u", "role": "r" }), grant),
             only_header(),
         ),
-        pair(
+        case(
             "auth/user/revoke",
             (json!({ "name": "u", "role": "r" }), revoke),
             only_header(),
@@ -706,7 +721,7 @@ fn users() -> Vec<Pair> {
     ]
 }
 
-fn roles() -> Vec<Pair> {
+fn roles() -> Vec<Case> {
     let permission = || authpb::Permission {
         perm_type: 2,
         key: "foo".into(),
@@ -741,21 +756,21 @@ fn roles() -> Vec<Pair> {
     };
     let grant_json = json!({ "name": "r", "perm": permission_json });
     let revoke_json = json!({ "role": "r", "key": "Zm9v", "range_end": "Zm9w" });
-    let found_json = json!({ "header": head(), "perm": [permission_json] });
+    let found_json = json!({ "header": header_json(), "perm": [permission_json] });
     vec![
-        pair(
+        case(
             "auth/role/add",
             (json!({ "name": "r" }), add),
             only_header(),
         ),
-        pair("auth/role/get", name(), (found, found_json)),
-        pair(
+        case("auth/role/get", name(), (found, found_json)),
+        case(
             "auth/role/list",
             (json!({}), ()),
-            (roles, json!({ "header": head(), "roles": ["r"] })),
+            (roles, json!({ "header": header_json(), "roles": ["r"] })),
         ),
-        pair("auth/role/delete", name(), only_header()),
-        pair("auth/role/grant", (grant_json, grant), only_header()),
-        pair("auth/role/revoke", (revoke_json, revoke), only_header()),
+        case("auth/role/delete", name(), only_header()),
+        case("auth/role/grant", (grant_json, grant), only_header()),
+        case("auth/role/revoke", (revoke_json, revoke), only_header()),
     ]
 }

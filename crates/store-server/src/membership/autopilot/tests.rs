@@ -28,7 +28,7 @@ fn mesh(voters: &[(u64, &str)], learners: &[(u64, &str)]) -> RaftStatus {
             .chain(learners)
             .map(|(id, _)| (NodeId(*id), 1000))
             .collect(),
-        answering: voters
+        responsive: voters
             .iter()
             .chain(learners)
             .map(|(id, _)| NodeId(*id))
@@ -38,18 +38,18 @@ fn mesh(voters: &[(u64, &str)], learners: &[(u64, &str)]) -> RaftStatus {
 }
 
 /// What is done when nobody has been dead for long.
-fn decide(status: &RaftStatus, judge: impl Fn(NodeId) -> Judgement) -> Option<Change> {
-    plan(status, &BTreeSet::new(), judge)
+fn decide(status: &RaftStatus, state_of: impl Fn(NodeId) -> MemberState) -> Option<Change> {
+    plan(status, &BTreeSet::new(), state_of)
 }
 
 const THREE: &[(u64, &str)] = &[(1, "a"), (2, "b"), (3, "c")];
 
-fn dead(ids: &'static [u64]) -> impl Fn(NodeId) -> Judgement {
+fn dead(ids: &'static [u64]) -> impl Fn(NodeId) -> MemberState {
     |id| {
         if ids.contains(&id.0) {
-            Judgement::Dead
+            MemberState::Dead
         } else {
-            Judgement::Alive
+            MemberState::Alive
         }
     }
 }
@@ -80,7 +80,7 @@ fn a_learner_that_was_never_reached_gets_no_vote() {
     let promoted = Some(Change::Promote(NodeId(2)));
     assert_eq!(decide(&short, dead(&[])), promoted);
     assert_eq!(
-        decide(&short, |_| Judgement::Unknown),
+        decide(&short, |_| MemberState::Unknown),
         None,
         "nobody saw it alive"
     );
@@ -91,7 +91,7 @@ fn a_learner_that_was_never_reached_gets_no_vote() {
     assert_eq!(decide(&matching(vec![(NodeId(2), 0)]), dead(&[])), None);
     assert_eq!(decide(&matching(vec![]), dead(&[])), None);
     let silent = RaftStatus {
-        answering: vec![],
+        responsive: vec![],
         ..short
     };
     assert_eq!(decide(&silent, dead(&[])), None, "it answers no more");
@@ -131,7 +131,7 @@ fn a_successor_takes_the_vote_of_its_dead_namesake_only() {
     let status = mesh(THREE, &[(4, "c")]);
     let change = Change::Replace {
         dead: NodeId(3),
-        by: NodeId(4),
+        successor: NodeId(4),
     };
     assert_eq!(decide(&status, dead(&[3])), Some(change));
     assert_eq!(decide(&status, dead(&[])), None, "its namesake lives");
@@ -141,7 +141,7 @@ fn a_successor_takes_the_vote_of_its_dead_namesake_only() {
         "another one's death is no reason"
     );
     assert_eq!(
-        decide(&status, |_| Judgement::Unknown),
+        decide(&status, |_| MemberState::Unknown),
         None,
         "no evidence is no reason"
     );
@@ -160,7 +160,10 @@ fn the_dead_get_no_vote_and_the_leader_is_not_dead() {
 #[test]
 fn a_dead_learner_is_forgotten_when_its_successor_is_there() {
     let status = mesh(THREE, &[(4, "d"), (5, "d")]);
-    assert_eq!(decide(&status, dead(&[4])), Some(Change::Forget(NodeId(4))));
+    assert_eq!(
+        decide(&status, dead(&[4])),
+        Some(Change::RemoveLearner(NodeId(4)))
+    );
     let alone = mesh(THREE, &[(4, "d")]);
     assert_eq!(decide(&alone, dead(&[4])), None, "it may come back");
 }
@@ -175,7 +178,7 @@ fn votes_end_at_the_maximum_but_a_successor_still_replaces() {
     assert_eq!(decide(&mesh(&full, &[(8, "h")]), dead(&[])), None);
     let change = Change::Replace {
         dead: NodeId(7),
-        by: NodeId(9),
+        successor: NodeId(9),
     };
     assert_eq!(
         decide(&mesh(&full, &[(8, "h"), (9, "g")]), dead(&[7])),
@@ -186,26 +189,36 @@ fn votes_end_at_the_maximum_but_a_successor_still_replaces() {
 const FIVE: &[(u64, &str)] = &[(1, "a"), (2, "b"), (3, "c"), (4, "d"), (5, "e")];
 
 /// `gone` are dead by gossip and silent to Raft, and have been for long.
-fn bury_in(
+fn plan_with_long_dead(
     voters: &[(u64, &str)],
     learners: &[(u64, &str)],
     gone: &'static [u64],
 ) -> Option<Change> {
     let mut status = mesh(voters, learners);
-    status.answering.retain(|id| !gone.contains(&id.0));
+    status.responsive.retain(|id| !gone.contains(&id.0));
     let long_dead = gone.iter().map(|id| NodeId(*id)).collect();
     plan(&status, &long_dead, dead(gone))
 }
 
 #[test]
 fn the_long_dead_go_while_three_voters_and_a_living_quorum_remain() {
-    assert_eq!(bury_in(FIVE, &[], &[5]), Some(Change::Remove(NodeId(5))));
-    assert_eq!(bury_in(FIVE, &[], &[4, 5]), Some(Change::Remove(NodeId(4))));
-    assert_eq!(bury_in(THREE, &[], &[3]), None, "two voters are too few");
-    let learner = bury_in(THREE, &[(4, "d")], &[4]);
-    assert_eq!(learner, Some(Change::Forget(NodeId(4))));
+    assert_eq!(
+        plan_with_long_dead(FIVE, &[], &[5]),
+        Some(Change::RemoveVoter(NodeId(5)))
+    );
+    assert_eq!(
+        plan_with_long_dead(FIVE, &[], &[4, 5]),
+        Some(Change::RemoveVoter(NodeId(4)))
+    );
+    assert_eq!(
+        plan_with_long_dead(THREE, &[], &[3]),
+        None,
+        "two voters are too few"
+    );
+    let learner = plan_with_long_dead(THREE, &[(4, "d")], &[4]);
+    assert_eq!(learner, Some(Change::RemoveLearner(NodeId(4))));
     // Of the four that remain two live, and they need three.
-    assert_eq!(bury_in(FIVE, &[], &[3, 4, 5]), None);
+    assert_eq!(plan_with_long_dead(FIVE, &[], &[3, 4, 5]), None);
 }
 
 #[test]
@@ -218,45 +231,45 @@ fn whoever_answers_or_may_live_is_not_buried() {
         "it answers Raft"
     );
     let mut silent = status;
-    silent.answering.retain(|id| id.0 != 5);
+    silent.responsive.retain(|id| id.0 != 5);
     assert_eq!(plan(&silent, &long_dead, dead(&[])), None, "gossip sees it");
-    let unknown = |_| Judgement::Unknown;
+    let unknown = |_| MemberState::Unknown;
     assert_eq!(plan(&silent, &long_dead, unknown), None, "nobody knows");
-    let removed = Some(Change::Remove(NodeId(5)));
+    let removed = Some(Change::RemoveVoter(NodeId(5)));
     assert_eq!(plan(&silent, &long_dead, dead(&[5])), removed);
     assert_eq!(decide(&silent, dead(&[5])), None, "it died just now");
 }
 
 #[test]
 fn a_death_counts_from_when_this_leader_saw_it() {
-    let (begin, hour) = (Instant::now(), Duration::from_secs(3600));
+    let (start, hour) = (Instant::now(), Duration::from_secs(3600));
     let mut status = mesh(FIVE, &[]);
-    status.answering.retain(|id| id.0 != 5);
-    let mut deaths = Deaths::default();
-    let long_dead = |deaths: &Deaths, now| deaths.since_before(hour, now).len();
-    deaths.note(&status, dead(&[5]), begin);
-    deaths.note(&status, dead(&[5]), begin + hour / 2);
-    assert_eq!(long_dead(&deaths, begin + hour / 2), 0);
-    assert_eq!(long_dead(&deaths, begin + hour), 1);
+    status.responsive.retain(|id| id.0 != 5);
+    let mut dead_members = DeadMembers::default();
+    let long_dead = |deaths: &DeadMembers, now| deaths.dead_for(hour, now).len();
+    dead_members.observe(&status, dead(&[5]), start);
+    dead_members.observe(&status, dead(&[5]), start + hour / 2);
+    assert_eq!(long_dead(&dead_members, start + hour / 2), 0);
+    assert_eq!(long_dead(&dead_members, start + hour), 1);
     // A moment of doubt, and it begins anew.
-    deaths.note(&status, |_| Judgement::Unknown, begin + hour);
-    deaths.note(&status, dead(&[5]), begin + hour);
-    assert_eq!(long_dead(&deaths, begin + hour), 0);
-    assert_eq!(long_dead(&deaths, begin + hour * 2), 1);
+    dead_members.observe(&status, |_| MemberState::Unknown, start + hour);
+    dead_members.observe(&status, dead(&[5]), start + hour);
+    assert_eq!(long_dead(&dead_members, start + hour), 0);
+    assert_eq!(long_dead(&dead_members, start + hour * 2), 1);
     // So it does with another leadership, and without a quorum.
     let elected = RaftStatus {
         term: status.term + 1,
         ..status.clone()
     };
-    deaths.note(&elected, dead(&[5]), begin + hour * 2);
-    assert_eq!(long_dead(&deaths, begin + hour * 2), 0);
+    dead_members.observe(&elected, dead(&[5]), start + hour * 2);
+    assert_eq!(long_dead(&dead_members, start + hour * 2), 0);
     let cut_off = RaftStatus {
         quorum: false,
         ..elected.clone()
     };
-    deaths.note(&elected, dead(&[5]), begin + hour * 3);
-    deaths.note(&cut_off, dead(&[5]), begin + hour * 3);
-    assert_eq!(long_dead(&deaths, begin + hour * 4), 0);
+    dead_members.observe(&elected, dead(&[5]), start + hour * 3);
+    dead_members.observe(&cut_off, dead(&[5]), start + hour * 3);
+    assert_eq!(long_dead(&dead_members, start + hour * 4), 0);
 }
 
 /// Who votes after the change.
@@ -265,11 +278,14 @@ fn voters_after(status: &RaftStatus, change: Change) -> BTreeSet<NodeId> {
     match change {
         Change::Finish => {}
         Change::Promote(id) => drop(voters.insert(id)),
-        Change::Replace { dead, by } => {
+        Change::Replace {
+            dead,
+            successor: by,
+        } => {
             voters.remove(&dead);
             voters.insert(by);
         }
-        Change::Forget(id) | Change::Remove(id) => drop(voters.remove(&id)),
+        Change::RemoveLearner(id) | Change::RemoveVoter(id) => drop(voters.remove(&id)),
     }
     voters
 }
@@ -287,7 +303,7 @@ proptest! {
     /// change, one lives after it, and nobody goes who lives or may live.
     #[test]
     fn no_plan_costs_the_quorum_or_a_living_member(
-        voters in ids(9), learners in ids(12), answering in ids(12), dead in ids(12),
+        voters in ids(9), learners in ids(12), responding in ids(12), dead in ids(12),
         unknown in ids(12), long_dead in ids(12), names in 1..13_u64,
     ) {
         let named = |id: &NodeId| (id.0, format!("n{}", id.0 % names));
@@ -303,26 +319,26 @@ proptest! {
             .collect();
         let voters: Vec<_> = voters.into_iter().collect();
         let mut status = mesh(&refs(&voters), &refs(&learners));
-        status.answering.retain(|id| answering.contains(id));
-        let judge = |id: NodeId| match (dead.contains(&id), unknown.contains(&id)) {
-            (_, true) => Judgement::Unknown,
-            (true, false) => Judgement::Dead,
-            (false, false) => Judgement::Alive,
+        status.responsive.retain(|id| responding.contains(id));
+        let state_of = |id: NodeId| match (dead.contains(&id), unknown.contains(&id)) {
+            (_, true) => MemberState::Unknown,
+            (true, false) => MemberState::Dead,
+            (false, false) => MemberState::Alive,
         };
-        let lives = |voters: &BTreeSet<NodeId>| {
-            let living = voters.iter().filter(|id| answers(&status, **id));
+        let has_quorum = |voters: &BTreeSet<NodeId>| {
+            let living = voters.iter().filter(|id| is_responsive(&status, **id));
             living.count() > voters.len() / 2
         };
         let before = status.voters.iter().map(|voter| voter.id).collect();
-        if let Some(change) = plan(&status, &long_dead, judge) {
+        if let Some(change) = plan(&status, &long_dead, state_of) {
             let after = voters_after(&status, change);
-            prop_assert!(!lives(&before) || lives(&after), "{change:?} in {status:?}");
+            prop_assert!(!has_quorum(&before) || has_quorum(&after), "{change:?} in {status:?}");
             prop_assert!(after.contains(&leader), "{change:?}");
-            if let Change::Remove(id) | Change::Forget(id) | Change::Replace { dead: id, .. } = change {
-                prop_assert_eq!(judge(id), Judgement::Dead);
+            if let Change::RemoveVoter(id) | Change::RemoveLearner(id) | Change::Replace { dead: id, .. } = change {
+                prop_assert_eq!(state_of(id), MemberState::Dead);
             }
-            if let Change::Remove(id) = change {
-                prop_assert!(long_dead.contains(&id) && !answers(&status, id));
+            if let Change::RemoveVoter(id) = change {
+                prop_assert!(long_dead.contains(&id) && !is_responsive(&status, id));
                 prop_assert!(after.len() >= VOTERS_MIN);
             }
         }

@@ -23,7 +23,7 @@ fn mesh(voters: &[u64], learners: &[u64], silent: &[u64]) -> RaftStatus {
         voters: members(voters),
         learners: members(learners),
         matched: others().map(|id| (NodeId(*id), 1000)).collect(),
-        answering: others().map(|id| NodeId(*id)).collect(),
+        responsive: others().map(|id| NodeId(*id)).collect(),
         ..leading_status()
     }
 }
@@ -37,34 +37,34 @@ fn a_member_goes_only_if_those_that_remain_keep_a_quorum() {
     let not_enough = errors::member_not_enough_started().message().to_owned();
     let healthy = mesh(&[1, 2, 3], &[4], &[]);
     for id in [1, 2, 3, 4] {
-        assert!(may_remove(&healthy, NodeId(id)).is_ok(), "{id}");
+        assert!(check_remove(&healthy, NodeId(id)).is_ok(), "{id}");
     }
     assert_eq!(
-        message(may_remove(&healthy, NodeId(9))),
+        message(check_remove(&healthy, NodeId(9))),
         errors::member_not_found().message()
     );
     // The dead one may go; a living one may not, for the dead one would be needed then.
     let one_dead = mesh(&[1, 2, 3], &[4], &[3]);
-    assert!(may_remove(&one_dead, NodeId(3)).is_ok());
-    assert_eq!(message(may_remove(&one_dead, NodeId(2))), not_enough);
-    assert_eq!(message(may_remove(&one_dead, NodeId(1))), not_enough);
-    assert!(may_remove(&one_dead, NodeId(4)).is_ok(), "it has no vote");
+    assert!(check_remove(&one_dead, NodeId(3)).is_ok());
+    assert_eq!(message(check_remove(&one_dead, NodeId(2))), not_enough);
+    assert_eq!(message(check_remove(&one_dead, NodeId(1))), not_enough);
+    assert!(check_remove(&one_dead, NodeId(4)).is_ok(), "it has no vote");
     // The last voter stays, whatever learners there are.
     let alone = mesh(&[1], &[2], &[]);
-    assert_eq!(message(may_remove(&alone, NodeId(1))), not_enough);
+    assert_eq!(message(check_remove(&alone, NodeId(1))), not_enough);
 }
 
 #[test]
 fn a_vote_is_for_a_learner_that_is_in_sync() {
     let status = mesh(&[1], &[2, 3], &[3]);
-    assert!(may_promote(&status, NodeId(2)).is_ok());
+    assert!(check_promote(&status, NodeId(2)).is_ok());
     for (id, expected) in [
         (1, errors::member_not_learner()),
         (3, errors::learner_not_ready()),
         (9, errors::member_not_found()),
     ] {
         assert_eq!(
-            message(may_promote(&status, NodeId(id))),
+            message(check_promote(&status, NodeId(id))),
             expected.message()
         );
     }
@@ -116,7 +116,7 @@ fn only_a_node_without_a_mesh_is_taken_in() {
         joinable(reply(0, false), address, MeshId(9)).unwrap(),
         member(4)
     );
-    for (node, address, said) in [
+    for (node, address, expected) in [
         (reply(9, false), address, "before"),
         (reply(8, false), address, "never merge"),
         (reply(0, true), address, "promised"),
@@ -127,6 +127,6 @@ fn only_a_node_without_a_mesh_is_taken_in() {
         ),
     ] {
         let error = joinable(node, address, MeshId(9)).unwrap_err();
-        assert!(error.message().contains(said), "{}", error.message());
+        assert!(error.message().contains(expected), "{}", error.message());
     }
 }

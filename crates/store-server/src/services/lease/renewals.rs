@@ -19,15 +19,16 @@ use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
 use crate::limits::{
-    KEEP_ALIVES_EVERY, KEEP_ALIVES_LEAST, KEEP_ALIVES_MAX, KEEP_ALIVES_PART, Limits,
+    KEEP_ALIVE_INTERVAL_MAX, KEEP_ALIVE_INTERVAL_MIN, KEEP_ALIVE_TTL_DIVISOR, KEEP_ALIVES_MAX,
+    Limits,
 };
-use crate::request::deadline::Patience;
-use crate::request::response::{Answer, Written};
-use crate::write::Writes;
+use crate::request::deadline::LeaderDeadline;
+use crate::request::response::{CommandResponse, WriteOutcome};
+use crate::write::Writer;
 
 /// A lease that has less time left, as far as this node knows, may not live until the next round: the clock that it
 /// sees may stand still for half a second, and so may the round, which has to get to the leader and to be committed then.
-const ABOUT_TO_END_MS: u64 = 1_500;
+const EXPIRING_MS: u64 = 1_500;
 
 /// The way of keep-alives into the log. A clone is another handle.
 #[derive(Clone)]
@@ -36,24 +37,24 @@ pub(crate) struct Renewals {
 }
 
 struct Inner {
-    writes: Writes,
+    writer: Writer,
     limits: Limits,
     /// Who comes first, joins first; others wait here while there is no room.
-    line: tokio::sync::Mutex<()>,
+    join_order: tokio::sync::Mutex<()>,
     /// Those who wait for the proposal that is still to be made.
-    next: Mutex<Option<Gathering>>,
+    next: Mutex<Option<PendingRound>>,
     /// One proposal is under way at a time. The last one.
-    turn: tokio::sync::Mutex<Option<Last>>,
+    last_round: tokio::sync::Mutex<Option<LastRound>>,
 }
 
 /// The last proposal, which the next one keeps a distance from.
 #[derive(Clone, Copy)]
-struct Last {
-    began: Instant,
-    pause: Duration,
+struct LastRound {
+    started: Instant,
+    interval: Duration,
 }
 
-struct Gathering {
+struct PendingRound {
     ids: Vec<i64>,
     /// Told when one of them is about to end, or there is no room for more.
     urgent: Arc<Notify>,
@@ -61,24 +62,24 @@ struct Gathering {
 }
 
 /// An outcome that many wait for.
-type Round = Shared<BoxFuture<'static, Result<Arc<Renewed>, Status>>>;
+type Round = Shared<BoxFuture<'static, Result<Arc<RoundResult>, Status>>>;
 
 /// What became of the leases of a whole round.
-struct Renewed {
+struct RoundResult {
     ttls: Vec<i64>,
     revision: i64,
 }
 
 /// What became of the leases that somebody asked for.
-pub(crate) struct Kept {
-    round: Arc<Renewed>,
-    mine: Range<usize>,
+pub(crate) struct Renewal {
+    round: Arc<RoundResult>,
+    range: Range<usize>,
 }
 
-impl Kept {
+impl Renewal {
     /// The seconds that each lives from now on, in the order of the request; 0 if there is none.
     pub(crate) fn ttls(&self) -> &[i64] {
-        &self.round.ttls[self.mine.clone()]
+        &self.round.ttls[self.range.clone()]
     }
 
     /// The newest revision then.
@@ -88,14 +89,14 @@ impl Kept {
 }
 
 impl Renewals {
-    pub(crate) fn new(writes: Writes, limits: Limits) -> Self {
+    pub(crate) fn new(writer: Writer, limits: Limits) -> Self {
         Self {
             inner: Arc::new(Inner {
-                writes,
+                writer,
                 limits,
-                line: tokio::sync::Mutex::default(),
+                join_order: tokio::sync::Mutex::default(),
                 next: Mutex::default(),
-                turn: tokio::sync::Mutex::default(),
+                last_round: tokio::sync::Mutex::default(),
             }),
         }
     }
@@ -105,9 +106,9 @@ impl Renewals {
     ///
     /// # Errors
     /// `Unavailable` for lack of a leader.
-    pub(crate) async fn keep_alive(&self, ids: &[i64]) -> Result<Kept, Status> {
-        let (round, mine) = {
-            let _first = self.inner.line.lock().await;
+    pub(crate) async fn keep_alive(&self, ids: &[i64]) -> Result<Renewal, Status> {
+        let (round, range) = {
+            let _first = self.inner.join_order.lock().await;
             loop {
                 match self.join(ids) {
                     Ok(joined) => break joined,
@@ -118,49 +119,49 @@ impl Renewals {
         };
         let round = round.await?;
         // The leader's version would be at fault; no range of it may be trusted then.
-        if round.ttls.len() < mine.end {
+        if round.ttls.len() < range.end {
             return Err(Status::internal(
                 "skein: the leader left out leases; run the same version everywhere",
             ));
         }
-        Ok(Kept { round, mine })
+        Ok(Renewal { round, range })
     }
 
     /// A place in the round that gathers, or the round, if it has none.
     fn join(&self, ids: &[i64]) -> Result<(Round, Range<usize>), Round> {
-        let is_urgent = are_about_to_end(&self.inner.writes.here(), ids);
+        let is_urgent = any_expiring(&self.inner.writer.local_image(), ids);
         let mut next = self
             .inner
             .next
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let gathering = next.get_or_insert_with(|| {
+        let pending_round = next.get_or_insert_with(|| {
             // A task of its own, because a stream whose client does not read is not polled, and
             // must not hold up the round that it is part of, nor those behind.
             let urgent = Arc::new(Notify::new());
             let round = tokio::spawn(self.inner.clone().round(urgent.clone()));
-            let round = round.map(|ended| {
-                ended.unwrap_or_else(|fault| Err(Status::internal(format!("skein: {fault}"))))
+            let round = round.map(|result| {
+                result.unwrap_or_else(|error| Err(Status::internal(format!("skein: {error}"))))
             });
-            Gathering {
+            PendingRound {
                 ids: Vec::new(),
                 urgent,
                 round: round.boxed().shared(),
             }
         });
-        let round = gathering.round.clone();
-        match gathering.add(ids, is_urgent) {
-            Some(mine) => Ok((round, mine)),
+        let round = pending_round.round.clone();
+        match pending_round.add(ids, is_urgent) {
+            Some(range) => Ok((round, range)),
             None => Err(round),
         }
     }
 }
 
-impl Gathering {
+impl PendingRound {
     /// The place of these leases, if there is room.
     fn add(&mut self, ids: &[i64], is_urgent: bool) -> Option<Range<usize>> {
-        let begin = self.ids.len();
-        let is_full = begin > 0 && begin + ids.len() > KEEP_ALIVES_MAX;
+        let start = self.ids.len();
+        let is_full = start > 0 && start + ids.len() > KEEP_ALIVES_MAX;
         if is_full || is_urgent {
             self.urgent.notify_one();
         }
@@ -168,56 +169,58 @@ impl Gathering {
             return None;
         }
         self.ids.extend_from_slice(ids);
-        Some(begin..self.ids.len())
+        Some(start..self.ids.len())
     }
 }
 
 impl Inner {
-    async fn round(self: Arc<Self>, urgent: Arc<Notify>) -> Result<Arc<Renewed>, Status> {
-        let mut turn = self.turn.lock().await;
-        if let Some(last) = *turn {
-            last.keep_distance(&urgent).await;
+    async fn round(self: Arc<Self>, urgent: Arc<Notify>) -> Result<Arc<RoundResult>, Status> {
+        let mut last_round = self.last_round.lock().await;
+        if let Some(last) = *last_round {
+            last.wait_for_next(&urgent).await;
         }
-        let began = Instant::now();
-        *turn = Some(Last {
-            began,
-            pause: KEEP_ALIVES_EVERY,
+        let started = Instant::now();
+        *last_round = Some(LastRound {
+            started,
+            interval: KEEP_ALIVE_INTERVAL_MAX,
         });
         // From here on nobody can join.
-        let gathered = self
+        let pending_round = self
             .next
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
-        let ids = gathered.map_or_else(Vec::new, |gathered| gathered.ids);
-        let written = self.renew(ids).await?;
-        match written.answer {
-            Answer::KeepAlive(ttls) => {
-                *turn = Some(Last {
-                    began,
-                    pause: pause(&ttls),
+        let ids = pending_round.map_or_else(Vec::new, |gathered| gathered.ids);
+        let outcome = self.renew(ids).await?;
+        match outcome.response {
+            CommandResponse::KeepAlive(ttls) => {
+                *last_round = Some(LastRound {
+                    started,
+                    interval: round_interval(&ttls),
                 });
-                Ok(Arc::new(Renewed {
+                Ok(Arc::new(RoundResult {
                     ttls,
-                    revision: written.revision,
+                    revision: outcome.revision,
                 }))
             }
-            _ => Err(crate::request::response::misfit()),
+            _ => Err(crate::request::response::unexpected_response()),
         }
     }
 
     /// Has leases renewed by whoever leads. Twice does no harm, so nobody waits for one that leads no longer: leases
     /// may be shorter than that takes to notice.
-    async fn renew(&self, ids: Vec<i64>) -> Result<Written, Status> {
+    async fn renew(&self, ids: Vec<i64>) -> Result<WriteOutcome, Status> {
         let command = Command::KeepAlive(KeepAliveOp { ids, age_ms: 0 });
-        let patience = Patience::own(&self.limits);
+        let leader_deadline = LeaderDeadline::internal(&self.limits);
         loop {
-            let submitted = self.writes.submit(&Caller::Own, command.clone(), patience);
-            let renewed = under_one_leader(self.writes.status(), submitted).await;
-            let is_lost = |fault: &Status| Proposed::of(fault) == Some(Proposed::Unknown);
+            let submitted = self
+                .writer
+                .submit(&Caller::Internal, command.clone(), leader_deadline);
+            let renewed = until_leader_changes(self.writer.status(), submitted).await;
+            let is_lost = |error: &Status| Proposed::of(error) == Some(Proposed::Unknown);
             match renewed {
-                Some(Err(fault)) if is_lost(&fault) && !patience.is_over() => {
-                    sleep_until(patience.next_look()).await;
+                Some(Err(error)) if is_lost(&error) && !leader_deadline.is_expired() => {
+                    sleep_until(leader_deadline.next_attempt()).await;
                 }
                 Some(renewed) => return renewed,
                 None => {}
@@ -226,24 +229,24 @@ impl Inner {
     }
 }
 
-impl Last {
-    async fn keep_distance(self, urgent: &Notify) {
-        sleep_until(self.began + KEEP_ALIVES_LEAST).await;
+impl LastRound {
+    async fn wait_for_next(self, urgent: &Notify) {
+        sleep_until(self.started + KEEP_ALIVE_INTERVAL_MIN).await;
         tokio::select! {
-            () = sleep_until(self.began + self.pause) => {}
+            () = sleep_until(self.started + self.interval) => {}
             () = urgent.notified() => {}
         }
     }
 }
 
-fn are_about_to_end(image: &Image, ids: &[i64]) -> bool {
+fn any_expiring(image: &Image, ids: &[i64]) -> bool {
     let clock_ms = image.meta().lease_clock_ms;
     let mut leases = ids.iter().filter_map(|id| image.lease(*id));
-    leases.any(|lease| lease.remaining_ms(clock_ms) < ABOUT_TO_END_MS)
+    leases.any(|lease| lease.remaining_ms(clock_ms) < EXPIRING_MS)
 }
 
 /// What comes of `work`, unless another node gets to lead before.
-async fn under_one_leader<T>(
+async fn until_leader_changes<T>(
     mut status: watch::Receiver<RaftStatus>,
     work: impl Future<Output = T>,
 ) -> Option<T> {
@@ -257,10 +260,11 @@ async fn under_one_leader<T>(
 }
 
 /// The time between two proposals, when the last one gave leases these seconds, 0 for one that is gone.
-fn pause(ttls: &[i64]) -> Duration {
+fn round_interval(ttls: &[i64]) -> Duration {
     let shortest = ttls.iter().filter(|ttl| **ttl > 0).min();
-    shortest.map_or(KEEP_ALIVES_EVERY, |ttl| {
-        (Duration::from_secs(ttl.unsigned_abs()) / KEEP_ALIVES_PART).min(KEEP_ALIVES_EVERY)
+    shortest.map_or(KEEP_ALIVE_INTERVAL_MAX, |ttl| {
+        (Duration::from_secs(ttl.unsigned_abs()) / KEEP_ALIVE_TTL_DIVISOR)
+            .min(KEEP_ALIVE_INTERVAL_MAX)
     })
 }
 
@@ -274,14 +278,14 @@ mod tests {
     use store_raft::Leader;
 
     use super::*;
-    use crate::fixture::{alone, leading_status};
+    use crate::fixture::{leading_status, single_member};
 
     #[tokio::test]
     async fn who_finds_a_round_full_is_in_the_next_one() {
         let dir = tempfile::tempdir().unwrap();
         let (_stop, shutdown) = ShutdownTrigger::new();
-        let (store, server) = alone(dir.path(), shutdown).await;
-        let renewals = Renewals::new(server.writes(), Limits::default());
+        let (store, server) = single_member(dir.path(), shutdown).await;
+        let renewals = Renewals::new(server.writer(), Limits::default());
         // On this one thread both ask before the round's task runs.
         let most = vec![7; KEEP_ALIVES_MAX];
         let (first, second) = tokio::join!(renewals.keep_alive(&most), renewals.keep_alive(&[8]));
@@ -293,7 +297,7 @@ mod tests {
     #[tokio::test]
     async fn nobody_waits_for_one_that_leads_no_longer() {
         let status = watch::Sender::new(leading_status());
-        let waits = tokio::spawn(under_one_leader(status.subscribe(), pending::<()>()));
+        let waits = tokio::spawn(until_leader_changes(status.subscribe(), pending::<()>()));
         tokio::task::yield_now().await;
         status.send_modify(|now| now.committed += 1);
         // There may be an answer still, as long as there is no other one.
@@ -310,27 +314,24 @@ mod tests {
             });
         });
         assert_eq!(waits.await.unwrap(), None);
-        let done = under_one_leader(status.subscribe(), async { 7 });
+        let done = until_leader_changes(status.subscribe(), async { 7 });
         assert_eq!(done.await, Some(7));
     }
 
     #[test]
     fn a_round_waits_for_more_unless_it_is_full_or_one_is_about_to_end() {
-        let mut gathering = Gathering {
+        let mut round = PendingRound {
             ids: Vec::new(),
             urgent: Arc::default(),
             round: pending().boxed().shared(),
         };
-        let urgent = gathering.urgent.clone();
-        let is_told = || urgent.notified().now_or_never().is_some();
+        let urgent = round.urgent.clone();
+        let is_notified = || urgent.notified().now_or_never().is_some();
         let most = vec![7; KEEP_ALIVES_MAX];
-        assert_eq!(
-            gathering.add(&most[1..], false),
-            Some(0..KEEP_ALIVES_MAX - 1)
-        );
-        assert!(!is_told());
-        assert!(gathering.add(&[7], true).is_some() && is_told());
-        assert!(gathering.add(&[7], false).is_none() && is_told());
+        assert_eq!(round.add(&most[1..], false), Some(0..KEEP_ALIVES_MAX - 1));
+        assert!(!is_notified());
+        assert!(round.add(&[7], true).is_some() && is_notified());
+        assert!(round.add(&[7], false).is_none() && is_notified());
     }
 
     #[test]
@@ -338,7 +339,7 @@ mod tests {
         let mut machine = Machine::new();
         for (id, ttl) in [(1, 3), (2, 60)] {
             let grant = Command::Grant(GrantOp { id, ttl, age_ms: 0 });
-            machine.apply(&Proposal::own(grant)).result.unwrap();
+            machine.apply(&Proposal::internal(grant)).result.unwrap();
         }
         let mut step = |from_ms, advance_ms| {
             let term = 0;
@@ -347,23 +348,23 @@ mod tests {
                 advance_ms,
                 term,
             });
-            machine.apply(&Proposal::own(tick)).result.unwrap();
+            machine.apply(&Proposal::internal(tick)).result.unwrap();
             machine.image()
         };
         step(0, 1_000);
-        assert!(!are_about_to_end(&step(1_000, 500), &[1, 2, 3]));
+        assert!(!any_expiring(&step(1_000, 500), &[1, 2, 3]));
         let image = step(1_500, 1);
-        assert!(are_about_to_end(&image, &[3, 2, 1]));
-        assert!(!are_about_to_end(&image, &[3, 2]));
+        assert!(any_expiring(&image, &[3, 2, 1]));
+        assert!(!any_expiring(&image, &[3, 2]));
     }
 
     #[test]
     fn short_leases_wait_less_and_none_waits_longer_than_the_limit() {
-        assert_eq!(pause(&[300, 2, 0, 60]), Duration::from_millis(100));
-        assert_eq!(pause(&[300, 5]), Duration::from_millis(250));
-        assert_eq!(pause(&[10]), KEEP_ALIVES_EVERY);
-        assert_eq!(pause(&[i64::MAX]), KEEP_ALIVES_EVERY);
-        assert_eq!(pause(&[0, 0]), KEEP_ALIVES_EVERY);
-        assert_eq!(pause(&[]), KEEP_ALIVES_EVERY);
+        assert_eq!(round_interval(&[300, 2, 0, 60]), Duration::from_millis(100));
+        assert_eq!(round_interval(&[300, 5]), Duration::from_millis(250));
+        assert_eq!(round_interval(&[10]), KEEP_ALIVE_INTERVAL_MAX);
+        assert_eq!(round_interval(&[i64::MAX]), KEEP_ALIVE_INTERVAL_MAX);
+        assert_eq!(round_interval(&[0, 0]), KEEP_ALIVE_INTERVAL_MAX);
+        assert_eq!(round_interval(&[]), KEEP_ALIVE_INTERVAL_MAX);
     }
 }

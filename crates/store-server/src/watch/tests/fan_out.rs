@@ -6,7 +6,7 @@ use super::*;
 
 #[tokio::test]
 async fn events_do_not_poll_the_requests_of_a_stream() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let (requests, mut inbound) = mpsc::channel(1);
     let polls = Arc::<AtomicUsize>::default();
     let counted = Arc::clone(&polls);
@@ -15,15 +15,15 @@ async fn events_do_not_poll_the_requests_of_a_stream() {
         inbound.poll_recv(context)
     });
     let session = Session::open(
-        bench.shared.clone(),
+        fixture.context.clone(),
         requested.boxed(),
-        Caller::Nobody,
+        Caller::Anonymous,
         true,
     );
     let mut client = Client { requests, session };
     client.create(key("a")).await;
     for _ in 0..100 {
-        let revision = bench.put("a", "v");
+        let revision = fixture.put("a", "v");
         assert_eq!(revisions(&client.next().await.events), [revision]);
     }
     assert_eq!(polls.load(Ordering::Relaxed), 2);
@@ -32,8 +32,8 @@ async fn events_do_not_poll_the_requests_of_a_stream() {
 
 #[tokio::test]
 async fn a_watcher_that_starts_within_a_batch_shares_its_bytes() {
-    let mut bench = Bench::new();
-    let (mut all, mut later, mut none) = (bench.client(), bench.client(), bench.client());
+    let mut fixture = Fixture::new();
+    let (mut all, mut later, mut none) = (fixture.client(), fixture.client(), fixture.client());
     for (client, start_revision) in [(&mut all, 2), (&mut later, 4), (&mut none, 6)] {
         let create = WatchCreateRequest {
             start_revision,
@@ -43,29 +43,29 @@ async fn a_watcher_that_starts_within_a_batch_shares_its_bytes() {
     }
     // The hub does not run in between, so revisions 2 to 6 are one batch.
     for key in ["a", "a", "a", "a", "b"] {
-        bench.put(key, "v");
+        fixture.put(key, "v");
     }
     let (all, later) = (all.frame().await.events, later.frame().await.events);
     assert_eq!(all.as_ptr_range().end, later.as_ptr_range().end);
     let later = WatchResponse::decode(later).expect("events");
     assert_eq!(revisions(&later.events), [4, 5]);
-    let next = bench.put("a", "v");
+    let next = fixture.put("a", "v");
     assert_eq!(revisions(&none.next().await.events), [next]);
 }
 
 #[tokio::test]
 async fn a_paced_fan_out_delivers_every_revision_once_and_in_order() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let mut clients = Vec::new();
     for _ in 0..300 {
-        let mut client = bench.client();
+        let mut client = fixture.client();
         client.create(key("a")).await;
         clients.push(client);
     }
     for _ in 0..3 {
         let mut written = Vec::new();
         for _ in 0..10 {
-            written.push(bench.put("a", "v"));
+            written.push(fixture.put("a", "v"));
             tokio::task::yield_now().await;
         }
         for client in &mut clients {

@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn ask_progress(client: &Client) {
-    client.ask(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+fn request_progress(client: &Client) {
+    client.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
 }
 
 #[track_caller]
@@ -15,38 +15,38 @@ fn assert_progress(response: &WatchResponse, watch_id: i64, revision: i64) {
 
 #[tokio::test]
 async fn a_progress_request_waits_until_every_watcher_has_reached_its_start() {
-    let mut bench = Bench::new();
-    let mut client = bench.client();
+    let mut fixture = Fixture::new();
+    let mut client = fixture.client();
     client.create(key("quiet")).await;
     client.create(everything(5)).await;
-    ask_progress(&client);
+    request_progress(&client);
     for _ in 2..=4 {
         assert!(client.is_quiet().await);
-        bench.put("a", "v");
-        bench.published().await;
+        fixture.put("a", "v");
+        fixture.published().await;
     }
     assert_progress(&client.next().await, -1, 4);
 }
 
 #[tokio::test]
 async fn cancelling_a_future_watcher_releases_the_progress_response() {
-    let bench = Bench::new();
-    let mut client = bench.client();
+    let fixture = Fixture::new();
+    let mut client = fixture.client();
     let watch_id = client.create(everything(i64::MAX)).await.watch_id;
-    ask_progress(&client);
+    request_progress(&client);
     assert!(client.is_quiet().await);
-    client.ask(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+    client.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
     assert!(client.next().await.canceled);
     assert_progress(&client.next().await, -1, 1);
 }
 
 #[tokio::test]
 async fn periodic_notices_skip_a_watcher_until_it_has_reached_its_start() {
-    let mut bench = Bench::with_limits(Limits {
-        watch_progress_every: Duration::from_millis(5),
+    let mut fixture = Fixture::with_limits(Limits {
+        watch_progress_interval: Duration::from_millis(5),
         ..Limits::default()
     });
-    let mut client = bench.client();
+    let mut client = fixture.client();
     for start_revision in [3, 0] {
         let create = WatchCreateRequest {
             progress_notify: true,
@@ -58,7 +58,7 @@ async fn periodic_notices_skip_a_watcher_until_it_has_reached_its_start() {
     for _ in 0..3 {
         assert_progress(&client.next().await, 1, 1);
     }
-    bench.put("a", "v");
-    bench.published().await;
+    fixture.put("a", "v");
+    fixture.published().await;
     assert_progress(&client.next().await, 0, 2);
 }

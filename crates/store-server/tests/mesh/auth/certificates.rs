@@ -3,7 +3,7 @@
 //! Calls are made in process, with the extension that a TLS port adds to them.
 
 use http_body_util::BodyExt;
-use rpc::{Answer, Answering, Call, CommonName, InProcess, Services};
+use rpc::{Answering, Call, CommonName, Handler, InProcess, Services};
 use store_api::etcdserverpb::downgrade_request::DowngradeAction;
 use store_api::etcdserverpb::kv_client::KvClient;
 use tonic::Streaming;
@@ -13,17 +13,17 @@ use super::*;
 
 /// A connection whose client presented a certificate.
 struct Certified {
-    services: Arc<dyn Answer>,
+    services: Arc<dyn Handler>,
     name: CommonName,
 }
 
-impl Answer for Certified {
-    fn answer(&self, mut call: Call) -> Answering {
+impl Handler for Certified {
+    fn handle(&self, mut call: Call) -> Answering {
         call.extensions_mut().insert(self.name.clone());
         if call.uri().path().starts_with("/etcdserverpb.") {
             *call.version_mut() = http::Version::HTTP_2;
         }
-        self.services.answer(call)
+        self.services.handle(call)
     }
 }
 
@@ -79,23 +79,26 @@ fn assert_lockout<T: std::fmt::Debug>(result: Result<T, Status>) {
 #[tokio::test]
 async fn a_certificate_has_the_rights_of_its_user_on_every_node_and_a_token_wins() {
     let mesh = Mesh::form(3).await;
-    let (root_token, ann_token) = guard(mesh.node(0)).await;
+    let (root_token, ann_token) = enable_auth(mesh.node(0)).await;
     for node in mesh.running() {
         // Brings this node up to date.
-        sign_in(node, ANN).await.unwrap();
+        authenticate(node, ANN).await.unwrap();
         let kv = |name| KvClient::new(with_certificate(node, name));
         kv("root").put(write("x")).await.unwrap();
         kv("ann").put(write("w/1")).await.unwrap();
-        kv("ann").put(by(&root_token, write("x"))).await.unwrap();
+        kv("ann")
+            .put(with_token(&root_token, write("x")))
+            .await
+            .unwrap();
         for denied in [
             kv("ann").put(write("x")).await,
             kv("unknown").put(write("w/1")).await,
             kv("Root").put(write("x")).await,
-            kv("root").put(by(&ann_token, write("x"))).await,
+            kv("root").put(with_token(&ann_token, write("x"))).await,
         ] {
             assert_same(&denied.unwrap_err(), &errors::permission_denied());
         }
-        let invalid = kv("root").put(by("invalid", write("x"))).await;
+        let invalid = kv("root").put(with_token("invalid", write("x"))).await;
         assert_same(&invalid.unwrap_err(), &errors::invalid_auth_token());
         let anonymous = node.kv().put(write("x")).await;
         assert_same(&anonymous.unwrap_err(), &errors::user_empty());
@@ -105,7 +108,7 @@ async fn a_certificate_has_the_rights_of_its_user_on_every_node_and_a_token_wins
 #[tokio::test]
 async fn the_json_gateway_uses_the_certificate_except_for_web_pages() {
     let mesh = Mesh::form(1).await;
-    guard(mesh.node(0)).await;
+    enable_auth(mesh.node(0)).await;
     for (name, origin, expected) in [
         ("root", false, 200),
         ("ann", false, 403),
@@ -117,7 +120,7 @@ async fn the_json_gateway_uses_the_certificate_except_for_web_pages() {
         }
         let body = Body::new(r#"{"key":"eA=="}"#.to_owned());
         let connection = with_certificate(mesh.node(0), name);
-        let response = connection.0.answer(request.body(body).unwrap()).await;
+        let response = connection.0.handle(request.body(body).unwrap()).await;
         let status = response.status();
         let body = response.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(status, expected, "{name}: {body:?}");
@@ -128,7 +131,7 @@ async fn the_json_gateway_uses_the_certificate_except_for_web_pages() {
 async fn streams_of_a_certificate_follow_its_rights_and_not_its_password() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
-    let (root, _) = guard(node).await;
+    let (root, _) = enable_auth(node).await;
     let ann = with_certificate(node, "ann");
     let mut events = watch(ann.clone(), "r/1").await;
     let mut leases = LeaseClient::new(ann.clone());
@@ -148,22 +151,28 @@ async fn streams_of_a_certificate_follow_its_rights_and_not_its_password() {
         ..Default::default()
     };
     auth(node)
-        .user_change_password(by(&root, change))
+        .user_change_password(with_token(&root, change))
         .await
         .unwrap();
-    node.kv().put(by(&root, write("r/1"))).await.unwrap();
+    node.kv()
+        .put(with_token(&root, write("r/1")))
+        .await
+        .unwrap();
     assert_eq!(events.message().await.unwrap().unwrap().events.len(), 1);
     renew.send(LeaseKeepAliveRequest { id: 7 }).await.unwrap();
     assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 600);
 
     revoke(node, &root, "ann", "r/").await.unwrap();
-    node.kv().put(by(&root, write("r/1"))).await.unwrap();
+    node.kv()
+        .put(with_token(&root, write("r/1")))
+        .await
+        .unwrap();
     let ended = events.message().await.unwrap().unwrap();
     assert!(ended.canceled && ended.events.is_empty(), "{ended:?}");
 
     let name = "ann".to_owned();
     auth(node)
-        .user_delete(by(&root, AuthUserDeleteRequest { name }))
+        .user_delete(with_token(&root, AuthUserDeleteRequest { name }))
         .await
         .unwrap();
     renew.send(LeaseKeepAliveRequest { id: 7 }).await.unwrap();
@@ -211,12 +220,12 @@ async fn the_last_administrator_with_a_password_cannot_lock_itself_out() {
         grant(node, "", user, "root").await.unwrap();
     }
     auth(node).auth_enable(AuthEnableRequest {}).await.unwrap();
-    let ann = sign_in(node, ANN).await.unwrap();
+    let ann = authenticate(node, ANN).await.unwrap();
     let delete_ann = || AuthUserDeleteRequest {
         name: "ann".to_owned(),
     };
     assert_lockout(revoke(node, &ann, "ann", "root").await);
-    assert_lockout(auth(node).user_delete(by(&ann, delete_ann())).await);
+    assert_lockout(auth(node).user_delete(with_token(&ann, delete_ann())).await);
     let mut own_certificate = AuthClient::new(with_certificate(node, "ann"));
     assert_lockout(own_certificate.user_delete(delete_ann()).await);
 

@@ -5,57 +5,64 @@ use std::path::Path;
 use rcgen::{CertificateParams, KeyPair};
 
 use super::*;
-use crate::{Calling, CallingTerms, ListenerTerms, Listening, Named, Version};
+use crate::{ClientContext, ClientSettings, PemSource, ServerContext, ServerSettings, Version};
 
 /// A listener, and a way to call it.
-fn pair(folder: &Path) -> (Listening, Calling) {
+fn pair(dir: &Path) -> (ServerContext, ClientContext) {
     let parameters = CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
     let key = KeyPair::generate().unwrap();
     let certificate = parameters.self_signed(&key).unwrap();
-    std::fs::write(folder.join("a.crt"), certificate.pem()).unwrap();
-    std::fs::write(folder.join("a.key"), key.serialize_pem()).unwrap();
-    let certificate = Named::new("certificate", folder.join("a.crt"));
-    let listening = Listening::load(ListenerTerms {
-        certificates: vec![(certificate.clone(), Named::new("key", folder.join("a.key")))],
-        names_only: false,
-        clients: None,
-        minimum: Version::V13,
+    std::fs::write(dir.join("a.crt"), certificate.pem()).unwrap();
+    std::fs::write(dir.join("a.key"), key.serialize_pem()).unwrap();
+    let certificate = PemSource::new("certificate", dir.join("a.crt"));
+    let server_context = ServerContext::load(ServerSettings {
+        certificates: vec![(
+            certificate.clone(),
+            PemSource::new("key", dir.join("a.key")),
+        )],
+        require_sni_match: false,
+        client_auth: None,
+        min_version: Version::V13,
         alpn: vec!["h2".into(), "http/1.1".into()],
     });
-    let calling = Calling::load(CallingTerms {
+    let client_context = ClientContext::load(ClientSettings {
         ca: Some(certificate),
         names: Vec::new(),
         pinned_sha256: Vec::new(),
-        own: None,
-        minimum: Version::V12,
+        identity: None,
+        min_version: Version::V12,
         alpn: vec!["http/1.1".into()],
     });
-    (listening.unwrap(), calling.unwrap())
+    (server_context.unwrap(), client_context.unwrap())
 }
 
 /// All records that wait at `from`, given to `to` in pieces of this size; what `to` makes of them.
-pub(super) fn carry(from: &mut Session, to: &mut Session, piece: usize) -> Result<Vec<u8>, Breach> {
+pub(super) fn transfer(
+    from: &mut Session,
+    to: &mut Session,
+    chunk_size: usize,
+) -> Result<Vec<u8>, TlsError> {
     let mut records = Vec::new();
     while from.has_records() {
         from.write_records(&mut records).unwrap();
     }
     let mut plain = Vec::new();
-    for piece in records.chunks(piece) {
-        to.open(piece, |said| plain.extend_from_slice(said))?;
+    for chunk in records.chunks(chunk_size) {
+        to.open(chunk, |said| plain.extend_from_slice(said))?;
     }
     Ok(plain)
 }
 
 /// Two ends after their handshake.
-fn open(piece: usize) -> (Session, Session) {
-    let folder = tempfile::tempdir().unwrap();
-    let (listening, calling) = pair(folder.path());
-    let mut server = listening.session().unwrap();
+fn open(chunk_size: usize) -> (Session, Session) {
+    let dir = tempfile::tempdir().unwrap();
+    let (server_context, client_context) = pair(dir.path());
+    let mut server = server_context.session().unwrap();
     let address = [127, 0, 0, 1].into();
-    let mut client = calling.session(Some("a.example"), address).unwrap();
+    let mut client = client_context.session(Some("a.example"), address).unwrap();
     while client.is_handshaking() || server.is_handshaking() {
-        carry(&mut client, &mut server, piece).unwrap();
-        carry(&mut server, &mut client, piece).unwrap();
+        transfer(&mut client, &mut server, chunk_size).unwrap();
+        transfer(&mut server, &mut client, chunk_size).unwrap();
     }
     (server, client)
 }
@@ -63,21 +70,25 @@ fn open(piece: usize) -> (Session, Session) {
 #[test]
 fn records_may_come_in_any_pieces() {
     let text: Vec<u8> = (0..100_000_u32).map(|at| (at % 251) as u8).collect();
-    for piece in [1, 7, 4096, 1 << 20] {
-        let (mut server, mut client) = open(piece);
+    for chunk_size in [1, 7, 4096, 1 << 20] {
+        let (mut server, mut client) = open(chunk_size);
         assert_eq!(server.alpn(), Some(&b"http/1.1"[..]));
         client.seal_all(&[IoSlice::new(&text[..10]), IoSlice::new(&text[10..])]);
-        assert!(carry(&mut client, &mut server, piece).unwrap() == text);
+        assert!(transfer(&mut client, &mut server, chunk_size).unwrap() == text);
         server.seal_all(&[IoSlice::new(&text)]);
-        assert!(carry(&mut server, &mut client, piece).unwrap() == text);
-        assert!(!client.was_ended());
-        server.end();
-        assert!(carry(&mut server, &mut client, piece).unwrap().is_empty());
-        assert!(client.was_ended() && !server.was_ended());
+        assert!(transfer(&mut server, &mut client, chunk_size).unwrap() == text);
+        assert!(!client.peer_has_closed());
+        server.send_close_notify();
+        assert!(
+            transfer(&mut server, &mut client, chunk_size)
+                .unwrap()
+                .is_empty()
+        );
+        assert!(client.peer_has_closed() && !server.peer_has_closed());
         // The other direction goes on.
         client.seal_all(&[IoSlice::new(b"still here")]);
         assert_eq!(
-            carry(&mut client, &mut server, piece).unwrap(),
+            transfer(&mut client, &mut server, chunk_size).unwrap(),
             b"still here"
         );
     }
@@ -91,20 +102,20 @@ fn a_changed_bit_is_a_breach_and_the_other_end_is_told() {
     client.write_records(&mut records).unwrap();
     *records.last_mut().unwrap() ^= 1;
     let breach = server.open(&records, |_| panic!("nothing may come of it"));
-    assert_eq!(breach.unwrap_err().class(), BreachClass::Protocol);
-    let told = carry(&mut server, &mut client, 1 << 20).unwrap_err();
-    assert_eq!(told.class(), BreachClass::Alert);
+    assert_eq!(breach.unwrap_err().kind(), TlsErrorKind::Protocol);
+    let text = transfer(&mut server, &mut client, 1 << 20).unwrap_err();
+    assert_eq!(text.kind(), TlsErrorKind::Alert);
 }
 
 #[test]
 fn nothing_private_is_shown() {
-    let folder = tempfile::tempdir().unwrap();
-    let (listening, calling) = pair(folder.path());
-    let key = std::fs::read_to_string(folder.path().join("a.key")).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let (server_context, client_context) = pair(dir.path());
+    let key = std::fs::read_to_string(dir.path().join("a.key")).unwrap();
     let line = key.lines().nth(1).unwrap();
     let shown = format!(
-        "{listening:?} {calling:?} {:?}",
-        listening.session().unwrap()
+        "{server_context:?} {client_context:?} {:?}",
+        server_context.session().unwrap()
     );
     assert!(shown.contains("a.key") && !shown.contains(line), "{shown}");
 }
@@ -112,7 +123,7 @@ fn nothing_private_is_shown() {
 #[test]
 fn a_client_accepts_eof_only_between_records() {
     let (mut server, mut client) = open(7);
-    carry(&mut server, &mut client, 7).unwrap();
+    transfer(&mut server, &mut client, 7).unwrap();
     assert!(client.accepts_eof() && !server.accepts_eof());
     server.seal_all(&[IoSlice::new(&[7; 300])]);
     let mut record = Vec::new();
@@ -125,9 +136,9 @@ fn a_client_accepts_eof_only_between_records() {
 
 #[test]
 fn a_server_name_with_a_port_is_refused_with_advice() {
-    let folder = tempfile::tempdir().unwrap();
-    let (listening, calling) = pair(folder.path());
-    let mut client = calling
+    let dir = tempfile::tempdir().unwrap();
+    let (server_context, client_context) = pair(dir.path());
+    let mut client = client_context
         .session(Some("a.example-443"), [127, 0, 0, 1].into())
         .unwrap();
     assert!(!client.accepts_eof());
@@ -135,7 +146,7 @@ fn a_server_name_with_a_port_is_refused_with_advice() {
     client.write_records(&mut hello).unwrap();
     let at = hello.windows(5).position(|text| text == b"e-443").unwrap();
     hello[at + 1] = b':';
-    let failure = listening
+    let failure = server_context
         .session()
         .unwrap()
         .open(&hello, |_| {})
@@ -145,25 +156,29 @@ fn a_server_name_with_a_port_is_refused_with_advice() {
         text.contains("includes a port") && text.contains("`openssl s_client"),
         "{text}"
     );
-    assert!(listening.should_warn(&failure));
-    assert!(!listening.should_warn(&Breach::other("a port scanner")));
+    assert!(server_context.should_warn(&failure));
+    assert!(!server_context.should_warn(&TlsError::other("a port scanner")));
 }
 
 #[test]
 fn one_session_can_offer_only_http1() {
-    let folder = tempfile::tempdir().unwrap();
-    let (listening, calling) = pair(folder.path());
-    let calling = Calling::load(CallingTerms {
+    let dir = tempfile::tempdir().unwrap();
+    let (server_context, client_context) = pair(dir.path());
+    let client_context = ClientContext::load(ClientSettings {
         alpn: vec!["h2".into(), "http/1.1".into()],
-        ..calling.terms().clone()
+        ..client_context.settings().clone()
     });
-    let (calling, host, address) = (calling.unwrap(), Some("a.example"), [127, 0, 0, 1].into());
+    let (client_context, host, address) = (
+        client_context.unwrap(),
+        Some("a.example"),
+        [127, 0, 0, 1].into(),
+    );
     for (client, expected) in [
-        (calling.session_http1(host, address), "http/1.1"),
-        (calling.session(host, address), "h2"),
+        (client_context.session_http1(host, address), "http/1.1"),
+        (client_context.session(host, address), "h2"),
     ] {
-        let mut server = listening.session().unwrap();
-        carry(&mut client.unwrap(), &mut server, 4096).unwrap();
+        let mut server = server_context.session().unwrap();
+        transfer(&mut client.unwrap(), &mut server, 4096).unwrap();
         assert_eq!(server.alpn(), Some(expected.as_bytes()));
     }
 }

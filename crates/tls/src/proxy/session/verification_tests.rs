@@ -10,7 +10,7 @@ use super::*;
 use crate::load::material::provider;
 use crate::verify::pinned::fingerprint;
 use crate::x509::certificate::{is_before_v3, parse};
-use crate::{Calling, CallingTerms, Named, Version};
+use crate::{ClientContext, ClientSettings, PemSource, Version};
 
 /// A self-signed certificate that names its host only in the Common Name.
 fn common_name_only(key: &KeyPair) -> Vec<u8> {
@@ -45,20 +45,20 @@ fn version_1(key: &KeyPair) -> Vec<u8> {
     v1
 }
 
-fn trusting(certificate: &[u8]) -> CallingTerms {
+fn trusting(certificate: &[u8]) -> ClientSettings {
     let text = pem::encode(&pem::Pem::new("CERTIFICATE", certificate));
-    CallingTerms {
-        ca: Some(Named::held("trusted_ca", "Secret/ca", text)),
+    ClientSettings {
+        ca: Some(PemSource::inline("trusted_ca", "Secret/ca", text)),
         names: Vec::new(),
         pinned_sha256: Vec::new(),
-        own: None,
-        minimum: Version::V12,
+        identity: None,
+        min_version: Version::V12,
         alpn: Vec::new(),
     }
 }
 
-fn pinning(certificate: &[u8]) -> CallingTerms {
-    CallingTerms {
+fn pinning(certificate: &[u8]) -> ClientSettings {
+    ClientSettings {
         ca: None,
         pinned_sha256: vec!["0".repeat(64).into(), fingerprint(certificate).into()],
         ..trusting(certificate)
@@ -67,7 +67,7 @@ fn pinning(certificate: &[u8]) -> CallingTerms {
 
 /// A handshake with a server that presents `certificate` and signs with `key`.
 fn handshake(
-    terms: CallingTerms,
+    settings: ClientSettings,
     certificate: &[u8],
     key: &KeyPair,
     version: &'static SupportedProtocolVersion,
@@ -81,13 +81,13 @@ fn handshake(
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(presented)));
     let mut server = Session::server(Arc::new(config)).unwrap();
-    let calling = Calling::load(terms).unwrap();
-    let mut client = calling
+    let client_context = ClientContext::load(settings).unwrap();
+    let mut client = client_context
         .session(Some("a.example"), [127, 0, 0, 1].into())
         .unwrap();
     while client.is_handshaking() {
-        tests::carry(&mut client, &mut server, 4096).unwrap();
-        tests::carry(&mut server, &mut client, 4096).map_err(|error| error.to_string())?;
+        tests::transfer(&mut client, &mut server, 4096).unwrap();
+        tests::transfer(&mut server, &mut client, 4096).map_err(|error| error.to_string())?;
     }
     Ok(())
 }

@@ -8,8 +8,8 @@ fn address(id: u64) -> HostPort {
     format!("n{id}.test:2380").parse().unwrap()
 }
 
-fn own(id: u64, expect: usize) -> Own {
-    Own {
+fn local(id: u64, expect: usize) -> LocalNode {
+    LocalNode {
         id: NodeId(id),
         peer_addr: address(id),
         mesh: None,
@@ -20,8 +20,8 @@ fn own(id: u64, expect: usize) -> Own {
     }
 }
 
-fn other(id: u64, expect: usize) -> Other {
-    Other {
+fn peer(id: u64, expect: usize) -> PeerNode {
+    PeerNode {
         id: NodeId(id),
         name: format!("n{id}").parse().unwrap(),
         peer_addr: address(id),
@@ -31,53 +31,53 @@ fn other(id: u64, expect: usize) -> Other {
     }
 }
 
-fn set(ids: &[u64]) -> FoundingSet {
-    FoundingSet(ids.iter().map(|&id| (NodeId(id), address(id))).collect())
+fn set(ids: &[u64]) -> BootstrapSet {
+    BootstrapSet(ids.iter().map(|&id| (NodeId(id), address(id))).collect())
 }
 
 #[test]
 fn a_lone_node_listens_then_founds() {
-    let mut node = Own {
+    let mut node = LocalNode {
         has_seeds: false,
         listened: false,
-        ..own(1, 1)
+        ..local(1, 1)
     };
     assert_eq!(next_step(&node, &[]), Step::Wait(Waiting::Listening));
     node.listened = true;
     assert_eq!(next_step(&node, &[]), Step::Promise(set(&[1])));
     node.promise = Some(set(&[1]));
-    assert_eq!(next_step(&node, &[]), Step::Found(set(&[1])));
+    assert_eq!(next_step(&node, &[]), Step::Bootstrap(set(&[1])));
 }
 
 #[test]
 fn founders_listen_first_however_many_they_are() {
-    let node = Own {
+    let node = LocalNode {
         listened: false,
-        ..own(1, 3)
+        ..local(1, 3)
     };
-    let promised = Other {
+    let promised = PeerNode {
         promise: Some(set(&[1, 2, 3])),
-        ..other(3, 3)
+        ..peer(3, 3)
     };
-    let others = [other(2, 3), promised];
+    let others = [peer(2, 3), promised];
     assert_eq!(next_step(&node, &others), Step::Wait(Waiting::Listening));
-    let listened = Own {
+    let listened = LocalNode {
         listened: true,
         ..node.clone()
     };
     let step = next_step(&listened, &others);
     assert_eq!(step, Step::Promise(set(&[1, 2, 3])));
     // Nor does one keep a promise before that: it may be old.
-    let restarted = Own {
+    let restarted = LocalNode {
         promise: Some(set(&[1, 2, 3])),
         ..node.clone()
     };
     let step = next_step(&restarted, &others);
     assert_eq!(step, Step::Wait(Waiting::Listening));
     // A mesh that was heard of is joined at once.
-    let member = Other {
+    let member = PeerNode {
         mesh: Some(MeshId(9)),
-        ..other(4, 3)
+        ..peer(4, 3)
     };
     let step = next_step(&node, &[member]);
     assert!(matches!(step, Step::Join { .. }), "{step:?}");
@@ -85,16 +85,16 @@ fn founders_listen_first_however_many_they_are() {
 
 #[test]
 fn a_joiner_never_founds_alone() {
-    assert_eq!(next_step(&own(1, 1), &[]), Step::Wait(Waiting::ForMesh));
+    assert_eq!(next_step(&local(1, 1), &[]), Step::Wait(Waiting::ForMesh));
     // Nor does one that was to found a mesh with others, in an earlier life.
-    let before = Own {
+    let before = LocalNode {
         has_seeds: false,
         promise: Some(set(&[1, 2])),
-        ..own(1, 1)
+        ..local(1, 1)
     };
-    let elsewhere = Other {
+    let elsewhere = PeerNode {
         promise: Some(set(&[2, 3])),
-        ..other(2, 2)
+        ..peer(2, 2)
     };
     let step = next_step(&before, &[elsewhere]);
     assert_eq!(step, Step::Wait(Waiting::ForMesh));
@@ -103,64 +103,64 @@ fn a_joiner_never_founds_alone() {
 #[test]
 fn an_existing_mesh_is_joined_whatever_is_expected() {
     let mesh = MeshId(9);
-    let member = Other {
+    let member = PeerNode {
         mesh: Some(mesh),
-        ..other(2, 3)
+        ..peer(2, 3)
     };
     for expect in [1, 3] {
-        let step = next_step(&own(1, expect), std::slice::from_ref(&member));
+        let step = next_step(&local(1, expect), std::slice::from_ref(&member));
         assert_eq!(
             step,
             Step::Join {
                 mesh,
-                through: vec![address(2)]
+                peer_addrs: vec![address(2)]
             }
         );
     }
-    let stranger = Other {
+    let foreign = PeerNode {
         mesh: Some(MeshId(8)),
-        ..other(3, 3)
+        ..peer(3, 3)
     };
-    let step = next_step(&own(1, 3), &[member, stranger]);
+    let step = next_step(&local(1, 3), &[member, foreign]);
     assert_eq!(step, Step::Wait(Waiting::TwoMeshes(MeshId(8), MeshId(9))));
 }
 
 #[test]
 fn another_mesh_is_joined_once_the_promised_set_cannot_be_founded() {
-    let promised = |id| Own {
+    let promised = |id| LocalNode {
         promise: Some(set(&[1, 2])),
-        ..own(id, 2)
+        ..local(id, 2)
     };
-    let member = |id| Other {
+    let member = |id| PeerNode {
         mesh: Some(MeshId(9)),
-        ..other(id, 2)
+        ..peer(id, 2)
     };
     // Node 1 may be founding at this moment.
-    let step = next_step(&promised(2), &[other(1, 2), member(3)]);
+    let step = next_step(&promised(2), &[peer(1, 2), member(3)]);
     assert_eq!(step, Step::Wait(Waiting::PromisedElsewhere(MeshId(9))));
     // It knows that it is not, and then the others know it, too.
-    let step = next_step(&promised(1), &[other(2, 2), member(3)]);
+    let step = next_step(&promised(1), &[peer(2, 2), member(3)]);
     assert!(matches!(step, Step::Join { .. }), "{step:?}");
     let step = next_step(&promised(2), &[member(1), member(3)]);
     assert!(matches!(step, Step::Join { .. }), "{step:?}");
     // Its own set's mesh, which the others founded first, is not another one.
-    let founded = Other {
+    let founded = PeerNode {
         mesh: Some(set(&[1, 2]).mesh_id()),
-        ..other(2, 2)
+        ..peer(2, 2)
     };
     let step = next_step(&promised(1), &[founded]);
-    assert_eq!(step, Step::Found(set(&[1, 2])));
+    assert_eq!(step, Step::Bootstrap(set(&[1, 2])));
 }
 
 #[test]
 fn a_lost_promise_is_exchanged_for_a_larger_one_only() {
-    let promised = |id, ids: &[u64]| Other {
+    let promised = |id, ids: &[u64]| PeerNode {
         promise: Some(set(ids)),
-        ..other(id, 3)
+        ..peer(id, 3)
     };
-    let node = Own {
+    let node = LocalNode {
         promise: Some(set(&[1, 2, 3])),
-        ..own(1, 3)
+        ..local(1, 3)
     };
     // The set of node 2 is open to node 1, and as small as the one that it gives up.
     let split = [promised(2, &[1, 2, 4]), promised(3, &[2, 3, 4])];
@@ -171,31 +171,31 @@ fn a_lost_promise_is_exchanged_for_a_larger_one_only() {
     };
     assert_eq!(step, Step::Wait(missing));
     let [two, three] = split;
-    let step = next_step(&node, &[two, three, other(4, 3)]);
+    let step = next_step(&node, &[two, three, peer(4, 3)]);
     assert_eq!(step, Step::Promise(set(&[1, 2, 3, 4])));
 }
 
 #[test]
 fn nobody_waits_for_who_may_promise_larger_sets_only() {
-    let promised = |id, ids: &[u64]| Other {
+    let promised = |id, ids: &[u64]| PeerNode {
         promise: Some(set(ids)),
-        ..other(id, 3)
+        ..peer(id, 3)
     };
     // Node 3 gave up a set of four.
-    let gave_up = promised(3, &[3, 5, 6, 7]);
+    let abandoned = promised(3, &[3, 5, 6, 7]);
     let others = [
-        other(2, 3),
-        gave_up,
-        other(4, 3),
+        peer(2, 3),
+        abandoned,
+        peer(4, 3),
         promised(5, &[5, 6, 7, 8]),
     ];
-    let step = next_step(&own(1, 3), &others);
+    let step = next_step(&local(1, 3), &others);
     assert_eq!(step, Step::Promise(set(&[1, 2, 4])));
 }
 
 #[test]
 fn unequal_expectations_are_named() {
-    let step = next_step(&own(1, 3), &[other(2, 5), other(3, 3)]);
+    let step = next_step(&local(1, 3), &[peer(2, 5), peer(3, 3)]);
     let Step::Wait(waiting) = step else {
         panic!("{step:?}")
     };
@@ -206,14 +206,14 @@ fn unequal_expectations_are_named() {
 }
 
 /// What a node tells of itself: its mesh and its promise.
-type Told = (Option<MeshId>, Option<FoundingSet>);
+type Announcement = (Option<MeshId>, Option<BootstrapSet>);
 
 /// Nodes as `form` would drive them.
 struct World {
-    nodes: Vec<Own>,
+    nodes: Vec<LocalNode>,
     /// All that each told so far; the last is what holds.
-    told: Vec<Vec<Told>>,
-    founded: Option<FoundingSet>,
+    announcements: Vec<Vec<Announcement>>,
+    bootstrapped: Option<BootstrapSet>,
 }
 
 /// How old the news are that a node has of each of the others; `None`: it does not see that one.
@@ -221,32 +221,33 @@ type View = [Option<u8>; 8];
 
 impl World {
     /// So many nodes that shall found a mesh of `expect`, and some that only join.
-    fn new(expect: usize, founders: usize, joiners: usize) -> Self {
-        let mut nodes: Vec<Own> = (0..founders as u64).map(|id| own(id, expect)).collect();
+    fn new(expect: usize, servers: usize, joiners: usize) -> Self {
+        let mut nodes: Vec<LocalNode> = (0..servers as u64).map(|id| local(id, expect)).collect();
         if expect == 1 {
             nodes[0].has_seeds = false;
         }
-        nodes.extend((0..joiners as u64).map(|id| own(100 + id, 1)));
-        let told = vec![vec![(None, None)]; nodes.len()];
-        let founded = None;
+        nodes.extend((0..joiners as u64).map(|id| local(100 + id, 1)));
+        let announcements = vec![vec![(None, None)]; nodes.len()];
+        let bootstrapped = None;
         Self {
             nodes,
-            told,
-            founded,
+            announcements,
+            bootstrapped,
         }
     }
 
     fn mesh(&self, at: usize) -> Option<MeshId> {
-        self.told[at].last().unwrap().0
+        self.announcements[at].last().unwrap().0
     }
 
     /// The others as node `at` sees them.
-    fn others(&self, at: usize, view: View) -> Vec<Other> {
+    fn others(&self, at: usize, view: View) -> Vec<PeerNode> {
         let other = |i: usize| {
-            let (told, age) = (&self.told[i], usize::from(view[i]?));
-            let (mesh, promise) = told[told.len().saturating_sub(1 + age)].clone();
-            let node = other(self.nodes[i].id.0, self.nodes[i].expect);
-            (i != at).then_some(Other {
+            let (announcements, age) = (&self.announcements[i], usize::from(view[i]?));
+            let (mesh, promise) =
+                announcements[announcements.len().saturating_sub(1 + age)].clone();
+            let node = peer(self.nodes[i].id.0, self.nodes[i].expect);
+            (i != at).then_some(PeerNode {
                 mesh,
                 promise,
                 ..node
@@ -266,7 +267,7 @@ impl World {
                 prop_assert!(set.0.contains_key(&id), "promised without itself");
                 (None, Some(set))
             }
-            Step::Found(set) => {
+            Step::Bootstrap(set) => {
                 let members = self
                     .nodes
                     .iter()
@@ -274,27 +275,27 @@ impl World {
                 for node in members {
                     prop_assert_eq!(node.promise.as_ref(), Some(&set));
                 }
-                prop_assert!(self.founded.is_none(), "a second mesh");
-                self.founded = Some(set.clone());
+                prop_assert!(self.bootstrapped.is_none(), "a second mesh");
+                self.bootstrapped = Some(set.clone());
                 (Some(set.mesh_id()), Some(set))
             }
             Step::Join { mesh, .. } => (Some(mesh), self.nodes[at].promise.clone()),
             // The log reaches every founder at some time.
-            Step::Wait(Waiting::ForFounder(_)) if self.founded.is_some() => {
-                let founded = self.founded.as_ref().unwrap();
-                prop_assert_eq!(self.nodes[at].promise.as_ref(), Some(founded));
-                (Some(founded.mesh_id()), Some(founded.clone()))
+            Step::Wait(Waiting::ForInitiator(_)) if self.bootstrapped.is_some() => {
+                let bootstrapped = self.bootstrapped.as_ref().unwrap();
+                prop_assert_eq!(self.nodes[at].promise.as_ref(), Some(bootstrapped));
+                (Some(bootstrapped.mesh_id()), Some(bootstrapped.clone()))
             }
             Step::Wait(_) => return Ok(()),
         };
         self.nodes[at].promise.clone_from(&promise);
-        self.told[at].push((mesh, promise));
+        self.announcements[at].push((mesh, promise));
         Ok(())
     }
 }
 
 /// How many nodes found a mesh, and how many start to: so many that two of them cannot found two.
-fn founders() -> impl Strategy<Value = (usize, usize)> {
+fn bootstrap_sizes() -> impl Strategy<Value = (usize, usize)> {
     (1usize..=3).prop_flat_map(|expect| (Just(expect), expect..2 * expect))
 }
 
@@ -303,7 +304,7 @@ proptest! {
     /// founded; and once all see each other, everybody ends in that mesh.
     #[test]
     fn every_interleaving_ends_in_one_mesh(
-        (expect, founders) in founders(),
+        (expect, founders) in bootstrap_sizes(),
         joiners in 0usize..3,
         schedule in prop::collection::vec((0usize..8, any::<View>()), 0..100),
     ) {
@@ -318,6 +319,6 @@ proptest! {
         }
         let first = world.mesh(0);
         prop_assert!(first.is_some(), "nobody founded: {:?}", world.nodes);
-        prop_assert!((0..count).all(|at| world.mesh(at) == first), "{:?}", world.told);
+        prop_assert!((0..count).all(|at| world.mesh(at) == first), "{:?}", world.announcements);
     }
 }

@@ -23,7 +23,7 @@ pub struct TlsRoutes {
     /// The places of the routes for a name alone; for all below a name, which is kept as `.x`; and
     /// for whatever name.
     exact: Names,
-    below: Names,
+    by_suffix: Names,
     any: Vec<usize>,
 }
 
@@ -40,7 +40,7 @@ pub struct TlsRoute {
 
 /// What a connection asks for in its first message.
 #[derive(Clone, Copy)]
-pub struct TlsAsked<'a> {
+pub struct ClientHelloInfo<'a> {
     /// The name, in lower case and without a dot at its end.
     pub server_name: Option<&'a str>,
     /// Whether it offers a protocol.
@@ -49,8 +49,8 @@ pub struct TlsAsked<'a> {
 
 impl TlsRoute {
     /// Whether it takes a connection that it may have by its name.
-    fn takes(&self, asked: &TlsAsked<'_>) -> bool {
-        self.alpn.is_empty() || self.alpn.iter().any(|name| (asked.offers)(name))
+    fn accepts_alpn(&self, requested: &ClientHelloInfo<'_>) -> bool {
+        self.alpn.is_empty() || self.alpn.iter().any(|name| (requested.offers)(name))
     }
 }
 
@@ -79,9 +79,9 @@ impl TlsRoutes {
             for name in &route.server_names {
                 let (names, name) = match name {
                     Domain::Exact(name) => (&mut all.exact, name),
-                    Domain::Below(suffix) => (&mut all.below, suffix),
+                    Domain::Suffix(suffix) => (&mut all.by_suffix, suffix),
                     // No word of the config says these.
-                    Domain::Begins(_) | Domain::Any => continue,
+                    Domain::Prefix(_) | Domain::Any => continue,
                 };
                 names.entry(name.clone()).or_default().push(at);
             }
@@ -98,18 +98,18 @@ impl TlsRoutes {
     /// The place of the route that takes a connection: one for its very name before those for all
     /// below a name, of those the longest first, then those without a name; of several with the same
     /// name the first that takes what the connection offers.
-    pub fn find(&self, asked: &TlsAsked<'_>) -> Option<usize> {
-        let first = |places: &[usize]| {
-            let mut places = places.iter().copied();
-            places.find(|at| self.routes[*at].takes(asked))
+    pub fn find(&self, requested: &ClientHelloInfo<'_>) -> Option<usize> {
+        let first = |indexes: &[usize]| {
+            let mut places = indexes.iter().copied();
+            places.find(|at| self.routes[*at].accepts_alpn(requested))
         };
-        let named = |names: &Names, name: &str| names.get(name).and_then(|places| first(places));
-        let by_name = asked.server_name.and_then(|name| {
+        let named = |names: &Names, name: &str| names.get(name).and_then(|indexes| first(indexes));
+        let by_name = requested.server_name.and_then(|name| {
             let exact = named(&self.exact, name);
             let mut suffixes = name.match_indices('.').filter(|(at, _)| *at > 0);
-            let has_below = !self.below.is_empty();
-            exact.or_else(|| match has_below {
-                true => suffixes.find_map(|(at, _)| named(&self.below, &name[at..])),
+            let has_suffixes = !self.by_suffix.is_empty();
+            exact.or_else(|| match has_suffixes {
+                true => suffixes.find_map(|(at, _)| named(&self.by_suffix, &name[at..])),
                 false => None,
             })
         });
@@ -130,13 +130,13 @@ mod tests {
             to: Split {
                 targets: Box::default(),
                 total: 0,
-                emptied: Box::default(),
+                zero_weight: Box::default(),
             },
         }
     }
 
     fn find(routes: &TlsRoutes, name: Option<&str>, offered: &[&str]) -> Option<usize> {
-        routes.find(&TlsAsked {
+        routes.find(&ClientHelloInfo {
             server_name: name,
             offers: &|name| offered.contains(&name),
         })
@@ -168,10 +168,10 @@ mod tests {
     }
 
     /// How near a route is to a name; more is nearer.
-    fn nearness(route: &TlsRoute, name: Option<&str>) -> Option<usize> {
+    fn specificity(route: &TlsRoute, name: Option<&str>) -> Option<usize> {
         let near = |domain: &Domain| match (domain, name) {
             (Domain::Exact(known), Some(name)) if **known == *name => Some(usize::MAX),
-            (Domain::Below(suffix), Some(name)) if domain.matches(name) => Some(suffix.len()),
+            (Domain::Suffix(suffix), Some(name)) if domain.matches(name) => Some(suffix.len()),
             _ => None,
         };
         match route.server_names.is_empty() {
@@ -197,17 +197,17 @@ mod tests {
             });
             let routes = TlsRoutes::new(routes.collect());
             let offered: Vec<_> = offered.iter().map(String::as_str).collect();
-            let asked = TlsAsked {
+            let requested = ClientHelloInfo {
                 server_name: name.as_deref(),
                 offers: &|name| offered.contains(&name),
             };
             let all = routes.routes().iter().enumerate();
-            let taking = all.filter(|(_, route)| route.takes(&asked));
+            let taking = all.filter(|(_, route)| route.accepts_alpn(&requested));
             let near = taking.filter_map(|(at, route)| {
-                Some((nearness(route, name.as_deref())?, std::cmp::Reverse(at)))
+                Some((specificity(route, name.as_deref())?, std::cmp::Reverse(at)))
             });
             let scanned = near.max().map(|(_, at)| at.0);
-            prop_assert_eq!(routes.find(&asked), scanned);
+            prop_assert_eq!(routes.find(&requested), scanned);
         }
     }
 }

@@ -19,7 +19,7 @@ fn host(host_name: &str, domains: &[&str], conditions: Vec<Conditions>) -> Arc<V
         let to = Split {
             targets: Box::default(),
             total: 0,
-            emptied: Box::default(),
+            zero_weight: Box::default(),
         };
         let virtual_host = name(host_name);
         (
@@ -349,7 +349,7 @@ fn name_of_value() -> impl Strategy<Value = &'static str> {
 }
 
 fn headers() -> impl Strategy<Value = Headers> {
-    let one = (
+    let header = (
         prop_oneof![2 => name_of_value(), 1 => Just("content-type")],
         prop_oneof![
             Just("1"),
@@ -359,8 +359,8 @@ fn headers() -> impl Strategy<Value = Headers> {
             Just("application/grpc")
         ],
     );
-    let own = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
-    prop::collection::vec(one.prop_map(own), 0..3)
+    let to_owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
+    prop::collection::vec(header.prop_map(to_owned), 0..3)
 }
 
 fn template_text() -> impl Strategy<Value = String> {
@@ -490,7 +490,7 @@ proptest! {
         domains in prop::collection::btree_set(
             "((\\*\\.)?[ab](\\.[ab]){0,3}|[ab](\\.[ab]){0,3}\\.\\*|\\*)(:[12])?", 0..16,
         ),
-        asked in "[ab](\\.[ab]){0,4}(:[123]?)?",
+        requested in "[ab](\\.[ab]){0,4}(:[123]?)?",
     ) {
         let domains: Vec<&str> = domains.iter().map(String::as_str).collect();
         let hosts: Vec<_> = domains.iter().map(|one| host(one, &[one], vec![])).collect();
@@ -501,7 +501,7 @@ proptest! {
             let below = name.starts_with("*.");
             (!name.contains('*'), below, name.len(), !port.is_empty())
         };
-        let (name, port) = split_host(&asked).unwrap();
+        let (name, port) = split_host(&requested).unwrap();
         let mut matching: Vec<&str> = domains
             .iter()
             .copied()
@@ -510,11 +510,11 @@ proptest! {
         matching.sort_by_key(|domain| rank(domain));
         // And the next best one, when the best is gone.
         while let Some(best) = matching.pop() {
-            let found = router.virtual_host(&asked).map(|host| host.name().to_string());
+            let found = router.virtual_host(&requested).map(|host| host.name().to_string());
             prop_assert_eq!(found.as_deref(), Some(best));
             let at = domains.iter().position(|domain| *domain == best).unwrap();
             router.remove(&hosts[at]);
         }
-        prop_assert!(router.virtual_host(&asked).is_none());
+        prop_assert!(router.virtual_host(&requested).is_none());
     }
 }

@@ -4,7 +4,7 @@
 
 use h2::client::Builder;
 
-use super::{STREAMS_MAX, UNTOLD};
+use super::{STREAMS_MAX, UNKNOWN_MAX_STREAMS};
 use crate::protocol::http2::{DATA_FRAME_BUDGET, ERROR_RESETS_MAX, decoder_limit};
 
 /// A stream's body may be ahead of its client by so much.
@@ -19,7 +19,7 @@ pub(crate) fn builder(head_bytes_max: usize) -> Builder {
     let mut builder = Builder::new();
     builder
         .enable_push(false)
-        .initial_max_send_streams(UNTOLD)
+        .initial_max_send_streams(UNKNOWN_MAX_STREAMS)
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .data_frame_budget(DATA_FRAME_BUDGET)

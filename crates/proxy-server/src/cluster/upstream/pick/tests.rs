@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use mesh_health::{Health, HealthView};
 use model::ConfigRevision;
-use proxy_balance::{Fitness, Groups};
-use proxy_config::compiled::{Cluster, Endpoint, Target};
+use proxy_balance::{Availability, EndpointGroups};
+use proxy_config::compiled::{Cluster, Endpoint, TargetNode};
 use proxy_config::{ConfigSet, compile, parse_documents};
 use rand::SeedableRng as _;
 
 use super::*;
-use crate::cluster::endpoint_set::{Members, eligible_since};
+use crate::cluster::endpoint_set::{EndpointSet, eligible_since};
 use crate::cluster::shared::ClusterShared;
 
 fn cluster(fields: &str) -> Arc<Cluster> {
@@ -19,7 +19,7 @@ fn cluster(fields: &str) -> Arc<Cluster> {
         .unwrap()
         .into_iter()
         .collect();
-    let target = Target {
+    let target = TargetNode {
         node: "n1".parse().unwrap(),
         labels: BTreeMap::new(),
         proxy_ip: [127, 0, 0, 1].into(),
@@ -40,29 +40,29 @@ fn publish_found(
     view: &HealthView,
     zone: Option<&str>,
 ) {
-    let fitness = Fitness::new(cluster, view, |_| false);
-    let groups = Groups::new(cluster, &fitness, zone);
-    let before = shared.members.newest();
+    let fitness = Availability::new(cluster, view, |_| false);
+    let groups = EndpointGroups::new(cluster, &fitness, zone);
+    let before = shared.endpoint_set.newest();
     let now = std::time::Instant::now();
-    shared.members.publish(Arc::new(Members {
-        origin: origin.clone(),
+    shared.endpoint_set.publish(Arc::new(EndpointSet {
+        configured: origin.clone(),
         cluster: cluster.clone(),
         eligible_since: eligible_since(cluster, &groups, before.as_deref(), now),
         groups,
-        marks: Arc::default(),
+        outlier_counters: Arc::default(),
     }));
 }
 
 /// As if all that may be chosen could be for a minute.
 fn age(shared: &ClusterShared) {
-    let members = shared.members.newest().unwrap();
+    let endpoint_set = shared.endpoint_set.newest().unwrap();
     let long_ago = std::time::Instant::now().checked_sub(Duration::from_secs(60));
-    let since = members.eligible_since.iter();
-    shared.members.publish(Arc::new(Members {
-        origin: members.origin.clone(),
-        cluster: members.cluster.clone(),
-        groups: members.groups.clone(),
-        marks: Arc::default(),
+    let since = endpoint_set.eligible_since.iter();
+    shared.endpoint_set.publish(Arc::new(EndpointSet {
+        configured: endpoint_set.configured.clone(),
+        cluster: endpoint_set.cluster.clone(),
+        groups: endpoint_set.groups.clone(),
+        outlier_counters: Arc::default(),
         eligible_since: since.map(|since| since.and(long_ago)).collect(),
     }));
 }
@@ -75,7 +75,7 @@ fn upstream(cluster: &Arc<Cluster>, zone: Option<&str>) -> Upstream {
 
 fn set_health(upstream: &Upstream, view: &HealthView) {
     publish(&upstream.shared, &upstream.cluster, view, None);
-    assert!(upstream.follow().is_none(), "its endpoints stay");
+    assert!(upstream.refresh().is_none(), "its endpoints stay");
 }
 
 fn unhealthy(cluster: &Cluster, index: usize) -> HealthView {
@@ -91,7 +91,7 @@ fn counts(upstream: &Upstream) -> Vec<usize> {
     let mut rng = SmallRng::seed_from_u64(1);
     let mut counts = vec![0; upstream.endpoints.len()];
     for _ in 0..1000 {
-        let pick = upstream.pick(&mut rng, Groups::WHOLE, Ask::default());
+        let pick = upstream.pick(&mut rng, EndpointGroups::ALL, PickContext::default());
         counts[pick.unwrap()] += 1;
     }
     counts
@@ -107,7 +107,7 @@ fn who_returns_starts_slowly() {
     // At the start all are young, and share evenly.
     assert_eq!(counts(&upstream), [500, 500]);
     age(&upstream.shared);
-    assert!(upstream.follow().is_none(), "its endpoints stay");
+    assert!(upstream.refresh().is_none(), "its endpoints stay");
     assert_eq!(counts(&upstream), [500, 500]);
     set_health(&upstream, &unhealthy(&cluster, 1));
     assert_eq!(counts(&upstream), [1000, 0]);
@@ -123,11 +123,11 @@ fn who_stays_over_a_change_of_config_is_not_new() {
     let one = cluster(&format!("endpoints: ['10.0.0.1:1'], {slow}"));
     let before = upstream(&one, None);
     age(&before.shared);
-    before.answered(0, 200, Instant::now());
+    before.record_response(0, 200, Instant::now());
     let two = cluster(&format!("{TWO}, {slow}"));
     publish(&before.shared, &two, &HealthView::default(), None);
     // Until the config comes that they are of, it goes on as it is.
-    assert!(before.follow().is_none());
+    assert!(before.refresh().is_none());
     assert_eq!(counts(&before), [1000]);
     let after = Upstream::new(before.shared.clone(), 0, Some(&before)).unwrap();
     let counts = counts(&after);
@@ -144,10 +144,10 @@ fn who_stays_while_others_are_found_is_not_new() {
         address: "10.0.0.2:1".parse().unwrap(),
         ..one.endpoints[0].clone()
     };
-    let with = one.with_found(|_| Some(std::slice::from_ref(&another)));
+    let with = one.with_discovered(|_| Some(std::slice::from_ref(&another)));
     publish_found(&before.shared, (&one, &with), &HealthView::default(), None);
-    let after = before.follow().expect("it has another endpoint");
-    assert!(after.follow().is_none(), "that was all");
+    let after = before.refresh().expect("it has another endpoint");
+    assert!(after.refresh().is_none(), "that was all");
     let counts = counts(&after);
     assert!((80..=250).contains(&counts[1]), "{counts:?}");
 }
@@ -157,14 +157,14 @@ fn what_answers_late_or_not_at_all_is_avoided_under_peak_ewma() {
     let cluster = cluster(&format!("{TWO}, balance: peak_ewma"));
     let upstream = upstream(&cluster, None);
     let now = Instant::now();
-    upstream.answered(1, 200, now);
-    upstream.answered(0, 200, now.checked_sub(Duration::from_secs(1)).unwrap());
+    upstream.record_response(1, 200, now);
+    upstream.record_response(0, 200, now.checked_sub(Duration::from_secs(1)).unwrap());
     assert_eq!(counts(&upstream), [0, 1000]);
-    upstream.failed(1, Seen::Broken, || Duration::from_secs(9));
+    upstream.record_failure(1, AttemptOutcome::Broken, || Duration::from_secs(9));
     assert_eq!(counts(&upstream), [1000, 0]);
     // One that answers at once, but errors.
-    upstream.answered(1, 200, now);
-    (0..20).for_each(|_| upstream.answered(0, 503, now));
+    upstream.record_response(1, 200, now);
+    (0..20).for_each(|_| upstream.record_response(0, 503, now));
     assert_eq!(counts(&upstream), [0, 1000]);
 }
 
@@ -178,11 +178,11 @@ fn who_cannot_be_reached_is_passed_by_where_there_are_others() {
         };
         // The one that serves is busy, the other one never is.
         let _busy = (one.enter(), one.enter());
-        two.reach.note(false);
+        two.backoff.record(false);
         assert_eq!(counts(&upstream), [1000, 0], "{balance}");
-        one.reach.note(false);
+        one.backoff.record(false);
         assert_eq!(counts(&upstream).iter().sum::<usize>(), 1000, "{balance}");
-        two.reach.note(true);
+        two.backoff.record(true);
         assert_eq!(counts(&upstream), [0, 1000], "{balance}");
     }
 }

@@ -24,15 +24,15 @@ fn affinity(policies: &[(HashOn, bool)], fields: &[(&'static str, &str)], query:
         })
         .collect();
     let headers = headers(fields);
-    let subject = Subject {
-        headers: &headers,
-        edited: &headers,
-        set: &[],
+    let input = HashInput {
+        received: &headers,
+        forwarded: &headers,
+        overwritten: &[],
         query,
         peer: "10.0.0.1",
         trusted_hops: 0,
     };
-    Affinity::by(&policies, &subject, &mut SmallRng::seed_from_u64(1))
+    Affinity::from_policies(&policies, &input, &mut SmallRng::seed_from_u64(1))
 }
 
 fn key(policies: &[(HashOn, bool)], fields: &[(&'static str, &str)], query: &str) -> Option<u64> {
@@ -84,14 +84,14 @@ fn a_cookie_is_found_wherever_it_is() {
 
 #[test]
 fn a_missing_cookie_is_made_and_leads_to_the_same_place() {
-    let made = affinity(&[(cookie(Some(90)), false)], &[], "");
-    let text = made.cookie.unwrap();
+    let first = affinity(&[(cookie(Some(90)), false)], &[], "");
+    let text = first.cookie.unwrap();
     let text = text.to_str().unwrap();
     let (pair, rest) = text.split_once("; ").unwrap();
     assert_eq!(rest, "Max-Age=90; Path=/shop; HttpOnly");
     assert_eq!(pair.len(), "sid=".len() + 16);
     let again = affinity(&[(cookie(Some(90)), false)], &[("cookie", pair)], "");
-    assert_eq!((again.key, again.cookie), (made.key, None));
+    assert_eq!((again.key, again.cookie), (first.key, None));
 
     let session = affinity(&[(cookie(Some(0)), false)], &[], "");
     let text = session.cookie.unwrap();
@@ -116,34 +116,34 @@ fn a_query_parameter_is_known_by_its_first_value() {
 #[test]
 fn several_count_together_up_to_a_terminal_one() {
     let fields = [("x-user", "ann")];
-    let alone = key(&[(header(), false)], &fields, "").unwrap();
+    let header_only = key(&[(header(), false)], &fields, "").unwrap();
     let in_order = key(&[(header(), false), (query(), false)], &fields, "?user=1");
-    let turned = key(&[(query(), false), (header(), false)], &fields, "?user=1");
-    assert!(in_order != turned && in_order != Some(alone));
+    let reversed = key(&[(query(), false), (header(), false)], &fields, "?user=1");
+    assert!(in_order != reversed && in_order != Some(header_only));
     // One that is not there changes nothing.
     let missing = [(query(), true), (header(), false)];
-    assert_eq!(key(&missing, &fields, ""), Some(alone));
+    assert_eq!(key(&missing, &fields, ""), Some(header_only));
     let terminal = [(header(), true), (query(), false)];
-    assert_eq!(key(&terminal, &fields, "?user=1"), Some(alone));
-    let behind = [(header(), true), (cookie(Some(1)), false)];
-    assert_eq!(affinity(&behind, &fields, "").cookie, None);
+    assert_eq!(key(&terminal, &fields, "?user=1"), Some(header_only));
+    let after_terminal = [(header(), true), (cookie(Some(1)), false)];
+    assert_eq!(affinity(&after_terminal, &fields, "").cookie, None);
 }
 
 #[test]
 fn the_client_is_who_the_trusted_hops_say() {
     let headers = headers(&[("x-forwarded-for", "1.1.1.1, 2.2.2.2")]);
-    let subject = |trusted_hops| Subject {
-        headers: &headers,
-        edited: &headers,
-        set: &[],
+    let input = |trusted_hops| HashInput {
+        received: &headers,
+        forwarded: &headers,
+        overwritten: &[],
         query: "",
         peer: "9.9.9.9",
         trusted_hops,
     };
     let of = |address: &str| Some(address_key(address.parse().unwrap()));
-    assert_eq!(subject(0).source_ip(), of("9.9.9.9"));
-    assert_eq!(subject(1).source_ip(), of("2.2.2.2"));
-    assert_eq!(subject(2).source_ip(), of("1.1.1.1"));
+    assert_eq!(input(0).source_ip(), of("9.9.9.9"));
+    assert_eq!(input(1).source_ip(), of("2.2.2.2"));
+    assert_eq!(input(2).source_ip(), of("1.1.1.1"));
     assert_eq!(of("::ffff:9.9.9.9"), of("9.9.9.9"));
     assert_eq!(of("9.9.9.9"), Some(hash(b"9.9.9.9", 0)));
     assert_ne!(of("2001:db8:1234:5678:9abc:def0:1234:5678"), of("9.9.9.9"));

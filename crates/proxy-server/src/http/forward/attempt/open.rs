@@ -6,9 +6,10 @@ use http::Method;
 use proxy_config::compiled::UpstreamHttp;
 
 use crate::cluster::{
-    Agreed, ConnectFault, Connection, Limit, Place, Upstream, Wanted, Whose, connect, place,
+    ConnectDeadline, ConnectError, Connection, ConnectionScope, Negotiated, Reuse, StreamSlot,
+    Upstream, acquire_stream, connect,
 };
-use crate::http::forward::upgrade::Switch;
+use crate::http::forward::upgrade::Upgrade;
 use crate::http::request::deadlines::Job;
 use crate::http::route::own_host;
 use crate::net::timer::Timer;
@@ -19,7 +20,7 @@ use crate::protocol::http1::Framing;
 #[derive(Debug)]
 pub(super) enum Opened {
     Http1(Connection),
-    Http2(Place),
+    Http2(StreamSlot),
     /// No HTTP is spoken there.
     Bytes(Connection),
 }
@@ -30,32 +31,32 @@ pub(super) async fn open(
     timer: &mut Timer,
     (upstream, endpoint): (&Upstream, usize),
     is_wary: bool,
-) -> Result<Opened, ConnectFault> {
-    let limit = Limit(&|| job.wait_limit());
+) -> Result<Opened, ConnectError> {
+    let limit = ConnectDeadline(&|| job.wait_limit());
     // By its own name an endpoint is called where nothing else is said.
-    let host = upstream.called(job.additions.target.host);
+    let host = upstream.auto_sni(job.additions.target.host);
     let host = host.filter(|_| own_host(job, &upstream.endpoints[endpoint]).is_none());
     if job.authenticates_connection {
         job.session.pin(&upstream.endpoints[endpoint]);
     }
     let owner = job.session.owner_at(&upstream.endpoints[endpoint]);
-    let whose = Whose {
-        ends: Some(&job.between),
+    let whose = ConnectionScope {
+        addresses: Some(&job.between),
         host: host.as_deref(),
         owner: owner.as_ref(),
         http1_only: false,
     };
-    if job.additions.switches_to(Switch::Connect) {
-        return connect(upstream, endpoint, Wanted::Fresh(whose), timer, limit)
+    if job.additions.switches_to(Upgrade::Connect) {
+        return connect(upstream, endpoint, Reuse::Never(whose), timer, limit)
             .await
             .map(Opened::Bytes);
     }
     let wanted = |http1_only| match is_wary {
-        true => Wanted::Fresh(Whose {
+        true => Reuse::Never(ConnectionScope {
             http1_only,
             ..whose
         }),
-        false => Wanted::Any(Whose {
+        false => Reuse::Allowed(ConnectionScope {
             http1_only,
             ..whose
         }),
@@ -64,10 +65,16 @@ pub(super) async fn open(
     // Servers refuse connection-based authentication over HTTP/2 (RFC 9113, 7: HTTP_1_1_REQUIRED).
     let needs_http1 = is_auto && owner.is_some() && !grpc::is_call(job.head);
     if upstream.cluster.http != UpstreamHttp::H1 && !needs_http1 {
-        let place = match Box::pin(place(upstream, (endpoint, wanted(false)), timer, limit)).await?
+        let place = match Box::pin(acquire_stream(
+            upstream,
+            (endpoint, wanted(false)),
+            timer,
+            limit,
+        ))
+        .await?
         {
-            Agreed::Http1(connection) => return Ok(Opened::Http1(connection)),
-            Agreed::Http2(place) => place,
+            Negotiated::Http1(connection) => return Ok(Opened::Http1(connection)),
+            Negotiated::Http2(place) => place,
         };
         let is_upgrade = job.additions.switching.is_some();
         if !(is_auto && is_upgrade) || Box::pin(can_upgrade(job, &place, timer)).await? {
@@ -81,14 +88,14 @@ pub(super) async fn open(
 /// Whether this upgrade can be made on an HTTP/2 stream (RFC 8441).
 async fn can_upgrade(
     job: &Job<'_>,
-    place: &Place,
+    place: &StreamSlot,
     timer: &mut Timer,
-) -> Result<bool, ConnectFault> {
+) -> Result<bool, ConnectError> {
     if job.additions.framing != Framing::Empty || job.head.method != Method::GET {
         return Ok(false);
     }
     let supported = timer
-        .until(|| job.wait_limit(), place.takes_protocols())
+        .until(|| job.wait_limit(), place.supports_extended_connect())
         .await;
-    supported.map_err(|_| ConnectFault::Late)
+    supported.map_err(|_| ConnectError::DeadlineExceeded)
 }

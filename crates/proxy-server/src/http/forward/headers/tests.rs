@@ -22,7 +22,7 @@ fn request(method: Method, fields: &[(&'static str, &str)], framing: Framing) ->
     };
     let target = Target {
         host: "h:8",
-        path: RequestPath::made("/p".into()),
+        path: RequestPath::from_normalized("/p".into()),
         query: "?q",
     };
     let add = Additions {
@@ -55,13 +55,13 @@ fn response(
         ..ResponseHead::default()
     };
     let mut clock = WallClock::default();
-    let closing = Closing {
+    let options = ResponseOptions {
         framing,
-        connection: ConnectionOption::Kept,
+        connection: ConnectionOption::KeepAlive,
         clock: &mut clock,
     };
     let mut out = Vec::new();
-    write_response(&mut out, &method, &head, closing);
+    write_response(&mut out, &method, &head, options);
     let now = clock.date();
     String::from_utf8(out).unwrap().replace(now, "now")
 }

@@ -9,19 +9,19 @@ use rand::{Rng, RngExt as _};
 use sha1::{Digest as _, Sha1};
 
 /// What the proof is made with (RFC 6455, 1.3).
-const NAMESPACE: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+const GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 /// A new key.
-pub(super) fn key(rng: &mut impl Rng) -> Box<str> {
+pub(super) fn generate_key(rng: &mut impl Rng) -> Box<str> {
     let nonce: u128 = rng.random();
     BASE64_STANDARD.encode(nonce.to_be_bytes()).into()
 }
 
 /// What a server answers to `key`.
-pub(super) fn proof(key: &[u8]) -> String {
+pub(super) fn accept_value(key: &[u8]) -> String {
     let mut hash = Sha1::new();
     hash.update(key);
-    hash.update(NAMESPACE);
+    hash.update(GUID);
     BASE64_STANDARD.encode(hash.finalize())
 }
 
@@ -34,14 +34,14 @@ mod tests {
 
     #[test]
     fn the_proof_is_that_of_the_rfc() {
-        let proof = proof(b"dGhlIHNhbXBsZSBub25jZQ==");
+        let proof = accept_value(b"dGhlIHNhbXBsZSBub25jZQ==");
         assert_eq!(proof, "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
     }
 
     #[test]
     fn keys_are_16_bytes_and_differ() {
         let mut rng = SmallRng::seed_from_u64(1);
-        let keys = [key(&mut rng), key(&mut rng)];
+        let keys = [generate_key(&mut rng), generate_key(&mut rng)];
         assert_ne!(keys[0], keys[1]);
         for key in &keys {
             assert_eq!(BASE64_STANDARD.decode(&**key).unwrap().len(), 16);

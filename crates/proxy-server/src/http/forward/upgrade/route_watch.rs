@@ -12,7 +12,7 @@ use std::sync::Arc;
 use proxy_config::compiled::{Listener, Route, Split};
 use tokio::time::Instant;
 
-use super::Switch;
+use super::Upgrade;
 use crate::http::request::deadlines::Job;
 
 /// A stay in a cluster.
@@ -21,13 +21,13 @@ pub(super) struct Stay<'a> {
     job: &'a Job<'a>,
     /// The cluster's key.
     cluster: &'a str,
-    to: Switch<'a>,
+    to: Upgrade<'a>,
     /// When it is over, while nothing leads there any more.
     ends: Cell<Option<Instant>>,
 }
 
 impl<'a> Stay<'a> {
-    pub(super) fn new(job: &'a Job<'a>, cluster: &'a str, to: Switch<'a>) -> Self {
+    pub(super) fn new(job: &'a Job<'a>, cluster: &'a str, to: Upgrade<'a>) -> Self {
         Self {
             job,
             cluster,
@@ -46,7 +46,7 @@ impl<'a> Stay<'a> {
         let worker = self.job.worker;
         let mut judged: Option<Arc<Listener>> = None;
         loop {
-            let listener = self.job.slot.serving().listener.clone();
+            let listener = self.job.slot.active().config.clone();
             // Most changes are of other listeners.
             if !judged.as_ref().is_some_and(|it| Arc::ptr_eq(it, &listener)) {
                 self.ends.set(match self.is_wanted(&listener) {
@@ -59,7 +59,7 @@ impl<'a> Stay<'a> {
                 });
                 judged = Some(listener);
             }
-            worker.changed.notified().await;
+            worker.config_changed.notified().await;
         }
     }
 
@@ -72,10 +72,10 @@ impl<'a> Stay<'a> {
 
     fn leads_there(&self, route: &Route) -> bool {
         let is_taken = match self.to {
-            Switch::Protocol(name) => route.upgrades.protocol(name).is_some(),
-            Switch::Connect => route.upgrades.connect(),
+            Upgrade::Protocol(name) => route.upgrades.protocol(name).is_some(),
+            Upgrade::Connect => route.upgrades.connect(),
         };
-        let leads_there = |to: &Split| to.leads_to(self.cluster);
-        is_taken && route.action.to().is_some_and(leads_there)
+        let leads_there = |to: &Split| to.references_cluster(self.cluster);
+        is_taken && route.action.split().is_some_and(leads_there)
     }
 }

@@ -12,37 +12,37 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::route_watch::Stay;
-use super::{Switch, Switching};
+use super::{Switching, Upgrade};
 use crate::http::forward::attempt::Client;
 use crate::http::forward::exchange::{End, Flow, OUTLIVED};
 use crate::http::forward::headers::ConnectionOption;
-use crate::http::forward::relay::{RelayFault, more};
-use crate::http::forward::reuse::ReuseUpstream;
+use crate::http::forward::relay::{RelayError, wait_for_data};
+use crate::http::forward::reuse::UpstreamReuse;
 use crate::http::request::deadlines::DRAINED;
 use crate::http::request::upload::Standing;
 use crate::net::timer::{Progress, earlier};
 use crate::protocol::http1::{ResponseHead, Step};
-use crate::protocol::io::{FromClient, FromUpstream, Sink, Source, ToClient};
-use crate::stats::flags::Flag;
+use crate::protocol::io::{BodySink, BodySource, RequestBody, ResponseReader, ResponseWriter};
+use crate::stats::flags::ResponseFlag;
 
-impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
+impl<C: ResponseWriter, A: ResponseReader> Flow<'_, '_, '_, '_, C, A> {
     /// Tells the client that the upstream agreed, and carries bytes both ways to their end.
-    pub(crate) async fn switched<B: FromClient>(
+    pub(crate) async fn switched<B: RequestBody>(
         &mut self,
         switching: &Switching<'_>,
         from_client: &mut B,
-        to_upstream: &mut impl Sink,
+        to_upstream: &mut impl BodySink,
     ) -> End {
         let job = self.job;
         self.agree(switching);
-        from_client.switch();
-        to_upstream.switch();
+        from_client.upgrade();
+        to_upstream.upgrade();
         let stay = Stay::new(job, &self.upstream.cluster.key, switching.to);
         let cut_at = || earlier(job.cut_at(), stay.ends());
         let limit = || earlier(earlier(job.ends, job.idle_limit()), cut_at());
         let ended = {
             let Client { to, timer, answer } = &mut *self.client;
-            let mut to_client = to.switch(answer, switching.to);
+            let mut to_client = to.start_tunnel(answer, switching.to);
             let mut from_upstream = self.from.tunnel();
             let up = (from_client, to_upstream);
             let down = (&mut from_upstream, &mut to_client);
@@ -60,33 +60,34 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
         self.record.ended = Some(now);
         let is_passed = |limit: Option<Instant>| limit.is_some_and(|at| at <= now);
         match ended {
-            Ok(Ok(Taken::All)) => End::Whole(ReuseUpstream::No),
+            Ok(Ok(Taken::All)) => End::Whole(UpstreamReuse::No),
             Ok(Ok(Taken::Part)) => {
                 self.upstream.counters().resets_received.increment();
                 // The client has all that arrived, and an end: a reset could cost it what is on its way.
                 let details = "the upstream took no more";
-                self.record.blame(Flag::UpstreamTermination, details);
-                End::Whole(ReuseUpstream::No)
+                self.record
+                    .blame(ResponseFlag::UpstreamTermination, details);
+                End::Whole(UpstreamReuse::No)
             }
-            Ok(Err(RelayFault::Upstream | RelayFault::Reset)) => {
+            Ok(Err(RelayError::Upstream | RelayError::UpstreamReset)) => {
                 self.upstream.counters().resets_received.increment();
-                self.cut(Flag::UpstreamTermination, "the upstream broke off")
+                self.cut(ResponseFlag::UpstreamTermination, "the upstream broke off")
             }
-            Ok(Err(RelayFault::Client)) => {
+            Ok(Err(RelayError::Client)) => {
                 self.upstream.counters().resets_sent.increment();
-                self.cut(Flag::DownstreamTermination, "the client went away")
+                self.cut(ResponseFlag::DownstreamTermination, "the client went away")
             }
-            Err(_) if is_passed(job.cut_at()) => self.cut(Flag::DrainTimeout, DRAINED),
+            Err(_) if is_passed(job.cut_at()) => self.cut(ResponseFlag::DrainTimeout, DRAINED),
             Err(_) if is_passed(stay.ends()) => {
-                self.cut(Flag::DrainTimeout, "no route leads there any more")
+                self.cut(ResponseFlag::DrainTimeout, "no route leads there any more")
             }
             Err(_) if is_passed(job.ends) => {
                 self.upstream.counters().timeouts.increment();
-                self.cut(Flag::StreamDuration, OUTLIVED)
+                self.cut(ResponseFlag::StreamDuration, OUTLIVED)
             }
             Err(_) => {
                 self.upstream.counters().timeouts.increment();
-                self.cut(Flag::StreamIdleTimeout, "nothing flowed any more")
+                self.cut(ResponseFlag::StreamIdleTimeout, "nothing flowed any more")
             }
         }
     }
@@ -98,12 +99,12 @@ impl<C: ToClient, A: FromUpstream> Flow<'_, '_, '_, '_, C, A> {
         if !self.upstream.cluster.tunnels.count_as_requests {
             self.retries.request_permit = None;
         }
-        if switching.to == Switch::Connect {
+        if switching.to == Upgrade::Connect {
             *self.client.answer = ResponseHead::default();
         }
         let answer = &mut *self.client.answer;
         switching.fit(answer, job.edits.head);
-        let is_upgrade = switching.to != Switch::Connect && job.head.version != Version::HTTP_2;
+        let is_upgrade = switching.to != Upgrade::Connect && job.head.version != Version::HTTP_2;
         self.record.status = match is_upgrade {
             true => StatusCode::SWITCHING_PROTOCOLS.as_u16(),
             false => StatusCode::OK.as_u16(),
@@ -123,10 +124,10 @@ enum Taken {
 
 /// Carries bytes both ways until both sides ended theirs. Who broke off, if it was not that.
 async fn both_ways(
-    (from_client, to_upstream): (&mut impl Source, &mut impl Sink),
-    (from_upstream, to_client): (&mut impl Source, &mut impl Sink),
+    (from_client, to_upstream): (&mut impl BodySource, &mut impl BodySink),
+    (from_upstream, to_client): (&mut impl BodySource, &mut impl BodySink),
     standing: &Standing,
-) -> Result<Taken, RelayFault> {
+) -> Result<Taken, RelayError> {
     let (up_over, down_over) = (Cell::new(false), Cell::new(false));
     let taken = Cell::new(Taken::All);
     let sent = Cell::new(0);
@@ -136,7 +137,7 @@ async fn both_ways(
             Ok(()) => up_over.set(true),
             // The upstream had said all that it had to say, and the client heard it.
             Err(_) if down_over.get() => {}
-            Err(Side::From) => return Err(RelayFault::Client),
+            Err(Side::From) => return Err(RelayError::Client),
             // It may have said why: that is still to be read.
             Err(Side::To) => taken.set(Taken::Part),
         }
@@ -147,12 +148,12 @@ async fn both_ways(
             Ok(()) => down_over.set(true),
             // The client had said all that it had to say, and does not wait.
             Err(Side::To) if up_over.get() => {}
-            Err(Side::To) => return Err(RelayFault::Client),
+            Err(Side::To) => return Err(RelayError::Client),
             Err(Side::From) => {
                 // What it said last is written when this task had its turn, unless a reset of the client's stream
                 // takes its place.
                 yield_now().await;
-                return Err(RelayFault::Upstream);
+                return Err(RelayError::Upstream);
             }
         }
         Ok(())
@@ -169,8 +170,8 @@ enum Side {
 
 /// Carries one direction to its end, and the end with it.
 async fn carry(
-    from: &mut impl Source,
-    to: &mut impl Sink,
+    from: &mut impl BodySource,
+    to: &mut impl BodySink,
     progress: &Progress,
     carried: &Cell<u64>,
 ) -> Result<(), Side> {
@@ -178,15 +179,15 @@ async fn carry(
         match from.step() {
             Ok(Step::Data(count)) => {
                 carried.set(carried.get() + count as u64);
-                to.pass(from, count).await.map_err(|_| Side::To)?;
+                to.forward(from, count).await.map_err(|_| Side::To)?;
                 progress.mark();
             }
-            Ok(Step::More) => {
+            Ok(Step::Pending) => {
                 to.flush().await.map_err(|_| Side::To)?;
                 progress.mark();
-                more(from, to).await.map_err(|fault| match fault {
-                    RelayFault::Upstream | RelayFault::Reset => Side::From,
-                    RelayFault::Client => Side::To,
+                wait_for_data(from, to).await.map_err(|error| match error {
+                    RelayError::Upstream | RelayError::UpstreamReset => Side::From,
+                    RelayError::Client => Side::To,
                 })?;
                 progress.mark();
             }

@@ -12,11 +12,11 @@ use proxy_config::resource::Spec;
 use proxy_config::{ResourceId, parse_value};
 use serde::Serialize;
 use store_mvcc::{Image, KeyRange};
-use store_raft::{RenewError, restore_with};
+use store_raft::{RestoreError, restore_with};
 
 use super::unreadable;
 use crate::cmd::backup::root_password::{self, ResetRootPassword};
-use crate::error::{Failure, Kind};
+use crate::error::{CommandError, ErrorKind};
 use crate::output::{Format, Output, Report};
 
 /// The options of `skein snapshot restore`.
@@ -68,10 +68,10 @@ struct RestoreReport {
 fn without_key(image: &Image, keys: Option<&DataKeyFile>) -> Vec<String> {
     let can_open = |id: &str| keys.is_some_and(|keys| keys.has(id));
     let config = KeyRange::prefix(CONFIG_PREFIX);
-    let closed = image.live(&config).filter_map(|row| {
-        let key = str::from_utf8(&row.key).ok()?;
+    let closed = image.live(&config).filter_map(|entry| {
+        let key = str::from_utf8(&entry.key).ok()?;
         let id = ResourceId::from_key(key).filter(|id| id.kind == proxy_config::Kind::Secret)?;
-        let secret = parse_value(key, &row.value).ok()?;
+        let secret = parse_value(key, &entry.value).ok()?;
         let Spec::Secret(spec) = secret.spec else {
             return None;
         };
@@ -83,10 +83,11 @@ fn without_key(image: &Image, keys: Option<&DataKeyFile>) -> Vec<String> {
 }
 
 impl Restore {
-    pub(super) fn run(&self, output: &mut Output<'_>) -> Result<(), Failure> {
+    pub(super) fn run(&self, output: &mut Output<'_>) -> Result<(), CommandError> {
         let keys = self.data_key_file.as_deref().map(DataKeyFile::read);
         let keys = keys.transpose();
-        let keys = keys.map_err(|error| Failure::failed(format!("--data-key-file: {error}")))?;
+        let keys =
+            keys.map_err(|error| CommandError::failed(format!("--data-key-file: {error}")))?;
         // Before the directory is one that a node starts on: without its keys it is none.
         let add = |dir: &Path| match &keys {
             Some(keys) => keys.add_to(dir).map_err(io::Error::other),
@@ -102,19 +103,20 @@ impl Restore {
             None => image,
         };
         let restored = restore_with(&self.file, &self.data_dir, self.bump_revision, edit, add);
-        let (made, info, image) = restored.map_err(|error| match error {
-            RenewError::Archive(error) => unreadable(&self.file, &error),
-            RenewError::Version(text) => {
-                Failure::new(Kind::Refused, format!("{}: {text}", self.file.display()))
-            }
-            error => Failure::failed(error.to_string()),
+        let (identity, info, image) = restored.map_err(|error| match error {
+            RestoreError::Archive(error) => unreadable(&self.file, &error),
+            RestoreError::Version(text) => CommandError::new(
+                ErrorKind::Refused,
+                format!("{}: {text}", self.file.display()),
+            ),
+            error => CommandError::failed(error.to_string()),
         })?;
         let secrets_without_key = without_key(&image, keys.as_ref());
         output.show(&RestoreReport {
             file: self.file.display().to_string(),
             data_dir: self.data_dir.display().to_string(),
-            mesh_id: made.mesh_id,
-            node_id: made.node_id,
+            mesh_id: identity.mesh_id,
+            node_id: identity.node_id,
             restored_mesh_id: info.mesh_id,
             revision: image.revision(),
             config_revision: image.config_revision().0,
@@ -139,7 +141,7 @@ impl Report for RestoreReport {
             self.data_dir, self.node_id, self.mesh_id
         )?;
         if self.root_password_reset {
-            writeln!(out, "{}", root_password::DONE)?;
+            writeln!(out, "{}", root_password::RESET_NOTICE)?;
         }
         if !self.secrets_without_key.is_empty() {
             writeln!(

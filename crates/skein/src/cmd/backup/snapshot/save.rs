@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 use lifecycle::terminate_signal;
 use store_api::etcdserverpb::RangeRequest;
 use store_client::{Client, ClientError, Tried};
-use store_disk::UnfinishedFile;
+use store_disk::PartialFile;
 
 use super::SnapshotReport;
 use crate::client::session::{MeshCommand, Session};
-use crate::error::{Failure, Kind};
+use crate::error::{CommandError, ErrorKind};
 use crate::output::Output;
 
 /// Between two tellings of the progress.
-const TELL_EVERY: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The options of `skein snapshot save`.
 #[derive(Debug, clap::Args)]
@@ -34,23 +34,23 @@ pub(crate) struct Save {
 }
 
 /// Why nothing was saved from one endpoint.
-enum Fault {
+enum SaveError {
     /// Another one may do better.
-    Elsewhere(Vec<Tried>),
-    Final(Failure),
+    Unavailable(Vec<Tried>),
+    Fatal(CommandError),
 }
 
-impl From<ClientError> for Fault {
+impl From<ClientError> for SaveError {
     fn from(error: ClientError) -> Self {
         match error {
-            ClientError::Unavailable { tried } => Self::Elsewhere(tried),
-            error => Self::Final(error.into()),
+            ClientError::Unavailable { tried } => Self::Unavailable(tried),
+            error => Self::Fatal(error.into()),
         }
     }
 }
 
 impl MeshCommand for Save {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), Failure> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         self.check_target()?;
         // Dropping the work removes what it left.
         let result = tokio::select! {
@@ -60,23 +60,23 @@ impl MeshCommand for Save {
         output.progress("");
         let (report, file) = result?;
         let finished = file.finish(&self.file);
-        finished.map_err(|error| cannot_write(&self.file, &error))?;
+        finished.map_err(|error| write_error(&self.file, &error))?;
         output.show(&report)
     }
 }
 
-fn interrupted(signal: std::io::Result<&'static str>) -> Failure {
+fn interrupted(signal: std::io::Result<&'static str>) -> CommandError {
     match signal {
-        Ok(signal) => Failure::failed(format!("interrupted by {signal}; nothing was saved")),
-        Err(error) => Failure::failed(format!("cannot listen for signals: {error}")),
+        Ok(signal) => CommandError::failed(format!("interrupted by {signal}; nothing was saved")),
+        Err(error) => CommandError::failed(format!("cannot listen for signals: {error}")),
     }
 }
 
 impl Save {
-    fn check_target(&self) -> Result<(), Failure> {
+    fn check_target(&self) -> Result<(), CommandError> {
         let shown = self.file.display();
         if self.file.as_os_str() == "-" {
-            return Err(Failure::usage(
+            return Err(CommandError::usage(
                 "a snapshot is checked before it counts, which a pipe cannot be; name a file",
             ));
         }
@@ -85,14 +85,14 @@ impl Save {
             return Ok(());
         };
         if !found.is_file() {
-            return Err(Failure::usage(format!(
+            return Err(CommandError::usage(format!(
                 "{shown} is there and is no plain file; choose another name"
             )));
         }
         if self.force {
             return Ok(());
         }
-        Err(Failure::failed(format!(
+        Err(CommandError::failed(format!(
             "{shown} is there already; choose another name, or give --force to replace it"
         )))
     }
@@ -101,7 +101,7 @@ impl Save {
         &self,
         session: &Session,
         output: &mut Output<'_>,
-    ) -> Result<(SnapshotReport, UnfinishedFile), Failure> {
+    ) -> Result<(SnapshotReport, PartialFile), CommandError> {
         let mut all = Vec::new();
         let mut endpoints = session.endpoints().to_vec();
         // With --local the order says whose copy is wanted.
@@ -111,19 +111,19 @@ impl Save {
             endpoints.rotate_left(first);
         }
         for endpoint in &endpoints {
-            let client = session.at(endpoint)?;
+            let client = session.client_for(endpoint)?;
             match self.save_from(&client, endpoint, output).await {
                 Ok(saved) => return Ok(saved),
                 // From the start: the bytes of two nodes are not of one piece.
-                Err(Fault::Elsewhere(tried)) => all.extend(tried),
-                Err(Fault::Final(failure)) => return Err(failure),
+                Err(SaveError::Unavailable(tried)) => all.extend(tried),
+                Err(SaveError::Fatal(error)) => return Err(error),
             }
         }
-        let mut failure = Failure::from(ClientError::Unavailable { tried: all });
-        if !self.local && failure.kind == Kind::Unreachable {
-            failure.message += "; --local saves what a node has that knows no leader";
+        let mut error = CommandError::from(ClientError::Unavailable { tried: all });
+        if !self.local && error.kind == ErrorKind::Unreachable {
+            error.message += "; --local saves what a node has that knows no leader";
         }
-        Err(failure)
+        Err(error)
     }
 
     async fn save_from(
@@ -131,7 +131,7 @@ impl Save {
         client: &Client,
         endpoint: &str,
         output: &mut Output<'_>,
-    ) -> Result<(SnapshotReport, UnfinishedFile), Fault> {
+    ) -> Result<(SnapshotReport, PartialFile), SaveError> {
         if !self.local {
             // The node then has everything that was acknowledged before.
             let any = RangeRequest {
@@ -141,26 +141,26 @@ impl Save {
             };
             client.range(any).await?;
         }
-        let cannot = |error: std::io::Error| Fault::Final(cannot_write(&self.file, &error));
+        let fatal = |error: std::io::Error| SaveError::Fatal(write_error(&self.file, &error));
         let mut stream = client.snapshot().await?;
-        let mut file = UnfinishedFile::begin(&self.file).map_err(cannot)?;
-        let (mut written, mut told) = (0_u64, None::<Instant>);
-        while let Some(piece) = stream.next().await? {
-            file.write_all(&piece.blob).map_err(cannot)?;
-            written += piece.blob.len() as u64;
-            if told.is_none_or(|told| told.elapsed() >= TELL_EVERY) {
-                let all = written + piece.remaining_bytes;
+        let mut file = PartialFile::create(&self.file).map_err(fatal)?;
+        let (mut written, mut last_report) = (0_u64, None::<Instant>);
+        while let Some(chunk) = stream.next().await? {
+            file.write_all(&chunk.blob).map_err(fatal)?;
+            written += chunk.blob.len() as u64;
+            if last_report.is_none_or(|last| last.elapsed() >= PROGRESS_INTERVAL) {
+                let all = written + chunk.remaining_bytes;
                 output.progress(&progress(written, all, endpoint));
-                told = Some(Instant::now());
+                last_report = Some(Instant::now());
             }
         }
         output.progress("checking it");
         let file = blocking(move || file.sync().map(|()| file)).await;
-        let file = file.map_err(cannot)?;
+        let file = file.map_err(fatal)?;
         // By its name alone, so that the file is gone at once if this is given up.
         let (unfinished, path) = (file.path().to_owned(), self.file.clone());
-        let checked = blocking(move || SnapshotReport::of(&unfinished, &path)).await;
-        Ok((checked.map_err(Fault::Final)?, file))
+        let checked = blocking(move || SnapshotReport::read(&unfinished, &path)).await;
+        Ok((checked.map_err(SaveError::Fatal)?, file))
     }
 }
 
@@ -171,8 +171,8 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     }
 }
 
-fn cannot_write(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::failed(format!(
+fn write_error(path: &Path, error: &std::io::Error) -> CommandError {
+    CommandError::failed(format!(
         "cannot write {}: {error}; make room there, or choose another place",
         path.display()
     ))
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn the_progress_is_never_beyond_its_end() {
         assert_eq!(progress(0, 0, "a:1"), "0 of 0 MiB from a:1, 0 %");
-        let told = progress(3 << 20, 4 << 20, "a:1");
-        assert_eq!(told, "3 of 4 MiB from a:1, 75 %");
+        let text = progress(3 << 20, 4 << 20, "a:1");
+        assert_eq!(text, "3 of 4 MiB from a:1, 75 %");
     }
 }

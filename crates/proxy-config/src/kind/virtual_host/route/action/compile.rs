@@ -4,7 +4,7 @@ use imbl::OrdMap;
 
 use crate::compiled::{Cluster, Mirror, ResourceName};
 use crate::kind::virtual_host::route::action::compiled::{
-    Action, HostChange, PathChange, Redirect, Respond, Rewrite,
+    Action, DirectResponse, HostChange, PathChange, Redirect, Rewrite,
 };
 use crate::pipeline::assemble::split;
 use crate::pipeline::link::Shared;
@@ -127,7 +127,7 @@ fn replaced(to: &PathText, matches: &MatchSpec) -> PathChange {
     }
 }
 
-fn respond(spec: &RespondSpec) -> Respond {
+fn respond(spec: &RespondSpec) -> DirectResponse {
     let headers = spec.headers.iter();
     let mut headers: Vec<(Box<str>, Box<str>)> = headers
         .map(|(name, value)| (name.as_str().into(), value.as_str().into()))
@@ -136,7 +136,7 @@ fn respond(spec: &RespondSpec) -> Respond {
         let text = "text/plain; charset=utf-8";
         headers.insert(0, ("content-type".into(), text.into()));
     }
-    Respond {
+    DirectResponse {
         status: spec.status,
         body: spec.body.as_bytes().into(),
         headers: headers.into(),

@@ -10,7 +10,7 @@ use http::HeaderName;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use crate::compiled::Split;
-use crate::policy::rewrite::{RewriteFault, Substitution, TemplateChange};
+use crate::policy::rewrite::{RewriteError, Substitution, TemplateChange};
 use crate::value::host::normalize_host;
 use crate::value::path::{RequestPath, Spelling};
 
@@ -22,7 +22,7 @@ pub enum Action {
     /// Sends the client elsewhere.
     Redirect(Box<Redirect>),
     /// Answers.
-    Respond(Respond),
+    Respond(DirectResponse),
 }
 
 /// Another URL to ask for.
@@ -44,7 +44,7 @@ pub struct Redirect {
 
 /// An answer from the config.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Respond {
+pub struct DirectResponse {
     /// 200 to 599.
     pub status: u16,
     /// The body.
@@ -99,7 +99,7 @@ pub struct Rewrite {
 
 /// The URL that was asked for.
 #[derive(Debug, Clone, Copy)]
-pub struct Asked<'a> {
+pub struct RequestUrl<'a> {
     /// `http` or `https`.
     pub scheme: &'a str,
     /// The host as the client sent it, with its port.
@@ -112,7 +112,7 @@ pub struct Asked<'a> {
 
 impl Action {
     /// Where requests go, if they are passed on.
-    pub fn to(&self) -> Option<&Split> {
+    pub fn split(&self) -> Option<&Split> {
         match self {
             Self::Forward(split) => Some(split),
             Self::Redirect(_) | Self::Respond(_) => None,
@@ -120,7 +120,7 @@ impl Action {
     }
 
     /// The word for the log: `redirect` or `respond`; `None` where the request is passed on.
-    pub fn word(&self) -> Option<&'static str> {
+    pub fn local_reply_kind(&self) -> Option<&'static str> {
         match self {
             Self::Forward(_) => None,
             Self::Redirect(_) => Some("redirect"),
@@ -138,11 +138,11 @@ impl Action {
     }
 
     /// What becomes of a request, in a few words.
-    pub fn told(&self, asked: &Asked<'_>) -> String {
+    pub fn describe(&self, asked: &RequestUrl<'_>) -> String {
         match self {
             Self::Redirect(redirect) => match redirect.location(asked) {
                 Ok(url) => format!("{self} to {url}"),
-                Err(fault) => format!("but answers 500: {fault}"),
+                Err(error) => format!("but answers 500: {error}"),
             },
             Self::Forward(_) => format!("to {self}"),
             Self::Respond(_) => self.to_string(),
@@ -165,14 +165,14 @@ impl Redirect {
     ///
     /// # Errors
     /// The path cannot be made.
-    pub fn location(&self, asked: &Asked<'_>) -> Result<String, RewriteFault> {
-        let scheme = self.scheme.unwrap_or(asked.scheme);
-        let host = self.host.as_deref().unwrap_or(asked.host);
+    pub fn location(&self, request: &RequestUrl<'_>) -> Result<String, RewriteError> {
+        let scheme = self.scheme.unwrap_or(request.scheme);
+        let host = self.host.as_deref().unwrap_or(request.host);
         let host = match self.port {
             Some(_) => split_port(host).0,
             // The old scheme's own port means nothing to the new one (as in Envoy).
-            None if self.host.is_none() && scheme != asked.scheme => match split_port(host) {
-                (name, port) if port == own_port(asked.scheme) => name,
+            None if self.host.is_none() && scheme != request.scheme => match split_port(host) {
+                (name, port) if port == default_port(request.scheme) => name,
                 _ => host,
             },
             None => host,
@@ -183,12 +183,12 @@ impl Redirect {
             url.push_str(&port.to_string());
         }
         // `OPTIONS *` asks for no path.
-        url.push_str(self.path.apply(asked.path)?.trim_start_matches('*'));
-        if !self.strip_query && !asked.query.is_empty() {
+        url.push_str(self.path.apply(request.path)?.trim_start_matches('*'));
+        if !self.strip_query && !request.query.is_empty() {
             url.push('?');
-            url.push_str(asked.query);
+            url.push_str(request.query);
         }
-        Ok(visible(&url))
+        Ok(escape_for_header(&url))
     }
 }
 
@@ -197,15 +197,15 @@ impl HostChange {
     /// endpoint is called is known when it is chosen.
     pub fn apply<'a>(
         &'a self,
-        asked: &'a str,
+        requested: &'a str,
         header: impl FnOnce(&HeaderName) -> Option<&'a str>,
     ) -> &'a str {
         match self {
-            Self::Keep | Self::FromEndpoint => asked,
+            Self::Keep | Self::FromEndpoint => requested,
             Self::Fixed(host) => host,
             Self::FromHeader(name) => header(name)
                 .filter(|host| normalize_host(host).is_ok())
-                .unwrap_or(asked),
+                .unwrap_or(requested),
         }
     }
 }
@@ -225,8 +225,8 @@ impl PathChange {
     ///
     /// # Errors
     /// What comes out is too long, or no path.
-    pub fn apply<'a>(&'a self, path: &'a RequestPath<'_>) -> Result<Cow<'a, str>, RewriteFault> {
-        let normal = &*path.normal;
+    pub fn apply<'a>(&'a self, path: &'a RequestPath<'_>) -> Result<Cow<'a, str>, RewriteError> {
+        let normal = &*path.normalized;
         Ok(match self {
             Self::Keep => Cow::Borrowed(path.full()),
             Self::Whole(whole) => Cow::Borrowed(whole),
@@ -262,12 +262,12 @@ fn split_port(host: &str) -> (&str, &str) {
     }
 }
 
-fn own_port(scheme: &str) -> &'static str {
+fn default_port(scheme: &str) -> &'static str {
     if scheme == "https" { "443" } else { "80" }
 }
 
 /// Escapes what could not stand in a header.
-fn visible(url: &str) -> String {
+fn escape_for_header(url: &str) -> String {
     const INVISIBLE: &AsciiSet = &CONTROLS.add(b' ');
     utf8_percent_encode(url, INVISIBLE).to_string()
 }
@@ -285,8 +285,8 @@ mod tests {
         strip_query: false,
     };
 
-    fn asked<'a>(host: &'a str, path: &'a RequestPath<'a>) -> Asked<'a> {
-        Asked {
+    fn request_url<'a>(host: &'a str, path: &'a RequestPath<'a>) -> RequestUrl<'a> {
+        RequestUrl {
             scheme: "http",
             host,
             path,
@@ -296,7 +296,7 @@ mod tests {
 
     #[test]
     fn another_url_is_made_of_the_one_that_was_asked() {
-        let path = RequestPath::made("/a/b".into());
+        let path = RequestPath::from_normalized("/a/b".into());
         let https = Redirect {
             scheme: Some("https"),
             ..REDIRECT
@@ -322,7 +322,7 @@ mod tests {
             (&other, "h:80", "http://other.test:81/x"),
         ] {
             assert_eq!(
-                redirect.location(&asked(host, &path)).as_deref(),
+                redirect.location(&request_url(host, &path)).as_deref(),
                 Ok(location),
                 "{host}"
             );
@@ -331,10 +331,10 @@ mod tests {
 
     #[test]
     fn a_location_cannot_end_its_header() {
-        let path = RequestPath::made("/a/b".into());
-        let hostile = Asked {
+        let path = RequestPath::from_normalized("/a/b".into());
+        let hostile = RequestUrl {
             query: "a\r\nset-cookie: x=1\0é ",
-            ..asked("h", &path)
+            ..request_url("h", &path)
         };
         assert_eq!(
             REDIRECT.location(&hostile).unwrap(),
@@ -348,7 +348,7 @@ mod tests {
             from: from.into(),
             to: to.into(),
         };
-        for (from, to, path, made) in [
+        for (from, to, path, result) in [
             ("/api", "/v2", "/api/x", "/v2/x"),
             ("/api", "/v2/", "/api/x", "/v2/x"),
             ("/api", "/v2/", "/api", "/v2/"),
@@ -361,8 +361,10 @@ mod tests {
         ] {
             let change = change(from, to);
             assert_eq!(
-                change.apply(&RequestPath::made(path.into())).as_deref(),
-                Ok(made),
+                change
+                    .apply(&RequestPath::from_normalized(path.into()))
+                    .as_deref(),
+                Ok(result),
                 "{from} {to} {path}"
             );
         }

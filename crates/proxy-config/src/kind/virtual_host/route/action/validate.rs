@@ -125,10 +125,10 @@ impl PathChanges<'_> {
         });
         check_prefix(self.prefix.is_some(), matches, path, findings);
         if let Some(regex) = self.regex
-            && let Err(fault) = Substitution::new(&regex.pattern, &regex.substitution)
+            && let Err(error) = Substitution::new(&regex.pattern, &regex.substitution)
         {
             let path = format!("{path}.path_regex.substitution");
-            findings.refuse_if(true, path, || fault);
+            findings.refuse_if(true, path, || error);
         }
         let Some(template) = self.template else {
             return;

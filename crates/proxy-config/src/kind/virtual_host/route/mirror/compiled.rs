@@ -22,7 +22,7 @@ pub struct Mirror {
 
 impl Mirror {
     /// Whether the request with this draw, which must be uniform in `0..Percent::WHOLE`, is copied.
-    pub fn takes(&self, draw: u32) -> bool {
+    pub fn is_sampled(&self, draw: u32) -> bool {
         draw < self.percent.millionths()
     }
 

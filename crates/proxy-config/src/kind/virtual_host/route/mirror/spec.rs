@@ -70,8 +70,8 @@ impl<'de> Deserialize<'de> for Percent {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         let number = f64::deserialize(input)?;
         if !(0.0..=100.0).contains(&number) {
-            let fault = format!("`{number}` is not a share in percent; give 0 to 100, such as 0.5");
-            return Err(serde::de::Error::custom(fault));
+            let error = format!("`{number}` is not a share in percent; give 0 to 100, such as 0.5");
+            return Err(serde::de::Error::custom(error));
         }
         // Within the bounds, so the nearest whole number of millionths is one.
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]

@@ -3,9 +3,9 @@
 use super::*;
 
 /// How many routes a look-up takes a look at.
-fn looked_at(host: &VirtualHost, path: &str) -> usize {
+fn routes_evaluated(host: &VirtualHost, path: &str) -> usize {
     with_view(path, "GET", &Headers::default(), |view| {
-        host.table.looked_at(view)
+        host.table.routes_evaluated(view)
     })
 }
 
@@ -18,10 +18,13 @@ fn a_lookup_among_many_routes_looks_at_as_many_as_among_few() {
     let (few, many) = (routes(1), routes(10_000));
     assert_eq!(find(&many, "/r/9999"), Some(9999));
     assert_eq!(
-        (looked_at(&few, "/r/0"), looked_at(&many, "/r/9999")),
+        (
+            routes_evaluated(&few, "/r/0"),
+            routes_evaluated(&many, "/r/9999")
+        ),
         (1, 1)
     );
-    assert_eq!(looked_at(&many, "/r/none"), 0);
+    assert_eq!(routes_evaluated(&many, "/r/none"), 0);
 }
 
 #[test]
@@ -49,7 +52,7 @@ fn many_templates_expressions_and_queries_are_not_tried_one_by_one() {
         ("/q?v=499", 1999),
     ] {
         assert_eq!(find(&table, target), Some(index), "{target}");
-        assert_eq!(looked_at(&table, target), 1, "{target}");
+        assert_eq!(routes_evaluated(&table, target), 1, "{target}");
     }
 }
 
@@ -69,12 +72,15 @@ fn routes_of_one_path_are_found_by_what_few_of_them_demand() {
         ..exact("/q")
     };
     let table = host("h", &["*"], (0..1000).map(conditions).collect());
-    let asked = [("x-env", "prod"), ("x-tenant", "499")];
-    let asked = asked.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let requested = [("x-env", "prod"), ("x-tenant", "499")];
+    let requested = requested.map(|(name, value)| (name.to_owned(), value.to_owned()));
     for (method, route) in [("GET", 998), ("PUT", 999)] {
-        with_view("/q", method, &asked.to_vec(), |view| {
+        with_view("/q", method, &requested.to_vec(), |view| {
             assert_eq!(table.route(view).map(|route| route.index), Some(route));
-            assert!(table.table.looked_at(view) <= 2, "those of the tenant");
+            assert!(
+                table.table.routes_evaluated(view) <= 2,
+                "those of the tenant"
+            );
         });
     }
     // Also where it is not the whole value that they demand.
@@ -90,7 +96,7 @@ fn routes_of_one_path_are_found_by_what_few_of_them_demand() {
         &|at| ValueCondition::Contains(format!("-{at}-").into()),
         &|at| ValueCondition::Regex(regex(at)),
     ];
-    for (kind, asked) in kinds.iter().zip(["p499-a", "a-499s", "a-499-b", "a499x"]) {
+    for (kind, requested) in kinds.iter().zip(["p499-a", "a-499s", "a-499-b", "a499x"]) {
         let headers = |at: usize| Conditions {
             headers: Box::new([part("x-tenant", kind(at))]),
             ..exact("/q")
@@ -104,14 +110,14 @@ fn routes_of_one_path_are_found_by_what_few_of_them_demand() {
         };
         let conditions = (0..500).flat_map(|at| [headers(at), query(at)]);
         let table = host("h", &["*"], conditions.collect());
-        let header = vec![("x-tenant".to_owned(), asked.to_owned())];
+        let header = vec![("x-tenant".to_owned(), requested.to_owned())];
         for (target, headers, route) in [
             ("/q", header, 998),
-            (&*format!("/q?tenant={asked}"), vec![], 999),
+            (&*format!("/q?tenant={requested}"), vec![], 999),
         ] {
             with_view(target, "GET", &headers, |view| {
                 assert_eq!(table.route(view).map(|route| route.index), Some(route));
-                assert_eq!(table.table.looked_at(view), 1, "{asked}");
+                assert_eq!(table.table.routes_evaluated(view), 1, "{requested}");
             });
         }
     }
@@ -123,12 +129,12 @@ fn routes_of_one_path_are_found_by_what_few_of_them_demand() {
     let methods = ["GET", "PUT", "POST", "PATCH", "DELETE"];
     let table = host("h", &["*"], methods.into_iter().map(only).collect());
     with_view("/q", "DELETE", &Headers::default(), |view| {
-        assert_eq!(table.table.looked_at(view), 1);
+        assert_eq!(table.table.routes_evaluated(view), 1);
         assert_eq!(table.route(view).map(|route| route.index), Some(4));
     });
 }
 
-fn demand(name: &str, value: impl ToString, invert: bool) -> HeaderCondition {
+fn exact_header(name: &str, value: impl ToString, invert: bool) -> HeaderCondition {
     HeaderCondition {
         name: name.into(),
         value: ValueCondition::Exact(value.to_string().into()),
@@ -136,7 +142,7 @@ fn demand(name: &str, value: impl ToString, invert: bool) -> HeaderCondition {
     }
 }
 
-fn demanding(headers: impl Into<Box<[HeaderCondition]>>) -> Conditions {
+fn with_headers(headers: impl Into<Box<[HeaderCondition]>>) -> Conditions {
     Conditions {
         headers: headers.into(),
         ..Conditions::default()
@@ -144,23 +150,29 @@ fn demanding(headers: impl Into<Box<[HeaderCondition]>>) -> Conditions {
 }
 
 /// The route that a request takes among a thousand, and how many are looked at for it.
-fn among(
+fn route_among_thousand(
     conditions: impl Fn(usize) -> Conditions,
     target: &str,
     headers: &[(&str, &str)],
 ) -> (Option<usize>, usize) {
     let table = host("h", &["*"], (0..1000).map(conditions).collect());
-    let own = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
-    with_view(target, "GET", &headers.iter().map(own).collect(), |view| {
-        (table.table.find(view), table.table.looked_at(view))
-    })
+    let to_owned = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
+    with_view(
+        target,
+        "GET",
+        &headers.iter().map(to_owned).collect(),
+        |view| (table.table.find(view), table.table.routes_evaluated(view)),
+    )
 }
 
 #[test]
 fn routes_that_each_demand_another_name_are_found_by_those_of_the_request() {
-    let by_header = |at| demanding([demand(&format!("x-{at}"), 1, false)]);
-    let asked = [("accept", "1"), ("x-3", "0"), ("x-900", "1")];
-    assert_eq!(among(by_header, "/", &asked), (Some(900), 1));
+    let by_header = |at| with_headers([exact_header(&format!("x-{at}"), 1, false)]);
+    let requested = [("accept", "1"), ("x-3", "0"), ("x-900", "1")];
+    assert_eq!(
+        route_among_thousand(by_header, "/", &requested),
+        (Some(900), 1)
+    );
     let by_query = |at| Conditions {
         query: Box::new([QueryCondition {
             name: format!("p{at}").into(),
@@ -169,7 +181,7 @@ fn routes_that_each_demand_another_name_are_found_by_those_of_the_request() {
         ..Conditions::default()
     };
     let target = "/?p3=0&p3=1&%70900=1&p900=1";
-    assert_eq!(among(by_query, target, &[]), (Some(900), 1));
+    assert_eq!(route_among_thousand(by_query, target, &[]), (Some(900), 1));
 }
 
 #[test]
@@ -182,7 +194,8 @@ fn names_that_a_request_does_not_have_are_not_asked_for() {
 
         fn names(&self, _: &mut dyn FnMut(&str)) {}
     }
-    let conditions = (0..100).map(|at| demanding([demand(&format!("x-{}", at / 10), at, false)]));
+    let conditions =
+        (0..100).map(|at| with_headers([exact_header(&format!("x-{}", at / 10), at, false)]));
     let table = host("h", &["*"], conditions.collect());
     with_view("/", "GET", &vec![], |view| {
         let headers = &Nothing;
@@ -194,47 +207,56 @@ fn names_that_a_request_does_not_have_are_not_asked_for() {
 fn routes_that_share_each_demand_with_many_are_found_by_all_together() {
     let cube = |at| {
         let digits = [("x", at / 100), ("y", at / 10 % 10), ("z", at % 10)];
-        demanding(digits.map(|(name, digit)| demand(name, digit, false)))
+        with_headers(digits.map(|(name, digit)| exact_header(name, digit, false)))
     };
-    let asked = [("x", "9"), ("y", "8"), ("z", "9")];
-    assert_eq!(among(cube, "/", &asked), (Some(989), 1));
+    let requested = [("x", "9"), ("y", "8"), ("z", "9")];
+    assert_eq!(route_among_thousand(cube, "/", &requested), (Some(989), 1));
 }
 
 #[test]
 fn routes_of_one_expression_are_found_by_what_else_they_demand() {
     let tenants = |at| Conditions {
-        headers: Box::new([demand("x-tenant", at, false)]),
+        headers: Box::new([exact_header("x-tenant", at, false)]),
         ..regex("/[a-z]+")
     };
-    let asked = [("x-tenant", "999")];
-    assert_eq!(among(tenants, "/shop", &asked), (Some(999), 1));
-    assert_eq!(among(tenants, "/7", &asked), (None, 0));
+    let requested = [("x-tenant", "999")];
+    assert_eq!(
+        route_among_thousand(tenants, "/shop", &requested),
+        (Some(999), 1)
+    );
+    assert_eq!(route_among_thousand(tenants, "/7", &requested), (None, 0));
 }
 
 #[test]
 fn routes_that_refuse_a_value_are_looked_at_only_where_there_is_one() {
-    let not = |at| demanding([demand("x-tenant", at, true)]);
-    assert_eq!(among(not, "/", &[]), (None, 0));
-    assert_eq!(among(not, "/", &[("x-tenant", "0")]), (Some(1), 2));
+    let not = |at| with_headers([exact_header("x-tenant", at, true)]);
+    assert_eq!(route_among_thousand(not, "/", &[]), (None, 0));
+    assert_eq!(
+        route_among_thousand(not, "/", &[("x-tenant", "0")]),
+        (Some(1), 2)
+    );
 }
 
 #[test]
 fn a_long_value_is_tried_with_as_few_as_a_short_one() {
     let cookie = |at| {
-        demanding([HeaderCondition {
+        with_headers([HeaderCondition {
             name: "cookie".into(),
             value: ValueCondition::Contains(format!("tenant={at};").into()),
             invert: false,
         }])
     };
     let long = format!("{}tenant=999; a=b", "other=1; ".repeat(500));
-    assert_eq!(among(cookie, "/", &[("cookie", &long)]), (Some(999), 1));
+    assert_eq!(
+        route_among_thousand(cookie, "/", &[("cookie", &long)]),
+        (Some(999), 1)
+    );
 }
 
 #[test]
 fn routes_that_share_very_many_demands_do_not_make_the_index_as_deep() {
-    let shared = |_| (0..5000).map(|at| demand(&format!("x-{at}"), 1, false));
-    let conditions = (0..4).map(|at| demanding(shared(at).collect::<Vec<_>>()));
+    let shared = |_| (0..5000).map(|at| exact_header(&format!("x-{at}"), 1, false));
+    let conditions = (0..4).map(|at| with_headers(shared(at).collect::<Vec<_>>()));
     let table = host("h", &["*"], conditions.collect());
     let all = (0..5000).map(|at| (format!("x-{at}"), "1".to_owned()));
     with_view("/", "GET", &all.collect(), |view| {
@@ -250,10 +272,10 @@ fn routes_whose_one_expression_does_not_match_a_value_are_not_looked_at() {
             value: ValueCondition::Regex("[a-z]+".parse().unwrap()),
             invert: false,
         };
-        demanding([agent, demand("x-tenant", at, true)])
+        with_headers([agent, exact_header("x-tenant", at, true)])
     };
     assert_eq!(
-        among(routes, "/", &[("agent", "7"), ("x-tenant", "0")]),
+        route_among_thousand(routes, "/", &[("agent", "7"), ("x-tenant", "0")]),
         (None, 0)
     );
 }
@@ -266,13 +288,13 @@ fn a_rare_method_does_not_keep_routes_from_being_found_by_their_values() {
         } else {
             format!("M{}", at % 20).into()
         }]),
-        ..demanding([
-            demand("x", at / 100, false),
-            demand("y", at / 20 % 5, false),
+        ..with_headers([
+            exact_header("x", at / 100, false),
+            exact_header("y", at / 20 % 5, false),
         ])
     };
     assert_eq!(
-        among(routes, "/", &[("x", "9"), ("y", "4")]),
+        route_among_thousand(routes, "/", &[("x", "9"), ("y", "4")]),
         (Some(999), 1)
     );
 }
