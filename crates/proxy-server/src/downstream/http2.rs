@@ -1,9 +1,8 @@
-//! One client's connection of HTTP/2: its streams, and its end.
+//! A downstream HTTP/2 connection.
 //!
-//! Owns the limits on what a client may do to a connection as a whole: streams at a time, windows,
-//! resets, idling. The connection and its streams are one task: a task for each stream would have
-//! to be woken and switched to, and what several of them send would not go out together. Never
-//! looks into a request (that is `stream`).
+//! Enforces the connection-wide limits: concurrent streams, windows, reset rate and idle time. The
+//! connection and all its streams run in one task. A task per stream would cost a wake-up and a
+//! switch each, and the frames of several streams would not be written together.
 
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -40,32 +39,34 @@ use crate::stats::rejection::RejectReason;
 
 /// The type of the frame that follows the preface (RFC 9113, 3.4).
 const SETTINGS: u8 = 4;
-/// What is ahead of a frame's type: its length.
+/// The size of the length field, which precedes the type in a frame header.
 const LENGTH_BYTES: usize = 3;
 
-/// A client may have so many streams at a time (Envoy's practice at the edge).
+/// The limit of concurrent streams per connection (Envoy's recommendation for edge proxies).
 const CONCURRENT_STREAMS_MAX: u32 = 100;
-/// Streams that a client gave up may still be on their way out. With so many in all it opens and
-/// resets them faster than they end, and the connection is closed.
+/// Streams that the client has reset may still be winding down. Above this total it opens and
+/// resets them faster than they finish, and the connection is closed.
 const STREAM_TASKS_MAX: usize = 4 * CONCURRENT_STREAMS_MAX as usize;
-/// A stream's body may be ahead of its upstream by so much. It bounds what one upload holds here.
+/// How far a request body may run ahead of its upstream. This bounds the memory of one upload.
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
-/// All bodies of a connection together. Smaller than all streams' windows, so a client that sends
-/// many bodies to a slow upstream waits with all of them (Envoy's practice at the edge).
+/// The window for all request bodies of a connection. It is smaller than the sum of the stream
+/// windows, so many uploads to a slow upstream stall together (Envoy's recommendation for edge
+/// proxies).
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
-/// A stream may have so much waiting to be written, however large a window the client gives.
+/// The limit of unsent data per stream, however large the client's window is.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
 /// A stream that the client resets within this time, before its response has begun, was wasted work.
 const RAPID_RESET_WINDOW: Duration = Duration::from_secs(1);
-/// When a connection ended here, a client that still has to read has so long (nginx's `lingering_time`).
+/// How long a closed connection lingers for a client that is still reading (nginx's
+/// `lingering_time`).
 const LINGER_MAX: Duration = Duration::from_secs(30);
 
-/// What a client speaks, by the first bytes that it sent.
+/// The protocol that a client's first bytes indicate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sniffed {
     Http1,
     Http2,
-    /// Too few bytes to tell.
+    /// More bytes are needed.
     Incomplete,
 }
 
@@ -83,7 +84,7 @@ impl Sniffed {
     }
 }
 
-/// A client's connection, as its streams know it.
+/// The connection state that all streams share.
 #[derive(Debug)]
 pub(crate) struct Http2Connection {
     pub(crate) worker: Rc<Worker>,
@@ -96,24 +97,24 @@ pub(crate) struct Http2Connection {
     /// Who it is by its certificate, if it showed one.
     pub(crate) identity: Option<String>,
     pub(crate) session: ClientSession,
-    /// When it could send its first request.
+    /// When the connection was ready for its first request.
     accepted: Instant,
     state: ConnectionState,
-    /// Those of streams that ended, for the next ones.
+    /// Timers of finished streams, for reuse.
     spare_timers: RefCell<Vec<Timer>>,
 }
 
-/// Where a connection stands.
+/// The state that determines a connection's timeouts.
 #[derive(Debug)]
 struct ConnectionState {
-    /// Since when there has been no stream, if there is none.
+    /// When the last stream ended; `None` while there are streams.
     idle_since: Cell<Option<Instant>>,
     has_served: Cell<bool>,
-    /// The header block that has begun to arrive and is not complete, and since when.
+    /// The number of the header block that is partly received, and when it began to arrive.
     partial_block: Cell<Option<(u64, Instant)>>,
-    /// Something waits to be written.
+    /// Data is waiting to be written.
     has_unsent: Cell<bool>,
-    /// It ends because the client broke the rules of HTTP/2.
+    /// The connection is closing because the client violated HTTP/2.
     has_protocol_error: Cell<bool>,
 }
 
@@ -144,7 +145,7 @@ impl Http2Connection {
         }
     }
 
-    /// When it will have been idle for too long.
+    /// When the idle timeout expires; `None` while there are streams.
     fn idle_deadline(&self) -> Option<Instant> {
         let since = self.state.idle_since.get()?;
         let routing = self.worker.routing();
@@ -157,13 +158,13 @@ impl Http2Connection {
         } else {
             times.head
         };
-        // One that still has to read has nothing to do but that: only the drain's own end may cut it short.
+        // A client that still has data to read is not idle: only the drain deadline may cut it off.
         let drained = self.slot.drain_started().filter(|_| !is_unsent);
         let drained = drained.map(|began| began.max(since) + DRAIN_IDLE_TIMEOUT);
         earlier(Some(since + idle), drained)
     }
 
-    /// When the head that is on its way will be late.
+    /// When the head timeout expires for the partly received header block.
     fn head_deadline(&self) -> Option<Instant> {
         let (_, since) = self.state.partial_block.get()?;
         Some(
@@ -175,7 +176,7 @@ impl Http2Connection {
         )
     }
 
-    /// Notes which header block is in transit, if any is.
+    /// Starts or stops the head timeout as header blocks begin and complete.
     fn track_partial_block(&self, block: Option<u64>) {
         let partial = &self.state.partial_block;
         if block != partial.get().map(|(known, _)| known) {
@@ -212,24 +213,24 @@ impl Http2Connection {
     }
 }
 
-/// What became of a stream.
+/// How a stream ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StreamOutcome {
-    /// It was answered, or it was not the client that broke it off.
+    /// It was served, or it failed through no action of the client.
     Completed,
     /// The client reset it; `wasted` as [`RAPID_RESET_WINDOW`] defines it.
     Reset { wasted: bool },
-    /// The listener does not serve it any more.
+    /// The listener no longer accepts requests on this connection.
     Refused,
 }
 
-/// What a connection's streams came to.
+/// Statistics of a connection's finished streams.
 #[derive(Debug, Default)]
 struct StreamStats {
     streams: u64,
-    /// Those that the client opened for nothing.
+    /// Streams that the client reset before they could be served.
     wasted: u64,
-    /// Limits the rate of those.
+    /// Limits the rate of wasted streams.
     resets: TokenBucket,
     /// The client exceeded that rate: a rapid reset attack (CVE-2023-44487).
     is_abuse: bool,
@@ -252,30 +253,30 @@ impl StreamStats {
     }
 }
 
-/// Why a connection ends.
+/// Why a connection is closed.
 #[derive(Debug)]
 enum CloseReason {
-    /// The other side ended it, or it broke.
+    /// The client closed it, or it failed.
     PeerClosed,
-    /// The client does not answer any more.
+    /// The client did not acknowledge a PING.
     PingTimeout,
-    /// The client does what only an attack does.
+    /// The client's behaviour only makes sense as an attack.
     Abuse,
-    /// It had nothing to do, and its place is needed.
+    /// It was parked, and timed out or had to make way for a new connection.
     Evicted,
 }
 
-/// A connection that leaves its socket behind, for [`linger`].
+/// Borrows the socket, so that [`linger`] can use it afterwards.
 type H2Connection<'a> = Connection<Guarded<&'a mut MonitoredStream>, Bytes>;
 
-/// A connection, and what is observed of its socket.
+/// The `h2` connection and the two observers of its socket.
 struct Transport<'a> {
     connection: H2Connection<'a>,
     activity: Rc<IoActivity>,
     guard: Rc<Guard>,
 }
 
-/// Serves a connection whose client speaks HTTP/2, to its end.
+/// Serves an HTTP/2 connection until it closes.
 pub(crate) async fn serve(peer: Rc<Http2Connection>, io: Stream, timer: &mut Timer) {
     let head_bytes_max = peer.worker.routing().config.defaults.max_head_bytes;
     let (mut io, activity) = MonitoredStream::new(io);
@@ -300,7 +301,7 @@ pub(crate) async fn serve(peer: Rc<Http2Connection>, io: Stream, timer: &mut Tim
     let driving = poll_fn(|cx| {
         let start = |(request, respond): AcceptedStream| {
             let request = request.map(|stream| Body::new(guard.clone(), stream));
-            // It takes some kilobytes, so it is made where it stays.
+            // The future takes several KiB, so construct it directly on the heap.
             let memory = Box::new_uninit();
             Box::into_pin(Box::write(
                 memory,
@@ -323,7 +324,7 @@ pub(crate) async fn serve(peer: Rc<Http2Connection>, io: Stream, timer: &mut Tim
     let reason = timer.until(deadline, closing).await;
     let lingers = close(reason, &mut transport.connection, &peer, &stats, timer).await;
     peer.count_rejections(&guard);
-    // What still runs finds its stream broken, and is logged as that.
+    // The remaining streams now fail, and log that.
     drop(transport);
     let deadline = Instant::now() + LINGER;
     let remaining = poll_fn(|cx| {
@@ -356,7 +357,7 @@ fn builder(head_bytes_max: usize) -> Builder {
     builder
 }
 
-/// Lets the connection and its streams go on as far as they can.
+/// Drives the connection and its streams until none can make progress.
 fn poll_connection<S>(
     cx: &mut Context<'_>,
     peer: &Http2Connection,
@@ -375,27 +376,27 @@ where
     } = transport;
     guard.resume();
     loop {
-        // First the streams, so that what they have to send goes out with what follows.
+        // Poll the streams first, so that the connection writes their frames in the same pass.
         streams.poll(cx, |outcome| stats.record(outcome));
         if stats.is_abuse || streams.len() > STREAM_TASKS_MAX {
             return Poll::Ready(CloseReason::Abuse);
         }
         if peer.slot.is_draining() || stats.wants_shutdown || guard.should_retire() {
-            // Twice is as good as once.
+            // This is idempotent.
             connection.graceful_shutdown();
         }
         let before = streams.len();
         while let Poll::Ready(arrived) = connection.poll_accept(cx) {
             match arrived {
                 Some(Ok(arrived)) => {
-                    // It may be over before this turn is.
+                    // Update the state now: the stream may finish before this function returns.
                     peer.state.has_served.set(true);
                     peer.state.idle_since.set(None);
                     guard.accepted(arrived.1.stream_id());
                     streams.push(start(arrived));
                 }
                 Some(Err(error)) => {
-                    tracing::debug!(%error, peer = %peer.ends.client, "a connection of HTTP/2 broke");
+                    tracing::debug!(%error, peer = %peer.ends.client, "downstream HTTP/2 connection failed");
                     if error.is_library() {
                         peer.count_refusal(RejectReason::Http2);
                         peer.state.has_protocol_error.set(true);
@@ -426,7 +427,7 @@ where
     Poll::Pending
 }
 
-/// Lets the connection rest while it has nothing to do. Ready when it is to go.
+/// Parks the connection while it is idle. Ready when it is evicted.
 fn poll_eviction<'a>(
     cx: &Context<'_>,
     peer: &'a Http2Connection,
@@ -438,7 +439,7 @@ fn poll_eviction<'a>(
         *parked = None;
         return Poll::Pending;
     };
-    // It may have been at work since the last time, and have nothing to do again.
+    // It may have served a stream and become idle again since the last poll.
     if parked.as_ref().is_some_and(|(from, _)| *from != since) {
         *parked = None;
     }
@@ -446,11 +447,11 @@ fn poll_eviction<'a>(
     rest.poll_evicted(cx).map(|()| CloseReason::Evicted)
 }
 
-/// A request, and where its answer goes.
+/// A request and the handle for its response.
 type AcceptedStream = (Request<RecvStream>, h2::server::SendResponse<Bytes>);
 
-/// Says why the connection ends, unless that is known; whether the client may still have to read what was
-/// sent last.
+/// Sends GOAWAY unless the connection is already closed. Returns whether to linger, because the
+/// client may still be reading.
 async fn close(
     reason: Result<CloseReason, Elapsed>,
     connection: &mut H2Connection<'_>,
@@ -464,16 +465,16 @@ async fn close(
     let code = match reason {
         Ok(CloseReason::PeerClosed) => return !peer.state.has_protocol_error.get(),
         Ok(CloseReason::PingTimeout) => {
-            tracing::debug!(peer = %peer.ends.client, "a client does not answer to PING; its connection is closed");
+            tracing::debug!(peer = %peer.ends.client, "closing a downstream connection: PING timed out");
             return false;
         }
         Ok(CloseReason::Abuse) => {
             tracing::info!(peer = %peer.ends.client, streams = stats.streams, resets = stats.wasted,
-                "a client opens streams only to reset them; its connection is closed");
+                "closing a downstream connection: too many rapid stream resets");
             Reason::ENHANCE_YOUR_CALM
         }
         Err(_) if is_late => {
-            tracing::debug!(peer = %peer.ends.client, "a head did not arrive in time; its connection is closed");
+            tracing::debug!(peer = %peer.ends.client, "closing a downstream connection: request head timed out");
             peer.count_refusal(RejectReason::Timeout);
             Reason::ENHANCE_YOUR_CALM
         }
@@ -483,6 +484,6 @@ async fn close(
     let deadline = Instant::now() + LINGER;
     let closed = poll_fn(|cx| connection.poll_closed(cx));
     let _ = timer.until(|| Some(deadline), closed).await;
-    // Otherwise its place is needed, or it deserves no patience.
+    // An evicted connection must free its permit now, and a misbehaving client is not waited for.
     reason.is_err() && !is_late
 }

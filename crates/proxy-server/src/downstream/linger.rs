@@ -1,7 +1,7 @@
-//! The time between a connection's last answer and the closing of its socket (RFC 9112, 9.6).
+//! Lingering close: keeps a socket open for a while after its last response (RFC 9112, 9.6).
 //!
-//! A closed socket answers whatever still comes, a further request or a WINDOW_UPDATE, with a reset, and the client
-//! loses what it has not received yet. Owns how long it stays open for that. Never looks at what comes.
+//! A closed socket responds to incoming data, such as another request or a WINDOW_UPDATE, with a
+//! TCP reset, and the client then loses whatever it has not read yet.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -13,8 +13,11 @@ use crate::context::WorkerListener;
 use crate::net::io::{ReadSize, Reader, Writer};
 use crate::net::timer::{Progress, Timer, earlier};
 
-/// Ends a connection, and reads on until the client does so too, or was sent all and is silent for [`LINGER`].
-/// That may take `longest`; in a drain that counts from when all is sent, and ends with the drain's deadline.
+/// Shuts a connection down, and discards input until the client closes too, or has been sent
+/// everything and is silent for [`LINGER`].
+///
+/// This takes at most `duration_max`. During a drain, that time counts from when everything is
+/// sent, and the drain deadline applies as well.
 pub(crate) async fn linger(
     (mut reader, mut writer): (Reader, Writer),
     duration_max: Duration,
@@ -23,13 +26,13 @@ pub(crate) async fn linger(
 ) {
     let began = Instant::now();
     let activity = Progress::new(began);
-    // A drain that is called off does not take back the time that it gave.
+    // Cancelling a drain does not take back the time that it granted.
     let granted = Cell::new(began + duration_max);
     let deadline = || {
         granted.update(|given| slot.drain_deadline().unwrap_or(given));
         Some(granted.get())
     };
-    // If the time runs out, the kernel goes on alone: it must have the end of TLS by then.
+    // If the deadline passes, the kernel finishes alone, so it needs the TLS close_notify now.
     writer.send_close_notify();
     let finished = async {
         tokio::select! {
@@ -47,7 +50,7 @@ pub(crate) async fn linger(
     }
 }
 
-/// Reads to the end.
+/// Discards input until the connection is closed.
 async fn discard(reader: &mut Reader, activity: &Progress) {
     while let Ok(1..) = reader.fill(ReadSize::Small).await {
         reader.buffer.clear();

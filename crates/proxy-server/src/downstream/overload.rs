@@ -1,6 +1,6 @@
-//! Clients for whom a worker has no room: they are told so at once, instead of being left to wait.
+//! Rejects HTTP clients when a worker is at its connection limit, instead of letting them wait.
 //!
-//! Owns that answer, and how many get it at a time. Never waits for more of a request than shows who speaks.
+//! Reads only enough of the request to recognise the protocol.
 
 use std::io;
 use std::net::SocketAddr;
@@ -26,24 +26,24 @@ use crate::net::io::Stream;
 use crate::protocol::http1::{HeadLimits, LineEnds, RequestHead, parse_request, take_head};
 use crate::stats::flags::ResponseFlag;
 
-/// A worker tells so many clients at a time. What comes beyond them is closed without a word.
+/// The limit of concurrent rejections per worker. Further connections are closed without a reply.
 const REJECTIONS_MAX: usize = 128;
-/// Who has not asked by then, or does not leave, is left.
+/// How long a rejected client has to send its request and disconnect.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 4 * 1024;
 const HEAD_LIMITS: HeadLimits = HeadLimits {
     bytes_max: READ_BYTES,
     line_ends: LineEnds::Strict,
 };
-/// To a client of HTTP/2: settings, and that no stream of it was looked at. It may ask elsewhere
-/// (RFC 9113, 6.8).
+/// For HTTP/2 clients: an empty SETTINGS frame and a GOAWAY with last stream id 0, so that they can
+/// safely retry elsewhere (RFC 9113, 6.8).
 const SETTINGS_AND_GOAWAY: &[u8] = b"\0\0\0\x04\0\0\0\0\0\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\0";
 
-/// One client that is told.
+/// The permit to send an overload reply to one client.
 pub(crate) struct OverloadPermit(Rc<Worker>);
 
 impl OverloadPermit {
-    /// Counts another one, if it may be told.
+    /// `None` if the worker is already rejecting too many clients.
     pub(crate) fn new(worker: &Rc<Worker>) -> Option<Self> {
         if worker.overload_replies.get() >= REJECTIONS_MAX {
             return None;
@@ -54,7 +54,7 @@ impl OverloadPermit {
         Some(Self(worker.clone()))
     }
 
-    /// Tells a client of HTTP, after whatever comes before that on its listener.
+    /// Sends the reply, after the PROXY header and the TLS handshake if the listener has them.
     pub(crate) async fn reject(
         self,
         slot: Rc<WorkerListener>,
@@ -69,10 +69,11 @@ impl OverloadPermit {
             }
         };
         if let Ok(Err(error)) = timeout_at(deadline, replying).await {
-            tracing::debug!(%error, "a client left before it was told that there is no room");
+            tracing::debug!(%error, "failed to send an overload reply");
         }
         if slot.active().acceptor.is_some() {
-            // A handshake is work: who comes again at once would keep the worker from its clients.
+            // Hold the permit: handshakes are expensive, and clients that reconnect at once would
+            // starve the accepted ones.
             sleep_until(deadline).await;
         }
     }
@@ -85,20 +86,20 @@ impl OverloadPermit {
     ) -> io::Result<()> {
         let started = Instant::now();
         let mut bytes = BytesMut::with_capacity(READ_BYTES);
-        // HTTP/2 shows in what follows its preface, which may come by itself.
+        // HTTP/2 is recognised by the frame after the preface, which may arrive separately.
         while Sniffed::from_prefix(&bytes) == Sniffed::Incomplete {
             if stream.read_buf(&mut bytes).await? == 0 {
                 break;
             }
         }
         if bytes.is_empty() {
-            // Only looked whether somebody is here.
+            // A port check, not a request.
             return Ok(());
         }
         if Sniffed::from_prefix(&bytes) == Sniffed::Http2 {
             stream.write_all(SETTINGS_AND_GOAWAY).await?;
         } else {
-            // As much of the request as came at once is enough for the answer, and for the log.
+            // What has arrived so far is enough for the reply and the access log.
             let mut head = RequestHead::default();
             if bytes.starts_with(b"HEAD ") {
                 head.method = Method::HEAD;
@@ -130,7 +131,7 @@ impl OverloadPermit {
             stream.write_all(&out).await?;
         }
         stream.shutdown().await?;
-        // A socket that is closed with something unread takes back what it sent.
+        // Closing a socket with unread data resets it, which could discard the reply.
         while stream.read(&mut [0; READ_BYTES]).await? > 0 {}
         Ok(())
     }

@@ -1,6 +1,6 @@
-//! Where the fields of a head are written: as lines of HTTP/1, or into a map for HTTP/2.
+//! The destination of header fields: HTTP/1 lines, or a map for HTTP/2.
 //!
-//! Owns their form, so that which fields there are is decided once, whatever version is spoken.
+//! Code that decides which fields to send is written once, against this trait.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use proxy_config::compiled::HeaderChange;
@@ -8,18 +8,18 @@ use proxy_config::compiled::HeaderChange;
 use crate::http::filter::header_edits::make;
 use crate::protocol::http1::Framing;
 
-/// The fields of a head in the making.
+/// A header section that is being built.
 pub(crate) trait FieldSink {
-    /// Adds a field as it came.
+    /// Adds a received field unchanged.
     fn forward(&mut self, name: &HeaderName, value: &HeaderValue);
 
-    /// Adds a field of our own.
+    /// Adds a field that the proxy generates.
     fn add(&mut self, name: &str, value: &[u8]);
 
-    /// Adds a list: what came along, then what is ours.
+    /// Adds a comma-separated list: the `received` elements, then `last`.
     fn add_list(&mut self, name: &'static str, received: &[&[u8]], last: &str);
 
-    /// Adds what tells how the body is framed.
+    /// Adds the field that announces the framing of the body.
     fn add_framing(&mut self, framing: Framing);
 }
 
@@ -84,7 +84,7 @@ impl FieldSink for HeaderMap {
     }
 
     fn add(&mut self, name: &str, value: &[u8]) {
-        // Both are ours, or were checked with the config.
+        // Names and values are either generated or validated with the config.
         if let (Ok(name), Ok(value)) = (
             HeaderName::from_bytes(name.as_bytes()),
             HeaderValue::from_bytes(value),
@@ -103,7 +103,7 @@ impl FieldSink for HeaderMap {
         self.add(name, &value);
     }
 
-    /// Frames end bodies by themselves; a length that is known is told all the same.
+    /// HTTP/2 needs no framing field, but a known length is still announced.
     fn add_framing(&mut self, framing: Framing) {
         if let Framing::Length(length) = framing {
             self.insert(header::CONTENT_LENGTH, HeaderValue::from(length));

@@ -1,8 +1,8 @@
-//! What gRPC means to a proxy: which requests it is, their deadline, and answers in its form.
+//! The parts of gRPC that concern a proxy: recognising calls, `grpc-timeout`, `grpc-status` and
+//! trailers-only responses.
 //!
-//! Owns the mapping from HTTP's statuses to gRPC's (Envoy's; gRPC's own, `http-grpc-status-mapping`,
-//! is the same where both say something) and the reading of `grpc-timeout` and `grpc-status`. Never
-//! looks into a message.
+//! HTTP statuses map to gRPC codes as in Envoy, which agrees with gRPC's `http-grpc-status-mapping`
+//! wherever both define a code. Messages are never inspected.
 
 use std::time::Duration;
 
@@ -13,28 +13,26 @@ use super::fields::FieldSink;
 use crate::http::reply::reason::ReplyReason;
 use crate::protocol::http1::RequestHead;
 
-/// So much of a text is told as a message: callers take only some KiB of fields.
+/// `grpc-message` is truncated to this length, because clients accept only a few KiB of metadata.
 const MESSAGE_BYTES_MAX: usize = 1024;
 /// What `grpc-message` escapes, besides everything outside of ASCII.
 const ESCAPED_IN_MESSAGES: &AsciiSet = &CONTROLS.add(b'%');
-/// The code of a server that cannot serve now.
 const UNAVAILABLE: u16 = 14;
-/// The code of a deadline that passed.
 const DEADLINE_EXCEEDED: u16 = 4;
 
-/// Whether this is a call of gRPC: it has trailers, so there is none over HTTP/1.
+/// Whether a request is a gRPC call. gRPC needs trailers, so only HTTP/2 counts.
 pub(crate) fn is_call(head: &RequestHead) -> bool {
     head.version == Version::HTTP_2 && is_grpc(&head.headers)
 }
 
-/// `application/grpc`, perhaps with the encoding of its messages; not gRPC-Web.
+/// Matches `application/grpc` with an optional message encoding, but not gRPC-Web.
 fn is_grpc(headers: &HeaderMap) -> bool {
     let kind = headers.get(header::CONTENT_TYPE);
     let kind = kind.and_then(|kind| kind.as_bytes().strip_prefix(b"application/grpc"));
     kind.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
-/// How long the caller waits, if it says so: up to eight digits and a unit.
+/// The call's `grpc-timeout`: up to eight digits and a unit.
 pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
     let value = headers.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = value.split_at_checked(value.len().checked_sub(1)?)?;
@@ -53,13 +51,14 @@ pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
     })
 }
 
-/// The status of a call, as its trailers (or its head, without a body) tell.
+/// The `grpc-status` in trailers, or in the head of a trailers-only response.
 pub(crate) fn status(headers: &HeaderMap) -> Option<u16> {
     headers.get("grpc-status")?.to_str().ok()?.parse().ok()
 }
 
-/// The status of HTTP that says what the head of an answer to a call tells of its endpoint: one without a body may
-/// have the code of an error beside a 200. Of those, a caller can bring about all but UNAVAILABLE.
+/// The HTTP status that outlier detection counts for a gRPC response. A trailers-only response
+/// carries its error beside a 200. Only UNAVAILABLE is counted, because a client can provoke any
+/// other code.
 pub(crate) fn effective_status(status: u16, headers: &HeaderMap) -> u16 {
     match self::status(headers) {
         Some(UNAVAILABLE) => 503,
@@ -144,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_are_known_by_their_content_type() {
+    fn calls_are_recognised_by_content_type() {
         let is = |kind| is_grpc(&header("content-type", kind));
         assert!(is("application/grpc") && is("application/grpc+proto"));
         assert!(is("application/grpc; charset=utf-8"));
@@ -154,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn timeouts_are_read_as_the_protocol_has_them() {
+    fn parses_grpc_timeout() {
         for (text, millis) in [
             ("1H", Some(3_600_000)),
             ("2M", Some(120_000)),
@@ -177,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn callers_have_no_endpoint_taken_for_a_bad_one() {
+    fn only_unavailable_counts_against_an_endpoint() {
         let effective = |code: &str| effective_status(200, &header("grpc-status", code));
         assert_eq!(["0", "2", "4", "12", "13"].map(effective), [200; 5]);
         assert_eq!(effective("14"), 503);
@@ -185,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_become_messages() {
+    fn body_becomes_the_grpc_message() {
         let mut out = header("content-length", "9");
         assert_eq!(
             translate(&mut out, StatusCode::FORBIDDEN, "5 % für\n".as_bytes()),
@@ -199,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn statuses_are_mapped_as_envoy_does() {
+    fn statuses_map_to_codes_as_in_envoy() {
         let mapped = [400, 401, 403, 404, 429, 502, 503, 504, 408, 431, 500];
         let codes = mapped.map(|status| code_for_status(StatusCode::from_u16(status).unwrap()));
         assert_eq!(codes, [13, 16, 7, 12, 14, 14, 14, 14, 2, 2, 2]);

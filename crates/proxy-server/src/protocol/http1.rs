@@ -1,8 +1,8 @@
-//! The HTTP/1.1 codec of the request path: heads, framing and bodies.
+//! The HTTP/1.1 codec: heads, framing and bodies (RFC 9112).
 //!
-//! Owns what bytes mean (RFC 9112, strict where a lenient reading could let two parties disagree).
-//! The tokenizer is `httparse`, names and values are checked by `http`; framing and chunks are
-//! ours. Never does I/O, never routes, never decides about retries.
+//! It is strict wherever lenient parsing could let two parties disagree about a message. `httparse`
+//! tokenizes and `http` validates names and values; framing and chunks are implemented here. Only
+//! `io` touches a socket.
 
 pub(crate) mod body;
 pub(crate) mod case;

@@ -1,9 +1,9 @@
-//! What HTTP/2 connections to clients and to upstreams share: the guard around the `h2` crate.
+//! HTTP/2 for downstream and upstream connections, on top of the `h2` crate.
 //!
-//! `h2` speaks the protocol. Some of its limits count over a connection's lifetime and so end
-//! healthy connections, and it does not report everything that a proxy must time or count. This
-//! module watches the frames on the wire and bounds the memory that they take. Never decodes HPACK
-//! and never writes a frame.
+//! `h2` implements the protocol. Some of its limits count over a connection's lifetime and so close
+//! healthy connections, and it does not report everything that a proxy must time or count. A guard
+//! therefore watches the frames on the wire and bounds their memory. It never decodes HPACK and
+//! never writes a frame.
 
 mod allowance;
 mod body_writer;

@@ -1,9 +1,8 @@
-//! The two ends of an exchange: what its flow needs of a client and of an upstream, whatever
-//! version of HTTP they speak.
+//! Version-independent traits for reading and writing HTTP messages.
 //!
-//! Owns the traits between them. They are dispatched statically: an exchange of HTTP/1.1 on both
-//! sides is compiled as if there were no other. Never knows a version; those are in the modules
-//! below.
+//! The pipeline is generic over these traits and dispatches statically, so a request that uses
+//! HTTP/1.1 on both sides pays nothing for HTTP/2. Each version implements them in its own `io`
+//! module.
 
 use std::io;
 use std::task::{Context, Poll};
@@ -22,77 +21,77 @@ pub(crate) use crate::protocol::http2::io::{
     Http2BodyReader, Http2ResponseReader, Http2ResponseWriter,
 };
 
-/// A body that is received.
+/// A body that is being received.
 pub(crate) trait BodySource {
-    /// What is at hand of it, without waiting.
+    /// Reports what is available without waiting.
     fn step(&mut self) -> Result<Step, BodyError>;
 
-    /// Waits until there is something else at hand.
+    /// Waits until the next [`BodySource::step`] may report something new.
     async fn fill(&mut self) -> Result<(), BodyError>;
 
-    /// The next `count` bytes, at most as many as the last step told.
+    /// The next `count` bytes, at most as many as the last step reported.
     fn data(&self, count: usize) -> &[u8];
 
-    /// They were used. Only this makes room for more, which is the back-pressure.
+    /// Discards `count` bytes. Only this lets the peer send more, which provides back-pressure.
     fn consume(&mut self, count: usize);
 
-    /// The next `count` bytes, consumed, without a copy.
+    /// Consumes the next `count` bytes and returns them without copying.
     fn take(&mut self, count: usize) -> Bytes;
 
-    /// Whether it is known that nothing follows what was consumed, not even trailers.
+    /// Whether it is certain that nothing follows the consumed data, not even trailers.
     fn is_finished(&self) -> bool;
 
-    /// The trailers of a body that is over, once.
+    /// Takes the trailers of a finished body.
     fn take_trailers(&mut self) -> Option<HeaderMap>;
 }
 
-/// A request's body, which tells of its client too.
+/// A request body, which also reveals the state of the client.
 pub(crate) trait RequestBody: BodySource {
-    /// Whether nothing of it arrived yet: then a client that asked for it waits for 100 Continue.
+    /// Whether no byte has arrived yet, so that the client may be waiting for 100 Continue.
     fn is_untouched(&self) -> bool;
 
-    /// From now on, what comes is the bytes of another protocol.
+    /// Treats everything that follows as tunnel data.
     fn upgrade(&mut self);
 
-    /// Ready when the client is gone, after all of the body was received.
+    /// Ready when the client has disconnected. Only meaningful once the whole body has arrived.
     fn poll_disconnect(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 }
 
-/// A body that is sent.
+/// A body that is being sent.
 pub(crate) trait BodySink {
-    /// Sends data that stays where it is; nothing follows the `last`. Little of it may wait until
+    /// Sends borrowed data; `last` means that nothing follows. Small amounts may be buffered until
     /// [`BodySink::flush`].
     async fn send(&mut self, data: &[u8], last: bool) -> io::Result<()>;
 
-    /// Sends what is at hand of `body`, and consumes it.
+    /// Sends and consumes the next `count` bytes of `body`.
     async fn forward(&mut self, body: &mut impl BodySource, count: usize) -> io::Result<()>;
 
-    /// Sends what waits.
+    /// Sends buffered data.
     async fn flush(&mut self) -> io::Result<()>;
 
     /// Ends the body.
     async fn finish(&mut self, trailers: Option<HeaderMap>) -> io::Result<()>;
 
-    /// From now on, what is sent is the bytes of another protocol.
+    /// Treats everything that follows as tunnel data.
     fn upgrade(&mut self);
 
-    /// Ready when the other side takes no more, for those who wait for what to send.
+    /// Ready when the peer accepts no more data. Poll this while waiting for data to send.
     fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 }
 
-/// The way back to a client.
+/// Writes a response to a client.
 pub(crate) trait ResponseWriter {
     type Body<'a>: BodySink
     where
         Self: 'a;
 
-    /// Tells a client that waits for it to go on (100 Continue).
+    /// Sends 100 Continue.
     async fn send_continue(&mut self) -> io::Result<()>;
 
     /// Sends an interim response.
     async fn send_interim(&mut self, head: &ResponseHead) -> io::Result<()>;
 
-    /// Makes the head of the response to `request` ready; its body follows.
+    /// Queues the head of the response to `request`, and returns the sink for its body.
     fn start_response(
         &mut self,
         request: &RequestHead,
@@ -100,43 +99,43 @@ pub(crate) trait ResponseWriter {
         options: ResponseOptions<'_>,
     ) -> Self::Body<'_>;
 
-    /// Makes the head of an answer ready that goes over to something else; its bytes follow.
+    /// Queues the head of a response that accepts an upgrade, and returns the sink for tunnel data.
     fn start_tunnel(&mut self, head: &ResponseHead, upgrade: Upgrade<'_>) -> Self::Body<'_>;
 
-    /// Ready when the client is gone, where its request's body does not tell.
+    /// Ready when the client has disconnected, for protocols whose request body does not show it.
     fn poll_disconnect(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 }
 
-/// What comes from an upstream.
+/// Reads a response from an upstream.
 pub(crate) trait ResponseReader {
     type Body<'a>: BodySource
     where
         Self: 'a;
 
-    /// Waits for the next response head, final or interim; its framing.
+    /// Waits for the next response head, final or interim, and returns the framing of its body.
     async fn read_head(
         &mut self,
         method: &Method,
         head: &mut ResponseHead,
     ) -> Result<Framing, ResponseError>;
 
-    /// The body after a final head.
+    /// The body that follows a final head.
     fn body(&mut self, framing: Framing) -> Self::Body<'_>;
 
-    /// The bytes of another protocol, after the head that agreed to it.
+    /// The tunnel data that follows a head that accepted an upgrade.
     fn tunnel(&mut self) -> Self::Body<'_>;
 }
 
-/// Why a response head did not come.
+/// Why no response head arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ResponseError {
-    /// The connection ended or broke.
+    /// The connection was closed or failed.
     ConnectionClosed,
-    /// What came is no HTTP.
+    /// The response is not valid HTTP.
     Malformed(HeadError),
-    /// The connection takes no more requests, and surely did nothing about this one.
+    /// The connection accepts no more requests, and this one was certainly not processed.
     NotProcessed,
-    /// The upstream refused the stream, and surely did nothing about the request.
+    /// The upstream refused the stream, so the request was certainly not processed.
     Refused,
     /// The upstream reset the stream.
     StreamReset,

@@ -1,12 +1,12 @@
-//! Names with underscores, which some servers read as others.
+//! Header names with underscores that imitate other headers.
 //!
-//! Owns which names a client may not imitate that way: WSGI, CGI and PHP read `_` as `-`, so that
-//! `x_forwarded_for` is there what `x-forwarded-for` is. Never judges a name without underscores.
+//! WSGI, CGI and PHP treat `_` as `-`, so `x_forwarded_for` is `x-forwarded-for` to them. A client
+//! must not be able to forge a protected header that way.
 
 use http::{HeaderMap, HeaderName, header};
 
-/// Removes the fields whose names are read as one of `ours`. A head without underscores costs a look
-/// at its names and no memory.
+/// Removes the fields that imitate a protected name. Does not allocate unless a name contains an
+/// underscore.
 pub(crate) fn remove_lookalikes(
     headers: &mut HeaderMap,
     is_protected: impl Fn(&HeaderName) -> bool,
@@ -19,15 +19,15 @@ pub(crate) fn remove_lookalikes(
     }
 }
 
-/// What such a server reads instead of this name; `None`: the name itself.
+/// The name with `-` for each `_`; `None` if it has no underscore.
 pub(super) fn normalized(name: &HeaderName) -> Option<HeaderName> {
     let name = name.as_str();
     memchr::memchr(b'_', name.as_bytes())?;
     HeaderName::from_bytes(name.replace('_', "-").as_bytes()).ok()
 }
 
-/// Whether we set this field of a request, or take it away from clients that are not trusted or that
-/// meant it for us alone. Names of one word cannot be imitated and are not here.
+/// Whether the proxy sets this request field, or removes it because it is untrusted or hop-by-hop.
+/// Names without a hyphen cannot be imitated and are not listed.
 pub(crate) fn is_proxy_controlled(name: &HeaderName) -> bool {
     matches!(
         *name,

@@ -1,45 +1,44 @@
-//! Why a request or connection ended as it did, in Envoy's words where it has one.
-//!
-//! Owns the list of response flags. Never decides which one applies.
+//! Response flags: why a request or connection ended abnormally. They use Envoy's codes where Envoy
+//! has one.
 
-/// A response flag, as log and metrics show it.
+/// A response flag, as shown in the access log and in metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ResponseFlag {
     /// No route matched.
     NoRoute,
     /// The route's cluster does not exist.
     NoCluster,
-    /// No endpoint can be used.
+    /// The cluster has no usable endpoint.
     NoHealthyUpstream,
-    /// No connection could be made.
+    /// Connecting to the upstream failed.
     UpstreamConnectFailure,
-    /// A limit of the cluster is reached.
+    /// A limit of the cluster was reached.
     UpstreamOverflow,
-    /// The route's time is over.
+    /// The route's timeout expired.
     UpstreamTimeout,
-    /// The route's `max_stream_duration` is over.
+    /// The route's `max_stream_duration` expired.
     StreamDuration,
-    /// The upstream ended the connection.
+    /// The upstream closed the connection.
     UpstreamTermination,
     /// The upstream reset the stream.
     UpstreamReset,
-    /// The upstream's answer is no HTTP.
+    /// The upstream's response is not valid HTTP.
     UpstreamProtocolError,
-    /// The client went away.
+    /// The client disconnected.
     DownstreamTermination,
     /// The client reset its stream.
     DownstreamReset,
-    /// The client's request is no HTTP, or a suspicious one.
+    /// The client's request is malformed or ambiguous.
     DownstreamProtocolError,
-    /// A body stood still for too long.
+    /// A body stalled for longer than the idle timeout.
     StreamIdleTimeout,
-    /// The client's request, its head or its first message of TLS did not arrive in time.
+    /// The request, its head or the TLS ClientHello did not arrive in time.
     RequestTimeout,
-    /// There was no room for a connection.
+    /// The connection limit was reached.
     Overload,
-    /// The listener closed and its drain time was over.
+    /// The listener closed and its drain timeout expired.
     DrainTimeout,
-    /// The last try that the route allows failed, too. Beside the flag that says how.
+    /// The last attempt that the route allows failed. Accompanies the flag that names the failure.
     RetryLimitExceeded,
 }
 
@@ -66,12 +65,13 @@ impl ResponseFlag {
         Self::RetryLimitExceeded,
     ];
 
-    /// Its place in [`ResponseFlag::ALL`].
+    /// The position in [`ResponseFlag::ALL`].
     pub(crate) fn index(self) -> usize {
         self as usize
     }
 
-    /// Envoy's abbreviation. `RT` and `LC` are our own, for what it has none for, and it means nothing else by them.
+    /// Envoy's short code. `RT` and `LC` are Skein's own; Envoy does not use them for anything
+    /// else.
     pub(crate) fn code(self) -> &'static str {
         match self {
             Self::NoRoute => "NR",

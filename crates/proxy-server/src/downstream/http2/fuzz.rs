@@ -1,4 +1,4 @@
-//! What must hold for whatever frames a client or an upstream sends: targets of `fuzz/`.
+//! Fuzz targets for arbitrary frames from a client or an upstream.
 
 use std::io;
 use std::pin::Pin;
@@ -16,10 +16,10 @@ use crate::protocol::http2::{Guard, Guarded, ResponseLimits, Role, StreamOpener}
 use crate::protocol::io::{Http2ResponseReader, ResponseReader as _};
 
 const HEAD_BYTES_MAX: usize = 4096;
-/// So much comes at a time.
+/// The size of each read.
 const READ_BYTES: usize = 700;
 
-/// Somebody who has sent all that it ever will, and takes everything.
+/// A peer that sends fixed bytes, then stays silent, and accepts every write.
 struct ScriptedPeer(Bytes);
 
 impl AsyncRead for ScriptedPeer {
@@ -56,7 +56,7 @@ impl AsyncWrite for ScriptedPeer {
     }
 }
 
-/// Calls `check` with the head of each request that would be passed on.
+/// Calls `check` with the head of each request that would be forwarded.
 pub(crate) fn requests(frames: &[u8], check: impl Fn(&RequestHead)) {
     let cx = &mut Context::from_waker(Waker::noop());
     let bytes = [PREFACE, frames].concat();
@@ -67,7 +67,7 @@ pub(crate) fn requests(frames: &[u8], check: impl Fn(&RequestHead)) {
     while let Poll::Ready(Some(Ok((request, mut respond)))) = connection.poll_accept(cx) {
         let (parts, mut body) = request.into_parts();
         let (head, checked) = request_head(parts, body.is_end_stream(), HEAD_BYTES_MAX);
-        // One without a host is refused later on.
+        // A request without a host is rejected during routing.
         let is_forwarded = checked.is_ok() && head.headers.contains_key(header::HOST);
         if is_forwarded && head.method != Method::CONNECT {
             check(&head);
@@ -80,7 +80,7 @@ pub(crate) fn requests(frames: &[u8], check: impl Fn(&RequestHead)) {
     }
 }
 
-/// Whatever answers a request ends, at the latest, when its bytes do.
+/// Reading the response to a request terminates, whatever frames the upstream sends.
 pub(crate) fn responses(frames: &[u8]) {
     let cx = &mut Context::from_waker(Waker::noop());
     let bytes = Bytes::copy_from_slice(frames);
@@ -115,10 +115,10 @@ pub(crate) fn responses(frames: &[u8]) {
         else {
             return;
         };
-        // Interim ones come before the last.
+        // Interim responses precede the final one.
         if framing.is_err() || !head.status.is_informational() {
             return;
         }
     }
-    panic!("there are more answers than bytes");
+    panic!("read more responses than there are bytes");
 }

@@ -1,7 +1,7 @@
-//! The streams of one connection, which are one task together.
+//! The futures of one connection's streams, polled by a single task.
 //!
-//! Owns who is polled: those that were woken since the last time, and nobody else. Places and their wakers
-//! are used again, so that a stream costs no more than its own memory. Never knows what a stream does.
+//! Only streams that were woken are polled. Slots and their wakers are reused, so a stream
+//! allocates nothing but its own future.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use futures_util::task::AtomicWaker;
 
-/// As many places have one word for who was woken.
+/// The number of slots that share one word of wake bits.
 const GROUP_SLOTS: usize = u64::BITS as usize;
 
-/// Futures that end in any order.
+/// A set of futures that complete in any order.
 #[derive(Debug)]
 pub(crate) struct StreamSet<F> {
     slots: Vec<Slot<F>>,
@@ -28,14 +28,14 @@ struct Slot<F> {
     waker: Waker,
 }
 
-/// Who was woken, a bit each.
+/// The wake bits of [`GROUP_SLOTS`] slots.
 #[derive(Debug)]
 struct Group {
     woken: AtomicU64,
     connection: Arc<AtomicWaker>,
 }
 
-/// Wakes one place.
+/// Wakes one slot.
 #[derive(Debug)]
 struct SlotWaker {
     group: Arc<Group>,
@@ -48,7 +48,7 @@ impl Wake for SlotWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        // A bit that is set has woken the connection, which has not looked since, or is about to look.
+        // If the bit was already set, the task has been woken or is about to poll this slot.
         if self.group.woken.fetch_or(self.bit, Ordering::AcqRel) & self.bit == 0 {
             self.group.connection.wake();
         }
@@ -73,7 +73,7 @@ impl<F: Future> StreamSet<F> {
         self.len() == 0
     }
 
-    /// Adds one, which the next [`Self::poll`] polls; nobody is woken for that.
+    /// Adds a stream for the next [`Self::poll`]. This does not wake the task.
     pub(crate) fn push(&mut self, stream: Pin<Box<F>>) {
         let slot = self.free.pop().unwrap_or_else(|| self.add_slot());
         let group = &self.groups[slot / GROUP_SLOTS];
@@ -102,10 +102,10 @@ impl<F: Future> StreamSet<F> {
         slot
     }
 
-    /// Polls each one that was woken, once, and gives what those came to that ended. Who is woken meanwhile
-    /// is polled the next time, for which the task is woken too.
+    /// Polls each woken stream once, and passes the output of completed ones to `on_complete`. A
+    /// stream that is woken meanwhile wakes the task and is polled next time.
     pub(crate) fn poll(&mut self, cx: &Context<'_>, mut on_complete: impl FnMut(F::Output)) {
-        // First, so that no one is missed who is woken from here on.
+        // Register first, so that no wake-up is lost.
         self.connection.register(cx.waker());
         for (at, group) in self.groups.iter().enumerate() {
             let mut woken = group.woken.swap(0, Ordering::AcqRel);
@@ -113,7 +113,7 @@ impl<F: Future> StreamSet<F> {
                 let slot = at * GROUP_SLOTS + woken.trailing_zeros() as usize;
                 woken &= woken - 1;
                 let Slot { stream, waker } = &mut self.slots[slot];
-                // A waker may be kept for longer than its stream lives.
+                // A waker may outlive its stream.
                 let Some(running) = stream else { continue };
                 if let Poll::Ready(output) = running.as_mut().poll(&mut Context::from_waker(waker))
                 {
@@ -134,7 +134,6 @@ mod tests {
 
     use super::*;
 
-    /// Counts how often it was woken.
     #[derive(Default)]
     struct WakeCounter(AtomicU64);
 
@@ -145,14 +144,14 @@ mod tests {
     }
 
     #[test]
-    fn only_who_was_woken_is_polled() {
+    fn polls_only_woken_streams() {
         let task = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&task));
         let cx = Context::from_waker(&waker);
         let count = GROUP_SLOTS + 10;
         let polls: Vec<Cell<u32>> = (0..count).map(|_| Cell::default()).collect();
         let wakers: Vec<Mutex<Option<Waker>>> = (0..count).map(|_| Mutex::default()).collect();
-        // It ends when it was polled so often.
+        // A stream completes on its `polls_max`-th poll.
         let stream = |at: usize, polls_max: u32| {
             let (polls, kept) = (&polls[at], &wakers[at]);
             Box::pin(poll_fn(move |cx| {
@@ -174,15 +173,15 @@ mod tests {
         for at in [3, GROUP_SLOTS + 1, 3] {
             wake(at);
         }
-        assert_eq!(task.0.load(Ordering::Relaxed), 1, "once is enough");
+        assert_eq!(task.0.load(Ordering::Relaxed), 1, "one wake-up is enough");
         streams.poll(&cx, |at| ended.push(at));
         assert_eq!(ended, [3, GROUP_SLOTS + 1]);
         assert_eq!(streams.len(), count - 2);
         assert_eq!(polls.iter().map(Cell::get).sum::<u32>() as usize, count + 2);
 
-        // Their places are taken again, and are woken by what the old ones left behind, in vain.
+        // A stale waker has no effect, and slots are reused.
         wake(3);
-        streams.poll(&cx, |_| panic!("nobody ended"));
+        streams.poll(&cx, |_| panic!("no stream should complete"));
         streams.push(stream(3, 3));
         assert_eq!(streams.slots.len(), count);
         streams.poll(&cx, |at| ended.push(at));
@@ -190,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn who_wakes_itself_does_not_hold_up_the_others() {
+    fn self_waking_stream_does_not_starve_others() {
         let task = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&task));
         let mut streams = StreamSet::new();
@@ -210,7 +209,7 @@ mod tests {
         for round in 1..4 {
             streams.poll(&Context::from_waker(&waker), |polls| ended.push(polls));
             let woken = task.0.load(Ordering::Relaxed);
-            assert_eq!(woken, round, "they have their turn again");
+            assert_eq!(woken, round, "the task is woken again");
         }
         assert_eq!((ended, streams.len()), (vec![3], 1));
     }

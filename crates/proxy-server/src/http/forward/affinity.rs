@@ -1,7 +1,7 @@
-//! What a request is known by, so that requests alike go to the same endpoint.
+//! Session affinity: the hash key that sends related requests to the same endpoint.
 //!
-//! Owns the evaluation of a route's hash policies, as Envoy's `HashPolicyImpl` does it, and the
-//! cookie that is made for a client without one. Never chooses an endpoint.
+//! Evaluates a route's hash policies as Envoy's `HashPolicyImpl` does, and generates a cookie for
+//! clients that have none. The balancer picks the endpoint.
 
 use std::io::{Cursor, Write as _};
 use std::net::IpAddr;
@@ -14,36 +14,36 @@ use smallvec::SmallVec;
 
 use crate::http::request::forwarded::{X_FORWARDED_FOR, client_address};
 
-/// The longest text of an address.
+/// The maximum length of an IP address as text.
 const ADDRESS_BYTES_MAX: usize = 48;
 
-/// By what a request is known.
+/// The result of evaluating the hash policies for a request.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Affinity {
-    /// The hash of it; `None`: by nothing.
+    /// `None` if no policy produced a hash.
     pub(crate) key: Option<u64>,
-    /// What the client is told to be known by from now on: a `Set-Cookie`.
+    /// The `Set-Cookie` value for a newly generated affinity cookie.
     pub(crate) cookie: Option<HeaderValue>,
 }
 
-/// What of a request can be hashed.
+/// The parts of a request that can be hashed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HashInput<'a> {
-    /// As they came.
+    /// The headers as the client sent them.
     pub(crate) received: &'a HeaderMap,
-    /// As the config leaves them.
+    /// The headers after filters and header edits.
     pub(crate) forwarded: &'a HeaderMap,
-    /// Those that the config sets, if only to nothing.
+    /// The names that header edits set, even if the value came out empty.
     pub(crate) overwritten: &'a [&'a str],
-    /// With its question mark; empty if there is none.
+    /// Includes the leading `?`; empty if there is no query.
     pub(crate) query: &'a str,
-    /// The address of whom the request came from.
+    /// The IP address of the downstream peer.
     pub(crate) peer: &'a str,
     pub(crate) trusted_hops: u32,
 }
 
 impl Affinity {
-    /// What `cluster` chooses by. Nothing is looked at where it does not hash.
+    /// The affinity of a request to `cluster`. It is empty unless the cluster's balancer hashes.
     pub(crate) fn for_cluster(
         cluster: &Cluster,
         policies: &[HashPolicy],
@@ -85,14 +85,14 @@ impl Affinity {
     }
 
     fn generate_cookie(&mut self, name: &str, new: &NewCookie, rng: &mut impl Rng) -> Option<u64> {
-        // There is one response head, and room for one more field in it.
+        // At most one cookie is generated per response.
         if self.cookie.is_some() {
             return None;
         }
         let value = format!("{:016x}", rng.random::<u64>());
         let mut text = format!("{name}={value}");
         if !new.ttl.is_zero() {
-            // A client that counts in seconds must not forget it before it has it.
+            // `Max-Age` counts whole seconds, and 0 would expire the cookie at once.
             let seconds = new.ttl.as_secs().max(1).to_string();
             text.push_str("; Max-Age=");
             text.push_str(&seconds);
@@ -108,9 +108,10 @@ impl Affinity {
 }
 
 impl HashInput<'_> {
-    /// Of several values the order does not matter: proxies on the way may change it.
+    /// Sorts multiple values, because intermediaries may reorder them.
     fn header(&self, name: &str) -> Option<u64> {
-        // What the config takes away is hashed as it came: nothing else could be meant.
+        // A header that the config removes is hashed as received: the policy cannot mean anything
+        // else.
         let is_forwarded = self.forwarded.contains_key(name) || self.overwritten.contains(&name);
         let values = if is_forwarded {
             self.forwarded
@@ -129,7 +130,7 @@ impl HashInput<'_> {
         Some(values.iter().fold(0, |seed, value| hash(value, seed)))
     }
 
-    /// The value of the first cookie of this name, without quotes around it.
+    /// The unquoted value of the first cookie with this name.
     fn cookie(&self, name: &str) -> Option<&[u8]> {
         let lists = self.received.get_all(header::COOKIE).iter();
         let mut pairs = lists.flat_map(|list| list.as_bytes().split(|byte| *byte == b';'));
@@ -166,16 +167,16 @@ impl HashInput<'_> {
     }
 }
 
-/// The hash of an address: of its text, as Envoy's.
+/// The hash key of an address. Like Envoy, it hashes the textual form.
 pub(crate) fn address_key(address: IpAddr) -> u64 {
     let mut text = Cursor::new([0; ADDRESS_BYTES_MAX]);
-    write!(text, "{}", address.to_canonical()).expect("every address is shorter");
+    write!(text, "{}", address.to_canonical()).expect("the buffer fits any IP address");
     let length = usize::try_from(text.position()).unwrap_or_default();
     hash(&text.get_ref()[..length], 0)
 }
 
-/// What a client says of itself is only ever cut out of its own words, and cannot change what a trusted proxy
-/// adds: claims for `fuzz/`.
+/// Fuzz target: cookie and query values are substrings of the input, and a client cannot override
+/// the address that a trusted proxy appended.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn check_client_identity(bytes: &[u8]) {
     let mut headers = HeaderMap::new();

@@ -1,7 +1,7 @@
 //! Recognises authentication schemes that authenticate a connection instead of a request.
 //!
 //! Errs on the side of finding one: a false match only costs connection reuse, while a missed one
-//! serves a client as another user. Keeping such connections private is `upstream::session`'s job.
+//! serves a client as another user. `ClientSession` keeps such connections private.
 
 use http::{HeaderMap, HeaderName, header};
 

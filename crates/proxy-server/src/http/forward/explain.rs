@@ -1,21 +1,18 @@
-//! The key of a request that is only asked about.
-//!
-//! Owns whether it can be known beforehand. Never hashes: `affinity` does, as for one that came.
+//! Predicts the hash key of a hypothetical request, for `skein explain`.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use proxy_config::compiled::{Balance, Cluster};
 
 use super::affinity::{Affinity, HashInput};
 
-const HASHES_ADDRESS: &str = "the client's address is hashed, which is not known here";
-const HASHES_NEW_COOKIE: &str = "a cookie would be made at random, and is hashed";
-const NOTHING_TO_HASH: &str =
-    "the request has nothing of what is hashed, so one is drawn at random";
-const HASHES_EDITED_HEADER: &str = "a header is hashed that is changed on its way";
+const HASHES_ADDRESS: &str = "the key depends on the client address, which is unknown here";
+const HASHES_NEW_COOKIE: &str = "the key depends on a randomly generated cookie";
+const NOTHING_TO_HASH: &str = "no hash policy matches the request, so the endpoint is random";
+const HASHES_EDITED_HEADER: &str = "the key depends on a header that the config edits";
 const MALFORMED: &str = "a header is malformed";
 
-/// The key that `cluster` would choose by, or why that is not known. Without a request it is asked
-/// for a connection, which is known by its address alone.
+/// The key that `cluster` would hash `request` by, or why it cannot be predicted. `None` stands for
+/// a TCP or UDP client, which is hashed by its address alone.
 pub(crate) fn explain_hash_key(
     cluster: &Cluster,
     request: Option<&proxy_config::HashInput<'_>>,
@@ -26,7 +23,7 @@ pub(crate) fn explain_hash_key(
     }
     let headers = header_map(request).ok_or(MALFORMED)?;
     let query = format!("?{}", request.query);
-    // The peer is not known: it plays no part if two different ones have the same key.
+    // The peer is unknown. It is irrelevant if two different peers produce the same key.
     let [first, second] = ["192.0.2.1", "192.0.2.2"].map(|peer| {
         let input = HashInput {
             received: &headers,
@@ -47,7 +44,7 @@ pub(crate) fn explain_hash_key(
     first.key.ok_or(NOTHING_TO_HASH)
 }
 
-/// The headers as they would come; `None`: they could not.
+/// `None` if a header is invalid.
 fn header_map(request: &proxy_config::HashInput<'_>) -> Option<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (name, value) in request.headers {

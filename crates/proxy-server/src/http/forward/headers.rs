@@ -164,28 +164,28 @@ fn request_fields(
     trailers
 }
 
-/// What our response adds to the upstream's.
+/// How a response is delivered to the client.
 #[derive(Debug)]
 pub(crate) struct ResponseOptions<'a> {
     /// How the body is framed towards the client.
     pub(crate) framing: Framing,
     pub(crate) connection: ConnectionOption,
-    /// Gives a response without a date one.
+    /// Supplies `Date` if the response has none.
     pub(crate) clock: &'a mut WallClock,
 }
 
-/// What the client is told about its connection.
+/// What a response announces about the client's connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ConnectionOption {
-    /// It stays, which HTTP/1.1 need not say.
+    /// It stays open, which is the default in HTTP/1.1.
     KeepAlive,
-    /// It stays, which an HTTP/1.0 client must be told.
+    /// It stays open, which an HTTP/1.0 client needs to see in a `Connection` header.
     KeepAliveHttp10,
-    /// It ends after this response.
+    /// It is closed after this response.
     Close,
 }
 
-/// Writes the response head for a client that speaks HTTP/1.
+/// Writes a response head for an HTTP/1 client.
 pub(crate) fn write_response(
     out: &mut Vec<u8>,
     method: &Method,
@@ -213,7 +213,7 @@ fn write_status(out: &mut Vec<u8>, head: &ResponseHead) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Writes a response's fields for a client.
+/// Adds the fields of a response to `out`: the end-to-end ones, `Date` and the framing.
 pub(crate) fn response_fields(
     out: &mut impl FieldSink,
     method: &Method,
@@ -221,7 +221,7 @@ pub(crate) fn response_fields(
     options: ResponseOptions<'_>,
 ) {
     let named = named_by_connection(&head.headers);
-    // Without a body the length tells what a GET would get (RFC 9110, 8.6), but for 204.
+    // In a response to HEAD or in a 304, the length is that of the omitted body (RFC 9110, 8.6).
     let forwards_length =
         options.framing == Framing::Empty && (method == Method::HEAD || head.status == 304);
     let mut has_date = false;
@@ -258,7 +258,7 @@ fn is_empty_body(method: &Method, head: &ResponseHead, framing: Framing) -> bool
         && !matches!(head.status.as_u16(), 204 | 304)
 }
 
-/// Writes the head of an answer that goes over to something else, for HTTP/1.
+/// Writes the HTTP/1 response head that accepts an upgrade.
 pub(crate) fn write_upgrade_response(out: &mut Vec<u8>, head: &ResponseHead, upgrade: Upgrade<'_>) {
     let Upgrade::Protocol(name) = upgrade else {
         out.extend_from_slice(b"HTTP/1.1 200 OK\r\n");
@@ -272,14 +272,14 @@ pub(crate) fn write_upgrade_response(out: &mut Vec<u8>, head: &ResponseHead, upg
     out.extend_from_slice(b"\r\n\r\n");
 }
 
-/// Writes an interim response (1xx) as it came, without hop-by-hop fields, for HTTP/1.
+/// Writes an interim (1xx) response for an HTTP/1 client.
 pub(crate) fn write_interim(out: &mut Vec<u8>, head: &ResponseHead) {
     write_status(out, head);
     interim_fields(out, head);
     out.extend_from_slice(b"\r\n");
 }
 
-/// Writes an interim response's fields.
+/// Adds the end-to-end fields of an interim response to `out`.
 pub(crate) fn interim_fields(out: &mut impl FieldSink, head: &ResponseHead) {
     let named = named_by_connection(&head.headers);
     for (name, value) in &head.headers {
@@ -289,7 +289,7 @@ pub(crate) fn interim_fields(out: &mut impl FieldSink, head: &ResponseHead) {
     }
 }
 
-/// Whether a client takes trailers (TE: trailers); otherwise they are dropped (RFC 9110, 6.5.1).
+/// Whether a client sent `TE: trailers`. Otherwise trailers are dropped (RFC 9110, 6.5.1).
 pub(crate) fn wants_trailers(headers: &HeaderMap) -> bool {
     let mut values = headers.get_all(header::TE).iter();
     values.any(|value| accepts_trailers(value.as_bytes()))
@@ -300,7 +300,7 @@ fn accepts_trailers(te: &[u8]) -> bool {
         .any(|coding| coding.trim_ascii().eq_ignore_ascii_case(b"trailers"))
 }
 
-/// The field names in Connection, beyond the usual options.
+/// The field names that `Connection` lists, without the usual options.
 fn named_by_connection(headers: &HeaderMap) -> SmallVec<[&str; 4]> {
     let mut named = SmallVec::new();
     tokens_except_keep_alive(headers)
@@ -310,7 +310,7 @@ fn named_by_connection(headers: &HeaderMap) -> SmallVec<[&str; 4]> {
     named
 }
 
-/// Whether a field is for the next hop only.
+/// Whether a field applies to one hop only. `named` is from [`named_by_connection`].
 fn is_hop_by_hop(name: &HeaderName, named: &[&str]) -> bool {
     matches!(
         *name,

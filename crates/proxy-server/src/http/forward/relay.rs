@@ -1,6 +1,4 @@
-//! A response's body on its way from the upstream to the client.
-//!
-//! Owns the copying from one end to the other. Reads no more than the client takes.
+//! Copies a response body from the upstream to the client, with back-pressure.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -11,14 +9,14 @@ use crate::protocol::grpc;
 use crate::protocol::http1::{BodyError, Step};
 use crate::protocol::io::{BodySink, BodySource};
 
-/// Why a response body did not come through.
+/// Why relaying a body failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RelayError {
-    /// The upstream broke off.
+    /// The upstream's connection failed, or its body is malformed.
     Upstream,
-    /// It reset the stream.
+    /// The upstream reset the stream.
     UpstreamReset,
-    /// The client takes no more.
+    /// The client accepts no more data.
     Client,
 }
 
@@ -31,8 +29,8 @@ impl From<BodyError> for RelayError {
     }
 }
 
-/// Copies a response body; what is pending at the client (the head) goes with its first bytes. Tells
-/// the status that the trailers of a call of gRPC have.
+/// Copies a response body. The queued response head is sent together with its first bytes. Returns
+/// the `grpc-status` of the trailers, if any.
 pub(crate) async fn relay(
     upstream: &mut impl BodySource,
     client: &mut impl BodySink,
@@ -43,7 +41,7 @@ pub(crate) async fn relay(
             Ok(Step::Data(count)) => {
                 let sent = client.forward(upstream, count).await;
                 sent.map_err(|_| RelayError::Client)?;
-                // Where more is always at hand, this alone tells that it flows.
+                // If data is always available, this is the only place that records progress.
                 if !upstream.is_finished() {
                     progress.mark();
                 }
@@ -65,7 +63,7 @@ pub(crate) async fn relay(
     Ok(status)
 }
 
-/// Waits for more of the body, or for the client to take no more.
+/// Waits for more of the body, and fails if the sink closes first.
 pub(crate) async fn wait_for_data(
     upstream: &mut impl BodySource,
     client: &mut impl BodySink,
@@ -91,7 +89,7 @@ mod tests {
     use super::*;
     use crate::http::forward::mirror::Nobody;
 
-    /// A body of which more is always at hand.
+    /// A body whose next byte is always available.
     struct AlwaysReady(usize);
 
     impl BodySource for AlwaysReady {
@@ -103,7 +101,7 @@ mod tests {
         }
 
         async fn fill(&mut self) -> Result<(), BodyError> {
-            unreachable!("nobody has to wait for it")
+            unreachable!("data is always available")
         }
 
         fn data(&self, count: usize) -> &[u8] {
@@ -129,7 +127,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_never_has_to_be_waited_for_does_not_stand_still() {
+    async fn records_progress_for_a_body_that_never_blocks() {
         let began = Instant::now();
         let progress = Progress::new(began);
         relay(&mut AlwaysReady(2), &mut Nobody, &progress)

@@ -1,7 +1,7 @@
-//! Whether a request is tried again, and after how long.
+//! The rules for whether to retry a request, and how long to back off.
 //!
-//! Owns the rule: never once a response has begun, never a request that may have had an effect
-//! (RFC 9110, 9.2.2), never beyond the budget. Pure; the budget's numbers are `upstream::limits`'.
+//! A request is never retried once its response has started, nor by default if it may have had an
+//! effect (RFC 9110, 9.2.2). These functions are pure; `retry_state` applies the budget.
 
 use std::time::Duration;
 
@@ -12,34 +12,33 @@ use rand::{Rng, RngExt as _};
 use crate::http::request::trusted_headers::joined_values;
 use crate::protocol::http1::ResponseHead;
 
-/// How a try failed.
+/// How an attempt failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AttemptFailure {
     /// Nothing of the request was sent.
     NotSent,
-    /// The upstream refused it before it looked at it.
+    /// The upstream refused the request without processing it.
     Refused,
-    /// The connection broke, or what came was no HTTP, before a response head.
+    /// The connection failed, or sent invalid HTTP, before a response head.
     Reset,
-    /// The try's own time was over.
+    /// The per-try timeout expired.
     TimedOut,
-    /// The upstream's answer fulfils a condition.
+    /// The response matches a retry condition.
     RetriableResponse,
-    /// The upstream's answer to a gRPC call does, by a status that the config names: it says itself
-    /// that the call may be made again.
+    /// The response has a gRPC status that the policy lists. With it the upstream itself declares
+    /// that the call can be repeated.
     RetriableGrpcStatus,
 }
 
-/// What of a request matters for trying again.
+/// The properties of a request that decide whether it is safe to retry.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RetrySafety {
-    /// Sending it twice is as good as once.
     pub(crate) idempotent: bool,
-    /// Its body can be sent from the start again.
+    /// The body can be replayed from its start.
     pub(crate) body_buffered: bool,
 }
 
-/// Whether `policy` wants another try after `failure`, and it is safe.
+/// Whether `policy` asks for a retry after `failure`, and a retry is safe.
 pub(crate) fn should_retry(
     policy: &RetryPolicy,
     failure: AttemptFailure,
@@ -58,16 +57,16 @@ pub(crate) fn should_retry(
     let when = &policy.when;
     match failure {
         AttemptFailure::RetriableResponse | AttemptFailure::RetriableGrpcStatus => true,
-        // No answer came, by whatever end of the try: to Envoy, too, each of them is a reset.
+        // As in Envoy, every failure without a response counts as a reset.
         _ if when.reset || when.server_error || when.gateway_error => true,
         AttemptFailure::NotSent => when.connect_failure || when.reset_before_request,
-        // As good as never sent, so what is asked for that holds here too.
+        // A refused request is as good as unsent, so `connect_failure` covers it too.
         AttemptFailure::Refused => when.refused_stream || when.connect_failure,
         AttemptFailure::Reset | AttemptFailure::TimedOut => false,
     }
 }
 
-/// What an answer fails by, if it does.
+/// The failure that a response amounts to under `policy`, if any.
 pub(crate) fn classify_response(
     policy: &RetryPolicy,
     response: &ResponseHead,
@@ -80,8 +79,8 @@ pub(crate) fn classify_response(
     }
 }
 
-/// How long an answer asks to wait, if the policy wants to know and finds it bearable. A date is
-/// not understood, as in Envoy.
+/// The response's `Retry-After`, if the policy honours it and it is within the policy's limit. As
+/// in Envoy, dates are ignored.
 pub(crate) fn retry_after(policy: &RetryPolicy, response: &ResponseHead) -> Option<Duration> {
     let wait_max = policy.retry_after?;
     let value = response.headers.get(header::RETRY_AFTER)?.to_str().ok()?;
@@ -97,8 +96,8 @@ pub(crate) fn is_idempotent(method: &Method) -> bool {
     )
 }
 
-/// The pause before retry number `retry` (from 1): uniform below (2^retry − 1) × base, so that
-/// those who failed together do not return together.
+/// The delay before retry number `retry` (from 1). It is uniform below (2^retry − 1) × base, so
+/// that requests that failed together do not retry together.
 pub(crate) fn back_off(policy: BackOff, retry: u32, rng: &mut impl Rng) -> Duration {
     let factor = 2_u32.saturating_pow(retry) - 1;
     let bound = policy.base.saturating_mul(factor).min(policy.max);
@@ -119,7 +118,7 @@ mod tests {
     };
 
     #[test]
-    fn what_was_sent_is_only_repeated_if_it_is_idempotent() {
+    fn sent_request_is_retried_only_if_idempotent() {
         let post = RetrySafety {
             idempotent: false,
             ..SAFE
@@ -156,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_reset_before_it_was_sent_can_be_asked_for_alone() {
+    fn reset_before_request_covers_only_unsent_requests() {
         let unsent = RetryPolicy {
             when: RetryOn {
                 reset_before_request: true,
@@ -175,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_have_had_its_effect_is_repeated_only_if_the_config_says_so() {
+    fn non_idempotent_request_is_retried_only_if_configured() {
         let post = RetrySafety {
             idempotent: false,
             ..SAFE
@@ -231,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_is_whatever_ends_a_try_without_an_answer() {
+    fn reset_covers_every_failure_without_a_response() {
         let reset = RetryPolicy {
             when: RetryOn {
                 reset: true,
@@ -256,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_s_wish_to_wait_is_heard_within_bounds() {
+    fn retry_after_is_honoured_up_to_the_limit() {
         let policy = |seconds: Option<u64>| RetryPolicy {
             retry_after: seconds.map(Duration::from_secs),
             ..RetryPolicy::BUILT_IN

@@ -11,7 +11,7 @@ use crate::protocol::http1::{Framing, ResponseHead, keep_alive_timeout, wants_cl
 /// short one: the request needs time to get there.
 const KEEP_ALIVE_MARGIN: Duration = Duration::from_secs(1);
 
-/// Whether the upstream's connection can serve another request.
+/// Whether an upstream connection can serve another request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UpstreamReuse {
     Yes {
@@ -39,8 +39,9 @@ pub(crate) fn reuse_after(response: &ResponseHead, framing: Framing) -> Upstream
     UpstreamReuse::Yes { until }
 }
 
-/// Whether the upstream may think that the answer ends elsewhere, so that more of it would pass for the next one: it
-/// has both framings at once, or is a 204 that announces a body.
+/// Whether the upstream may disagree about where the response ends, so that its remainder would
+/// pass for the next response. That is so if it has both framings, or is a 204 that announces a
+/// body.
 fn has_ambiguous_framing(response: &ResponseHead) -> bool {
     use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
     let is_coded = response.headers.contains_key(TRANSFER_ENCODING);

@@ -1,7 +1,6 @@
-//! Who the client is, through the proxies before us.
+//! The `X-Forwarded-*` and `X-Request-Id` headers, and how far they are trusted.
 //!
-//! Owns how far X-Forwarded-For (Envoy's `xff_num_trusted_hops` with `use_remote_address`) and
-//! X-Forwarded-Client-Cert are believed. Never writes a header.
+//! `X-Forwarded-For` is read like Envoy's `xff_num_trusted_hops` with `use_remote_address`.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -13,17 +12,17 @@ pub(crate) const X_FORWARDED_PROTO: &str = "x-forwarded-proto";
 pub(crate) const X_REQUEST_ID: &str = "x-request-id";
 pub(crate) const X_FORWARDED_CLIENT_CERT: &str = "x-forwarded-client-cert";
 
-/// A request id from outside may have so many bytes; a longer one is replaced.
+/// A longer incoming request id is replaced.
 const REQUEST_ID_BYTES_MAX: usize = 128;
 
-/// The client's address: that of the peer or, with `trusted_hops` proxies before us, the one which
-/// the outermost of them saw. Where the list is too short, or has no address there, it is the peer's.
+/// The client's address: the peer's, or the one that the outermost of `trusted_hops` proxies saw.
+/// Falls back to the peer's if the list is too short or that entry is not an address.
 pub(crate) fn client_address(headers: &HeaderMap, peer: IpAddr, trusted_hops: u32) -> IpAddr {
     if trusted_hops == 0 {
         return peer;
     }
-    // From the end: the last one is what the hop nearest to us saw. What stands before the trusted ones is the
-    // client's own, and must make no difference, not even by being no text.
+    // Read from the end, where the nearest hop appended its entry. The client controls everything
+    // before the trusted entries, so that must have no effect, even if it is not UTF-8.
     let lists = headers.get_all(X_FORWARDED_FOR).iter().rev();
     let is_separator = |byte: &u8| matches!(byte, b',' | b' ' | b'\t');
     lists
@@ -34,8 +33,8 @@ pub(crate) fn client_address(headers: &HeaderMap, peer: IpAddr, trusted_hops: u3
         .unwrap_or(peer)
 }
 
-/// An address as load balancers write it: alone, with a port (Azure's Application Gateway, AWS's
-/// ALB), or in brackets.
+/// Parses an address as load balancers write it: bare, with a port (Azure's Application Gateway,
+/// AWS's ALB), or in brackets.
 fn parse_address(entry: &str) -> Option<IpAddr> {
     let with_port = || entry.parse().ok().map(|it: SocketAddr| it.ip());
     let in_brackets = || {
@@ -81,18 +80,18 @@ impl<'a> Vouched<'a> {
     }
 }
 
-/// The request id that came along, if it can be kept.
+/// The request id that the client sent, if it is acceptable.
 pub(crate) fn incoming_request_id(headers: &HeaderMap) -> Option<&str> {
-    // By a text, the name would be checked anew for each request.
+    // A lookup by `&str` would validate the name again for each request.
     static NAME: HeaderName = HeaderName::from_static(X_REQUEST_ID);
     let id = headers.get(&NAME)?.to_str().ok()?;
     (1..=REQUEST_ID_BYTES_MAX).contains(&id.len()).then_some(id)
 }
 
-/// A new request id: a random UUID (RFC 9562, version 4) of these bits.
+/// Formats random `bits` as a UUID (RFC 9562, version 4).
 pub(crate) fn new_request_id(bits: u128) -> String {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    /// Where the two digits of each byte stand.
+    /// The offset of each byte's two hex digits.
     const OFFSETS: [usize; 16] = [0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34];
     let bits = bits & !(0xf << 76) & !(0x3 << 62) | 4 << 76 | 2 << 62;
     let mut id = [b'-'; 36];
@@ -100,7 +99,7 @@ pub(crate) fn new_request_id(bits: u128) -> String {
         id[at] = DIGITS[usize::from(byte >> 4)];
         id[at + 1] = DIGITS[usize::from(byte & 15)];
     }
-    String::from_utf8(id.to_vec()).expect("digits are text")
+    String::from_utf8(id.to_vec()).expect("hex digits are ASCII")
 }
 
 #[cfg(test)]
@@ -108,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_trusted_hops_are_believed() {
+    fn client_address_honours_only_trusted_hops() {
         let peer: IpAddr = "9.9.9.9".parse().unwrap();
         let of = |lists: &[&str], hops| {
             let mut headers = HeaderMap::new();
@@ -122,14 +121,14 @@ mod tests {
         assert_eq!(of(&["1.1.1.1", "2.2.2.2"], 2), "1.1.1.1");
         assert_eq!(of(&["1.1.1.1, 2.2.2.2"], 3), "9.9.9.9");
         assert_eq!(of(&["evil, 2.2.2.2"], 2), "9.9.9.9");
-        // Else a client could pass for the proxy that it came through.
+        // Otherwise a client could impersonate the proxy that it came through.
         assert_eq!(of(&["é, 2.2.2.2"], 1), "2.2.2.2");
         assert_eq!(of(&["é", "2.2.2.2"], 1), "2.2.2.2");
         assert_eq!(of(&[], 1), "9.9.9.9");
     }
 
     #[test]
-    fn addresses_are_read_as_load_balancers_write_them() {
+    fn parses_addresses_as_load_balancers_write_them() {
         for (list, hops, client) in [
             ("1.1.1.1:54321", 1, "1.1.1.1"),
             ("[2001:db8::1]:8080", 1, "2001:db8::1"),
@@ -160,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_request_ids_are_kept_unless_they_are_huge() {
+    fn incoming_request_id_is_kept_unless_too_long() {
         let mut headers = HeaderMap::new();
         assert_eq!(incoming_request_id(&headers), None);
         headers.insert(X_REQUEST_ID, "abc".parse().unwrap());

@@ -1,6 +1,6 @@
-//! Whom a request is for: host, path and query, in the form that is matched and forwarded.
+//! The request target: host, path and query, in the form that is matched and forwarded.
 //!
-//! Owns the precedence between the target and the Host header (RFC 9112, 3.2). Never routes.
+//! Implements the precedence between the target and the `Host` header (RFC 9112, 3.2).
 
 use http::{HeaderValue, Method, Version, header};
 use proxy_config::compiled::UrlRules;
@@ -11,16 +11,16 @@ use crate::protocol::http1::{HeadError, RequestHead};
 /// A request's destination.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Target<'a> {
-    /// As the client wrote it, with its port: what the upstream is sent.
+    /// As the client wrote it, including the port.
     pub(crate) host: &'a str,
     pub(crate) path: RequestPath<'a>,
-    /// With its question mark; empty if there is none.
+    /// Includes the leading `?`; empty if there is no query.
     pub(crate) query: &'a str,
 }
 
 impl<'a> Target<'a> {
-    /// Reads the target and the Host header. An absolute target wins over Host, which must be there
-    /// all the same. `is_tls`: the client came by TLS.
+    /// Parses the target and the `Host` header. An absolute target overrides `Host`, which is still
+    /// required. `is_tls` describes the downstream connection.
     pub(crate) fn parse(
         head: &'a RequestHead,
         rules: impl Into<UrlRules>,
@@ -44,7 +44,7 @@ impl<'a> Target<'a> {
         } else if target == "*" && head.method == Method::OPTIONS {
             (host_field, target)
         } else {
-            return Err(HeadError::Malformed("the request target has no known form"));
+            return Err(HeadError::Malformed("the request target is malformed"));
         };
         if normalize_host(host).is_err() {
             return Err(HeadError::Malformed("the host is malformed"));
@@ -58,13 +58,13 @@ impl<'a> Target<'a> {
         Ok(Self { host, path, query })
     }
 
-    /// That of CONNECT is a host and its port, and nothing else (RFC 9110, 9.3.6).
+    /// The target of CONNECT is a host and a port, and nothing else (RFC 9110, 9.3.6).
     fn parse_connect(authority: &'a str) -> Result<Self, HeadError> {
         let port = authority.rsplit_once(':').map(|(_, port)| port.parse());
         let has_port = matches!(port, Some(Ok(1..=u16::MAX)));
         if !has_port || normalize_host(authority).is_err() {
             return Err(HeadError::Malformed(
-                "the target of CONNECT is no host:port",
+                "the target of CONNECT is not host:port",
             ));
         }
         Ok(Self {
@@ -75,7 +75,8 @@ impl<'a> Target<'a> {
     }
 }
 
-/// What is passed on is read by the next one as it was here, and a time limit is one or none: claims for `fuzz/`.
+/// Fuzz check: a forwarded target parses to the same value again, and parsing `grpc-timeout` does
+/// not panic.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn check_target_round_trip(head: &RequestHead, rules: UrlRules) {
     let _ = crate::protocol::grpc::timeout(&head.headers);
@@ -87,7 +88,7 @@ pub(crate) fn check_target_round_trip(head: &RequestHead, rules: UrlRules) {
     }
     let mut forwarded = head.clone();
     forwarded.target = format!("{}{}", parsed.path.full(), parsed.query).into();
-    let host = HeaderValue::from_str(parsed.host).expect("it came in a header or a target");
+    let host = HeaderValue::from_str(parsed.host).expect("the host came from a header or a target");
     forwarded.headers.insert(header::HOST, host);
     assert_eq!(
         Target::parse(&forwarded, rules, false).as_ref(),
@@ -95,7 +96,7 @@ pub(crate) fn check_target_round_trip(head: &RequestHead, rules: UrlRules) {
     );
 }
 
-/// The one Host header. Missing, twice or not text: refused, whatever the version.
+/// The `Host` header. In every HTTP version it must occur exactly once and be text.
 fn host_header(head: &RequestHead) -> Result<&str, HeadError> {
     let mut values = head.headers.get_all(header::HOST).iter();
     match (values.next().map(HeaderValue::to_str), values.next()) {
@@ -106,8 +107,8 @@ fn host_header(head: &RequestHead) -> Result<&str, HeadError> {
     }
 }
 
-/// What follows `http://`, or `https://` where the connection is that: believing it elsewhere would let
-/// a client choose what the upstream thinks.
+/// Strips `http://`, or `https://` on a TLS connection. Accepting `https://` on a plaintext one
+/// would let the client choose which scheme the upstream sees.
 fn strip_scheme(target: &str, is_tls: bool) -> Option<&str> {
     let known = ["http://", "https://"].into_iter();
     let mut known = known.take(if is_tls { 2 } else { 1 });
@@ -137,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn forms_of_targets_are_read() {
+    fn parses_every_target_form() {
         for (target, host, path, query) in [
             ("/a?b=/c?d", "h:80", "/a", "?b=/c?d"),
             ("/a/../b//c", "h:80", "/b/c", ""),
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn doubtful_targets_are_refused() {
+    fn rejects_ambiguous_targets() {
         for (target, hosts) in [
             ("/", &[][..]),
             ("/", &["a", "a"]),

@@ -1,6 +1,7 @@
-//! The headers of a request as routes and variables see them.
+//! The request headers as route matching and header variables see them.
 //!
-//! Owns that a client cannot show the config one host, scheme or certificate, and the upstream another. Never changes a header.
+//! This view keeps a client from showing the config one host, scheme or certificate and the
+//! upstream another. It never modifies a header.
 
 use std::borrow::Cow;
 
@@ -9,24 +10,24 @@ use proxy_config::{Headers, first_scheme};
 
 use super::forwarded::{Vouched, X_FORWARDED_PROTO};
 
-/// Every request has these, whatever came.
+/// Headers that every request has in this view, whether or not the client sent them.
 pub(crate) const SUPPLIED: [&str; 2] = ["host", X_FORWARDED_PROTO];
 
-/// What came, and what decides how far it counts.
+/// The received headers, without the values that cannot be trusted.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TrustedHeaders<'a> {
     pub(crate) headers: &'a HeaderMap,
-    /// That of the target, which wins over the header (RFC 9112, 3.2.2).
+    /// The host of the request target, which overrides the `Host` header (RFC 9112, 3.2.2).
     pub(crate) host: &'a str,
-    /// How the peer came.
+    /// The scheme of the downstream connection.
     pub(crate) scheme: &'static str,
-    /// Whether the peer is a proxy that is believed how its own client came.
+    /// Whether the peer is a trusted proxy, so that its `X-Forwarded-Proto` counts.
     pub(crate) is_trusted: bool,
     pub(crate) vouched: Vouched<'a>,
 }
 
 impl TrustedHeaders<'_> {
-    /// How the client came to the first of the proxies.
+    /// The scheme that the client used towards the first proxy.
     pub(crate) fn first_scheme(&self) -> &'static str {
         first_scheme(&self.value(X_FORWARDED_PROTO).unwrap_or_default())
     }
@@ -52,7 +53,7 @@ impl Headers for TrustedHeaders<'_> {
     }
 }
 
-/// A header with all its values, also those that are no text.
+/// All values of a header, joined by commas. Invalid UTF-8 is replaced, not dropped.
 pub(crate) fn joined_values<'a>(headers: &'a HeaderMap, name: &str) -> Option<Cow<'a, str>> {
     let text = |value: &'a HeaderValue| String::from_utf8_lossy(value.as_bytes());
     let mut values = headers.get_all(name).iter();

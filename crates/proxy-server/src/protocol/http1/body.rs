@@ -1,7 +1,8 @@
-//! Bodies: finds the data in what arrived, for every framing, and frames data as chunks.
+//! Decodes bodies in every framing, and encodes chunks (RFC 9112, 7.1).
 //!
-//! Owns the chunk grammar (RFC 9112, 7.1), strict for requests: CR LF only, hex digits only.
-//! Responses may be sloppy, since they are framed again. Never copies data: a step tells how many bytes at the front of the buffer are data.
+//! Requests are parsed strictly: only CR LF and hex digits. Responses are parsed leniently, because
+//! they are framed again. The decoder never copies: a step reports how many bytes at the front of
+//! the buffer are data.
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::HeaderMap;
@@ -10,42 +11,41 @@ use super::framing::Framing;
 use super::head::LineEnds;
 use super::trailers::{TRAILER_BYTES_MAX, parse_trailers};
 
-/// A chunk's size line with its extensions may have so many bytes.
+/// The limit of a chunk size line, including its extensions.
 const SIZE_LINE_BYTES_MAX: usize = 4096;
-/// All extensions of one body together, so that tiny chunks cannot hide a flood of them.
+/// The limit of all chunk extensions in one body, so that tiny chunks cannot carry a flood of them.
 const EXTENSION_BYTES_MAX: usize = 16 * 1024;
-/// More hex digits do not fit 60 bits, and no body is that large.
+/// More hex digits exceed 60 bits, and no body is that large.
 const SIZE_DIGITS_MAX: usize = 15;
 
-/// Why a body is refused.
+/// Why receiving a body failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BodyError {
-    /// The chunk grammar is broken.
+    /// The chunk framing or the trailers are invalid.
     #[error("{0}")]
     Malformed(&'static str),
     /// It is longer than its route takes; only who knows the route says so.
     #[error("the body is too large")]
     TooLarge,
-    /// The connection ended before the body did.
+    /// The connection closed before the end of the body.
     #[error("the body ended early")]
     Truncated,
-    /// Who sends it gave it up, and the connection goes on (HTTP/2).
-    #[error("the body was given up")]
+    /// The sender reset the stream (HTTP/2).
+    #[error("the stream was reset")]
     Reset,
 }
 
-/// What the front of the buffer is.
+/// What a body has available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// So many bytes of data (at least 1). Use them, then [`BodyDecoder::consume`] them.
+    /// This many bytes of data, at least 1. Use them, then consume them.
     Data(usize),
-    /// Nothing yet: read more.
+    /// Nothing yet: wait for more input.
     Pending,
-    /// The body is over.
+    /// The body is complete.
     End,
 }
 
-/// Where in a body the decoder is.
 #[derive(Debug)]
 enum DecoderState {
     Length(u64),
@@ -64,7 +64,7 @@ enum ChunkState {
     Trailers,
 }
 
-/// Finds the data of one body.
+/// The decoder of one body.
 #[derive(Debug)]
 pub(crate) struct BodyDecoder {
     state: DecoderState,
@@ -97,12 +97,12 @@ impl BodyDecoder {
         }
     }
 
-    /// Whether the body is over.
+    /// Whether the body is complete.
     pub(crate) fn is_end(&self) -> bool {
         matches!(self.state, DecoderState::End)
     }
 
-    /// Looks at the front of `buffer`, and takes away what is framing.
+    /// Consumes any framing at the front of `buffer`, and reports what follows.
     pub(crate) fn step(&mut self, buffer: &mut BytesMut) -> Result<Step, BodyError> {
         loop {
             let available = buffer.len() as u64;
@@ -125,13 +125,13 @@ impl BodyDecoder {
         }
     }
 
-    /// Takes `count` bytes of data, at most as many as the last step told, off `buffer`.
+    /// Removes `count` bytes of data from `buffer`, at most as many as the last step reported.
     pub(crate) fn consume(&mut self, buffer: &mut BytesMut, count: usize) {
         buffer.advance(count);
         self.advance(count);
     }
 
-    /// [`BodyDecoder::consume`] for those who keep the data.
+    /// Like [`BodyDecoder::consume`], but returns the data.
     pub(crate) fn take(&mut self, buffer: &mut BytesMut, count: usize) -> Bytes {
         self.advance(count);
         buffer.split_to(count).freeze()
@@ -155,7 +155,7 @@ impl BodyDecoder {
         }
     }
 
-    /// The connection ended: fine only where that ends the body.
+    /// Handles the end of the connection, which is an error unless it may end the body.
     pub(crate) fn at_eof(&mut self) -> Result<(), BodyError> {
         match self.state {
             DecoderState::UntilClose => {
@@ -171,12 +171,12 @@ impl BodyDecoder {
         }
     }
 
-    /// The trailers of a chunked body that is over, once.
+    /// Takes the trailers of a complete chunked body.
     pub(crate) fn take_trailers(&mut self) -> Option<HeaderMap> {
         self.trailers.take()
     }
 
-    /// Reads a piece of chunk framing; false when it has not arrived whole.
+    /// Consumes one element of chunk framing. Returns false if it is incomplete.
     fn read_chunk_framing(
         &mut self,
         state: ChunkState,
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn every_framing_is_read_however_it_is_cut() {
+    fn decodes_every_framing_at_every_split() {
         let chunked = b"5\r\nhello\r\n06 ; a=b\r\n world\r\n0\r\nx-sum: 1\r\n\r\nnext";
         for piece in 1..=chunked.len() {
             let read = |framing, input: &[u8]| decode(framing, input, piece).unwrap();
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_chunks_are_refused_and_short_bodies_noticed() {
+    fn rejects_malformed_chunks_and_truncated_bodies() {
         for broken in [
             &b"\r\n"[..],
             b"x\r\n",
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn floods_of_extensions_are_refused() {
+    fn rejects_floods_of_chunk_extensions() {
         let line = format!("{};{}\r\n", 1, "e".repeat(SIZE_LINE_BYTES_MAX));
         assert!(decode(Framing::Chunked, line.as_bytes(), 64).is_err());
         let many = format!("1;{}\r\na\r\n", "e".repeat(1000)).repeat(17);
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_reads_back() {
+    fn encoded_chunks_round_trip() {
         for size in [1, 9, 10, 15, 16, 255, 4096, 70_000] {
             let mut out = Vec::new();
             write_chunk_start(&mut out, size);

@@ -1,7 +1,8 @@
-//! Where a message's body ends, and whether its connection can be used again.
+//! Determines where an HTTP/1 body ends, from `Content-Length` and `Transfer-Encoding` (RFC 9112,
+//! 6).
 //!
-//! Owns the reading of Content-Length, Transfer-Encoding and Connection (RFC 9112, 6 and 9).
-//! Stricter than the RFC in requests: what two readers could understand differently is refused.
+//! For requests this is stricter than the RFC: anything that two parsers could read differently is
+//! rejected.
 
 use std::time::Duration;
 
@@ -10,16 +11,16 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Version};
 
 use super::head::{HeadError, RequestHead, ResponseHead};
 
-/// How the end of a body is found.
+/// How the end of a body is marked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Framing {
     /// There is no body.
     Empty,
-    /// So many bytes, at least 1.
+    /// A known length, at least 1.
     Length(u64),
-    /// Chunks.
+    /// An unknown length: chunks in HTTP/1.1, frames in HTTP/2.
     Chunked,
-    /// Everything until the connection ends (responses only).
+    /// The connection closes (responses only).
     UntilClose,
 }
 
@@ -42,12 +43,12 @@ pub(crate) fn request_framing(head: &RequestHead) -> Result<Framing, HeadError> 
     }
     if has_transfer_encoding && has_length {
         return Err(HeadError::Malformed(
-            "both content-length and transfer-encoding are given",
+            "both content-length and transfer-encoding are present",
         ));
     }
     if has_transfer_encoding {
         if head.version == Version::HTTP_10 {
-            return Err(HeadError::Malformed("transfer-encoding needs HTTP/1.1"));
+            return Err(HeadError::Malformed("transfer-encoding requires HTTP/1.1"));
         }
         return check_request_coding(headers).map(|()| Framing::Chunked);
     }
@@ -61,8 +62,8 @@ pub(crate) fn request_framing(head: &RequestHead) -> Result<Framing, HeadError> 
     }
 }
 
-/// The framing of a response to `method`. With both Content-Length and Transfer-Encoding the latter
-/// counts, and the caller must not use the connection again.
+/// The framing of a response to `method`. If it has both `Content-Length` and `Transfer-Encoding`,
+/// the latter wins, and the caller must not reuse the connection.
 pub(crate) fn response_framing(method: &Method, head: &ResponseHead) -> Result<Framing, HeadError> {
     let status = head.status.as_u16();
     if method == Method::HEAD || status < 200 || matches!(status, 204 | 304) {
@@ -73,7 +74,7 @@ pub(crate) fn response_framing(method: &Method, head: &ResponseHead) -> Result<F
         return Ok(Framing::Chunked);
     }
     let mut lengths = list(headers, &CONTENT_LENGTH).map(parse_length);
-    // Servers repeat the field by mistake; the same value twice leaves no doubt (RFC 9112, 6.3).
+    // Some servers repeat the field; identical values are unambiguous (RFC 9112, 6.3).
     match lengths.next() {
         None => Ok(Framing::UntilClose),
         Some(Some(first)) if lengths.all(|other| other == Some(first)) => {
@@ -83,8 +84,8 @@ pub(crate) fn response_framing(method: &Method, head: &ResponseHead) -> Result<F
     }
 }
 
-/// Whether a response is chunked. Gateways repeat the header without chunking twice, and old servers
-/// say `identity`; browsers accept both.
+/// Whether a response is chunked. Gateways repeat the header without chunking twice, and old
+/// servers send `identity`; browsers accept both.
 fn is_chunked(headers: &HeaderMap) -> Result<bool, HeadError> {
     let mut chunked = false;
     for coding in list(headers, &TRANSFER_ENCODING) {
@@ -104,7 +105,7 @@ fn list<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &
     elements.map(<[u8]>::trim_ascii)
 }
 
-/// `chunked`, once and alone.
+/// Accepts only a single `chunked`.
 fn check_request_coding(headers: &HeaderMap) -> Result<(), HeadError> {
     let mut values = headers.get_all(TRANSFER_ENCODING).iter();
     let first = values.next().map_or(&b""[..], |value| value.as_bytes());
@@ -114,7 +115,7 @@ fn check_request_coding(headers: &HeaderMap) -> Result<(), HeadError> {
     if first.eq_ignore_ascii_case(b"chunked") {
         return Ok(());
     }
-    // A list: what comes before a last `chunked` would be for us to decode.
+    // The proxy would have to decode any coding that precedes a final `chunked`.
     let mut codings = first.rsplit(|byte| *byte == b',').map(<[u8]>::trim_ascii);
     if codings
         .next()
@@ -126,7 +127,7 @@ fn check_request_coding(headers: &HeaderMap) -> Result<(), HeadError> {
     }
 }
 
-/// Whether this is the value of a Content-Length that can be passed on.
+/// Whether a `Content-Length` value is safe to forward.
 pub(crate) fn is_valid_length(value: &[u8]) -> bool {
     parse_length(value).is_some()
 }
@@ -144,12 +145,13 @@ fn parse_length(value: &[u8]) -> Option<u64> {
     )
 }
 
-/// The lower- or mixed-case tokens of all Connection fields. Values that are no text give none.
+/// The tokens of all `Connection` fields, in their original case. Values that are not text are
+/// skipped.
 pub(crate) fn connection_tokens(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     headers.get_all(CONNECTION).iter().flat_map(tokens)
 }
 
-/// The same, but for fields that say `keep-alive` alone, as most do: that is not taken apart.
+/// Like [`connection_tokens`], but skips the common value `keep-alive` without splitting it.
 pub(crate) fn tokens_except_keep_alive(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     let values = headers.get_all(CONNECTION).iter();
     values
@@ -162,7 +164,7 @@ fn tokens(value: &HeaderValue) -> impl Iterator<Item = &str> {
     tokens.map(str::trim).filter(|token| !token.is_empty())
 }
 
-/// Whether the sender ends the connection after this message.
+/// Whether the sender closes the connection after this message.
 pub(crate) fn wants_close(headers: &HeaderMap) -> bool {
     tokens_except_keep_alive(headers).any(|token| token.eq_ignore_ascii_case("close"))
 }
@@ -210,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_could_be_smuggled_are_refused() {
+    fn rejects_request_smuggling_framings() {
         for fields in [
             &[("content-length", "5"), ("transfer-encoding", "chunked")][..],
             &[("transfer-encoding", "chunked"), ("content-length", "5")],
@@ -246,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_have_a_length_chunks_or_nothing() {
+    fn request_framing_is_length_chunked_or_empty() {
         for (fields, expected) in [
             (&[][..], Framing::Empty),
             (&[("content-length", "0")], Framing::Empty),
@@ -258,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn responses_follow_method_and_status_first() {
+    fn response_framing_depends_on_method_and_status_first() {
         let of = |method: Method, status: u16, fields: &[(&'static str, &str)]| {
             response_framing(
                 &method,
@@ -284,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn the_keep_alive_timeout_is_read_as_servers_write_it() {
+    fn parses_keep_alive_timeouts_as_servers_write_them() {
         for (value, millis) in [
             ("timeout=5", Some(5000)),
             ("max=100, Timeout = \"2\"", Some(2000)),

@@ -1,6 +1,4 @@
-//! Request and response heads: where one ends in a buffer, and its parts.
-//!
-//! Owns the limits of a head. Never looks at what a header means for framing (see `framing`).
+//! Finds and parses HTTP/1 request and response heads, and enforces their limits.
 
 use std::mem::MaybeUninit;
 
@@ -9,23 +7,24 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
 
 use super::connection_tokens;
 
-/// A request head with more fields is refused.
+/// A request head with more fields is rejected.
 pub(crate) const FIELDS_MAX: usize = 100;
-/// Connection names so many options and fields at most.
+/// The limit of tokens in a request's `Connection` fields.
 const CONNECTION_TOKENS_MAX: usize = 32;
-/// A longer path is answered 414: expressions may look at all of it. A query is bounded by the head alone.
+/// A longer path gets a 414, because regular expressions may scan all of it. The query is limited
+/// only by the size of the head.
 const PATH_BYTES_MAX: usize = 16 * 1024;
 
-/// Why a head is refused.
+/// Why a head is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HeadError {
-    /// The bytes are no HTTP/1 head, or one that two readers could understand differently.
+    /// It is invalid, or two parsers could read it differently.
     #[error("{0}")]
     Malformed(&'static str),
-    /// More bytes or fields than allowed.
+    /// It has too many bytes or fields.
     #[error("the header section is too large")]
     TooLarge,
-    /// Its target alone is too long.
+    /// The target alone is too long.
     #[error("the request target is too long")]
     TargetTooLong,
     /// Neither HTTP/1.0 nor HTTP/1.1.
@@ -37,7 +36,7 @@ pub(crate) enum HeadError {
 }
 
 impl HeadError {
-    /// The same for a request of which this has arrived: where the limit is met within its target, that is at fault.
+    /// Turns `TooLarge` into `TargetTooLong` if the limit was reached within the request target.
     pub(crate) fn refine_for_request(self, received: &[u8], limits: HeadLimits) -> Self {
         let within = &received[..received.len().min(limits.bytes_max)];
         match self {
@@ -49,10 +48,10 @@ impl HeadError {
     }
 }
 
-/// What a head may take.
+/// The limits for finding a head.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HeadLimits {
-    /// Bytes up to and with the empty line.
+    /// The size limit, including the final empty line.
     pub(crate) bytes_max: usize,
     /// Which line ends are accepted.
     pub(crate) line_ends: LineEnds,
@@ -61,9 +60,9 @@ pub(crate) struct HeadLimits {
 /// Which line ends a head may have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LineEnds {
-    /// CR LF only: what clients send, some of them hostile.
+    /// Only CR LF. For requests, which may be hostile.
     Strict,
-    /// A bare LF too: what old upstreams answer.
+    /// Also a bare LF, which old upstreams send.
     Lenient,
 }
 
@@ -73,10 +72,9 @@ pub(crate) struct RequestHead {
     pub(crate) method: Method,
     /// As received: UTF-8 without white space, ASCII control characters and `#`.
     pub(crate) target: Bytes,
-    /// HTTP/1.0 or HTTP/1.1.
     pub(crate) version: Version,
     pub(crate) headers: HeaderMap,
-    /// The whole head as received, for the case of its names. Empty for HTTP/2.
+    /// The whole head as received, to restore the case of its names. Empty for HTTP/2.
     pub(crate) raw: Bytes,
 }
 
@@ -95,7 +93,7 @@ impl Default for RequestHead {
 impl RequestHead {
     /// The target as text.
     pub(crate) fn target(&self) -> &str {
-        std::str::from_utf8(&self.target).expect("the parser lets only UTF-8 through")
+        std::str::from_utf8(&self.target).expect("the parser accepts only UTF-8")
     }
 }
 
@@ -105,12 +103,11 @@ pub(crate) struct ResponseHead {
     pub(crate) status: StatusCode,
     /// The reason phrase as received.
     pub(crate) reason: Bytes,
-    /// HTTP/1.0 or HTTP/1.1.
     pub(crate) version: Version,
     pub(crate) headers: HeaderMap,
     /// The whole head as received, if the case of its names is to be preserved.
     pub(crate) raw: Option<Bytes>,
-    /// It could be read only leniently, so its sender may frame it differently than we do.
+    /// It needed lenient parsing, so its sender may disagree about its framing.
     pub(crate) is_repaired: bool,
 }
 
@@ -127,9 +124,10 @@ impl Default for ResponseHead {
     }
 }
 
-/// Cuts a whole head off the front of `buffer`, or answers `None` when its end has not arrived.
-/// `scanned` remembers, between calls, how far the search came, so that a head in many small pieces
-/// costs no more than one in one piece; it must start at 0 for each head.
+/// Splits a complete head off the front of `buffer`, or returns `None` if more bytes are needed.
+///
+/// `scanned` carries the search position between calls, so that a head in many small reads costs no
+/// more than one in a single read. It must start at 0 for each head.
 pub(crate) fn take_head(
     buffer: &mut BytesMut,
     scanned: &mut usize,
@@ -147,7 +145,8 @@ pub(crate) fn take_head(
         return Err(HeadError::TooLarge);
     }
     if found.is_none() {
-        // The end can straddle: "\n\r" may be there already.
+        // The terminator may span two reads: "
+        // \r" may already be in the buffer.
         *scanned = buffer.len().saturating_sub(2);
         return Ok(None);
     }
@@ -155,7 +154,7 @@ pub(crate) fn take_head(
     Ok(Some(buffer.split_to(len).freeze()))
 }
 
-/// The length of the head with its empty line, searched from `from`.
+/// The length of the head including its empty line, searching from `from`.
 fn find_end(buffer: &[u8], from: usize, ends: LineEnds) -> Result<Option<usize>, HeadError> {
     for at in memchr::memchr_iter(b'\n', &buffer[from..]) {
         let at = from + at;
@@ -174,24 +173,25 @@ fn find_end(buffer: &[u8], from: usize, ends: LineEnds) -> Result<Option<usize>,
     Ok(None)
 }
 
-/// Refuses a request target whose path is too long, or that is no URI. Whether it may have raw UTF-8
-/// depends on the listener, and is checked when it is routed.
+/// Rejects a request target whose path is too long, or that is not a URI. Whether it may contain
+/// raw UTF-8 depends on the listener, and is checked during routing.
 pub(crate) fn check_target(target: &str) -> Result<(), HeadError> {
     let path = &target[..target.find('?').unwrap_or(target.len())];
     if path.len() > PATH_BYTES_MAX {
         return Err(HeadError::TargetTooLong);
     }
-    // `#` is never sent, `\` in a path is taken for `/` by some, and the rest is no URI (RFC 3986).
+    // Clients never send `#`, some servers treat `\` in a path as `/`, and RFC 3986 forbids the
+    // rest.
     let is_forbidden = |byte: u8| byte.is_ascii_control() || byte == b' ' || byte == b'#';
     if target.bytes().any(is_forbidden) || path.contains('\\') {
         return Err(HeadError::Malformed(
-            "the request target has a character that no URI has",
+            "the request target contains a character that is invalid in a URI",
         ));
     }
     Ok(())
 }
 
-/// Parses what [`take_head`] cut off into `head`, whose header map is used again.
+/// Parses the result of [`take_head`] into `head`, reusing its header map.
 pub(crate) fn parse_request(bytes: &Bytes, head: &mut RequestHead) -> Result<(), HeadError> {
     let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
     let mut parsed = httparse::Request::new(&mut []);
@@ -211,17 +211,19 @@ pub(crate) fn parse_request(bytes: &Bytes, head: &mut RequestHead) -> Result<(),
     head.target = bytes.slice_ref(target.as_bytes());
     head.version = version_of(version);
     fill_header_map(&mut head.headers, bytes, parsed.headers)?;
-    // Each field is compared with each of them.
+    // Every field is compared with every token, so their number must be bounded.
     if connection_tokens(&head.headers)
         .nth(CONNECTION_TOKENS_MAX)
         .is_some()
     {
-        return Err(HeadError::Malformed("Connection names too many fields"));
+        return Err(HeadError::Malformed(
+            "the connection header lists too many fields",
+        ));
     }
     Ok(())
 }
 
-/// Parses what [`take_head`] cut off into `head`, whose header map is used again.
+/// Parses the result of [`take_head`] into `head`, reusing its header map.
 pub(crate) fn parse_response(
     bytes: &Bytes,
     fields_max: usize,
@@ -294,7 +296,7 @@ fn parse_response_as(
     fill_header_map(&mut head.headers, bytes, parsed.headers)
 }
 
-/// Adds the fields to `map`, sharing the head's bytes.
+/// Replaces the contents of `map` with `fields`, whose values share the head's bytes.
 pub(crate) fn fill_header_map(
     map: &mut HeaderMap,
     bytes: &Bytes,
@@ -312,7 +314,7 @@ pub(crate) fn fill_header_map(
     Ok(())
 }
 
-/// httparse knows two versions.
+/// `httparse` accepts only these two versions.
 fn version_of(minor: u8) -> Version {
     if minor == 0 {
         Version::HTTP_10
@@ -343,13 +345,13 @@ mod tests {
 
     fn request(text: &str) -> Result<RequestHead, HeadError> {
         let mut buffer = BytesMut::from(text);
-        let bytes = take_head(&mut buffer, &mut 0, STRICT)?.expect("a whole head");
+        let bytes = take_head(&mut buffer, &mut 0, STRICT)?.expect("the head is complete");
         let mut head = RequestHead::default();
         parse_request(&bytes, &mut head).map(|()| head)
     }
 
     #[test]
-    fn a_head_is_found_however_it_is_cut() {
+    fn finds_a_head_at_every_split() {
         let text = b"\r\nGET /a?b HTTP/1.1\r\nHost: x\r\nA: 1\r\nA: 2\r\n\r\nrest";
         for cut in 0..text.len() {
             let mut buffer = BytesMut::from(&text[..cut]);
@@ -367,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn connection_names_few_fields() {
+    fn limits_the_tokens_in_connection() {
         let parsed = |count: usize| {
             let names = vec!["a"; count].join(",");
             let bytes = Bytes::from(format!("GET / HTTP/1.1\r\nconnection: {names}\r\n\r\n"));
@@ -378,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_heads_are_refused() {
+    fn rejects_ambiguous_heads() {
         for text in [
             "GET / HTTP/1.1\nHost: x\r\n\r\n",
             "GET / HTTP/1.1\r\nHost: x\n\r\n",
@@ -400,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_of_bytes_fields_and_target_hold() {
+    fn enforces_size_field_and_target_limits() {
         let mut endless = BytesMut::from(&vec![b'a'; 1025][..]);
         let refused = take_head(&mut endless, &mut 0, STRICT);
         assert_eq!(refused, Err(HeadError::TooLarge));

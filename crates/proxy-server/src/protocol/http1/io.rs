@@ -1,6 +1,6 @@
-//! The ends that speak HTTP/1: a connection's reader and writer.
+//! The I/O traits for HTTP/1, on top of a connection's reader and writer.
 //!
-//! Owns how much is read at a time and how a body is framed. The grammar is the codec's.
+//! Chooses read sizes and frames outgoing bodies.
 
 use std::io;
 use std::task::{Context, Poll};
@@ -23,18 +23,18 @@ use crate::protocol::io::{
     BodySink, BodySource, RequestBody, ResponseError, ResponseReader, ResponseWriter,
 };
 
-/// Bodies longer than this are read in large pieces.
+/// Bodies longer than this use large reads.
 const LARGE_BODY_BYTES: u64 = 16 * 1024;
-/// After a read of this size the next one of a frugal reader is prepared for more.
+/// After a read of at least this size, an adaptive reader uses a large read next.
 const LARGE_READ_BYTES: usize = 4 * 1024;
 
-/// A body that arrives on a connection.
+/// Reads a body from a connection.
 #[derive(Debug)]
 pub(crate) struct Http1BodyReader<'a> {
     reader: &'a mut Reader,
     decoder: BodyDecoder,
     read_size: ReadSize,
-    /// Reads as little as what comes, for there may be many that wait for long.
+    /// Keeps the buffer small while little data arrives: there may be many idle tunnels.
     is_adaptive: bool,
 }
 
@@ -57,7 +57,6 @@ impl<'a> Http1BodyReader<'a> {
         self.is_adaptive = true;
     }
 
-    /// Prepares the next read by how much the last one got.
     fn adapt_read_size(&mut self, count: usize) {
         self.read_size = if count >= LARGE_READ_BYTES {
             ReadSize::Large
@@ -66,8 +65,8 @@ impl<'a> Http1BodyReader<'a> {
         };
     }
 
-    /// Drops what arrived and nobody wants any more; whether the body is over with that, so that
-    /// the next message follows.
+    /// Discards the buffered part of the body. Returns whether that was all of it, so that the
+    /// connection can carry another message.
     pub(crate) fn discard_rest(&mut self) -> bool {
         while let Ok(Step::Data(count)) = self.step() {
             self.consume(count);
@@ -132,19 +131,18 @@ impl RequestBody for Http1BodyReader<'_> {
     }
 }
 
-/// A body that goes out on a connection.
+/// Writes a body to a connection.
 #[derive(Debug)]
 pub(crate) struct Http1BodyWriter<'a> {
     writer: &'a mut Writer,
     framing: Framing,
-    /// Whether the other side takes trailers.
     accepts_trailers: bool,
-    /// Whether the connection's direction ends with it.
+    /// Whether finishing the body shuts down the write half of the connection.
     half_closes: bool,
 }
 
 impl<'a> Http1BodyWriter<'a> {
-    /// A request's body: whether a server takes trailers cannot be asked.
+    /// A writer for a request body. Trailers are always sent: a server cannot be asked about them.
     pub(crate) fn new(writer: &'a mut Writer, framing: Framing) -> Self {
         Self {
             writer,
@@ -195,7 +193,7 @@ impl BodySink for Http1BodyWriter<'_> {
     }
 
     fn poll_closed(&mut self, _: &mut Context<'_>) -> Poll<()> {
-        // Whoever reads from the same connection sees it.
+        // The reader of the same connection notices a close.
         Poll::Pending
     }
 }
@@ -255,7 +253,7 @@ impl ResponseWriter for Writer {
     }
 }
 
-/// The responses that arrive on an upstream connection.
+/// Reads responses from an upstream connection.
 #[derive(Debug)]
 pub(crate) struct Http1ResponseReader<'a> {
     pub(crate) reader: &'a mut Reader,

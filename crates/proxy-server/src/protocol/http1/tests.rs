@@ -1,4 +1,4 @@
-//! Whatever arrives, and however it is cut, it is read in one way and never panics.
+//! Property tests: the codec never panics, and its result does not depend on how input is split.
 
 use bytes::BytesMut;
 use proptest::prelude::*;
@@ -10,10 +10,10 @@ const LIMITS: HeadLimits = HeadLimits {
     line_ends: LineEnds::Strict,
 };
 
-/// What is left of an input after reading it: the data, the rest, or why it was refused.
+/// The data of a body and the bytes after it, or the error.
 type Read = Result<(Vec<u8>, Vec<u8>), BodyError>;
 
-/// A head and what is behind it, if it came whole.
+/// A head and the bytes after it, if the head is complete.
 type Taken = Result<Option<(Vec<u8>, Vec<u8>)>, HeadError>;
 
 /// Reads a body from pieces.
@@ -43,7 +43,7 @@ fn read_by(mut decoder: BodyDecoder, pieces: &[&[u8]]) -> Read {
     }
 }
 
-/// Takes a head from pieces; its bytes and what is behind them.
+/// Reads a head from pieces. Returns its bytes and the rest.
 fn read_head(pieces: &[&[u8]]) -> Taken {
     let (mut buffer, mut scanned) = (BytesMut::new(), 0);
     let mut pieces = pieces.iter();
@@ -59,7 +59,7 @@ fn read_head(pieces: &[&[u8]]) -> Taken {
     }
 }
 
-/// Bytes that are often nearly right.
+/// Inputs that are often nearly valid.
 fn nearly(alphabet: &'static [&'static str]) -> impl Strategy<Value = Vec<u8>> {
     let pieces = prop::collection::vec(prop::sample::select(alphabet), 0..24);
     pieces.prop_map(|pieces| pieces.concat().into_bytes())
@@ -107,7 +107,7 @@ fn cut(input: &[u8], at: usize) -> [&[u8]; 2] {
 
 proptest! {
     #[test]
-    fn bodies_are_read_alike_however_they_are_cut(input in nearly(CHUNKS), at in 0_usize..64) {
+    fn bodies_decode_the_same_at_every_split(input in nearly(CHUNKS), at in 0_usize..64) {
         for framing in [Framing::Chunked, Framing::Length(7), Framing::UntilClose] {
             let whole = read_body(framing, &[&input]);
             prop_assert_eq!(&read_body(framing, &cut(&input, at)), &whole);
@@ -126,16 +126,16 @@ proptest! {
     }
 
     #[test]
-    fn heads_are_read_alike_however_they_are_cut(input in nearly(HEADS), at in 0_usize..64) {
+    fn heads_parse_the_same_at_every_split(input in nearly(HEADS), at in 0_usize..64) {
         let whole = read_head(&[&input]);
-        // An endless head may be refused for its size or for its line end, whichever comes first.
+        // An endless head may be rejected for its size or its line end, whichever comes first.
         let same = |other: Taken| other == whole || (other.is_err() && whole.is_err());
         prop_assert!(same(read_head(&cut(&input, at))));
         prop_assert!(same(read_head(&input.chunks(1).collect::<Vec<_>>())));
     }
 
     #[test]
-    fn a_request_that_is_accepted_has_one_framing_and_one_meaning(input in nearly(HEADS)) {
+    fn accepted_request_has_unambiguous_framing(input in nearly(HEADS)) {
         let mut buffer = BytesMut::from(&input[..]);
         let Ok(Some(bytes)) = take_head(&mut buffer, &mut 0, LIMITS) else { return Ok(()) };
         let mut head = RequestHead::default();
@@ -151,7 +151,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_a_panic(input in prop::collection::vec(any::<u8>(), 0..600)) {
+    fn arbitrary_bytes_never_panic(input in prop::collection::vec(any::<u8>(), 0..600)) {
         let _ = read_body(Framing::Chunked, &[&input]);
         if let Ok(Some((head, _))) = read_head(&[&input]) {
             let _ = parse_request(&head.clone().into(), &mut RequestHead::default());

@@ -1,6 +1,4 @@
-//! Trailers: the fields after a chunked body.
-//!
-//! Owns which of them may pass a proxy (RFC 9110, 6.5.1). Never merges them into a head.
+//! Parses and writes the trailers of a chunked body.
 
 use bytes::{Buf, BytesMut};
 use http::{HeaderMap, HeaderName, header};
@@ -9,13 +7,11 @@ use super::body::BodyError;
 use super::head::{HeadLimits, LineEnds, fill_header_map, take_head};
 use crate::protocol::lookalikes::{is_proxy_controlled, normalized};
 
-/// Trailers may have so many bytes.
 pub(crate) const TRAILER_BYTES_MAX: usize = 16 * 1024;
-/// Trailers may have so many fields.
 const TRAILER_FIELDS_MAX: usize = 32;
 
-/// Cuts the trailers with their empty line off the front of `buffer`. The outer `None`: they have
-/// not arrived whole; the inner one: there are none.
+/// Splits the trailers and their empty line off the front of `buffer`. Returns `None` if they are
+/// incomplete, and `Some(None)` if there are none.
 pub(crate) fn parse_trailers(
     buffer: &mut BytesMut,
     line_ends: LineEnds,
@@ -43,8 +39,8 @@ fn parse_fields(
         bytes_max: TRAILER_BYTES_MAX,
         line_ends,
     };
-    // Trailers are rare and small, so the search may begin anew with each piece. It begins behind
-    // the first byte, which is no line end, and skips no empty lines that way.
+    // Trailers are rare and small, so the search may restart after each read. Starting at offset 1
+    // keeps `take_head` from skipping empty lines; the first byte is not a line end.
     let Some(bytes) = take_head(buffer, &mut 1, limits).map_err(|_| MALFORMED)? else {
         return Ok(None);
     };
@@ -59,7 +55,7 @@ fn parse_fields(
     }
 }
 
-/// Writes the last chunk, the trailers that may pass, and the empty line.
+/// Writes the last chunk, the allowed trailers, and the empty line.
 pub(crate) fn write_trailers(out: &mut Vec<u8>, trailers: Option<&HeaderMap>) {
     out.extend_from_slice(b"0\r\n");
     for (name, value) in trailers.into_iter().flatten() {
@@ -73,15 +69,16 @@ pub(crate) fn write_trailers(out: &mut Vec<u8>, trailers: Option<&HeaderMap>) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Whose trailers go out in frames.
+/// The kind of message that trailers belong to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MessageKind {
     Request,
-    /// To gRPC they are what the service says, under any name; and its upstream could say the same in the head.
+    /// gRPC services may use any name for trailing metadata, and the upstream could have sent the
+    /// same fields in the head.
     Response,
 }
 
-/// The trailers that may pass, for those who do not write them as lines.
+/// Removes the trailers that must not be sent over HTTP/2.
 pub(crate) fn without_forbidden(trailers: HeaderMap, kind: MessageKind) -> HeaderMap {
     let may_pass = |name: &HeaderName| match kind {
         MessageKind::Request => is_allowed_trailer(name),
@@ -95,8 +92,8 @@ pub(crate) fn without_forbidden(trailers: HeaderMap, kind: MessageKind) -> Heade
     fields.collect()
 }
 
-/// Not what frames, routes or authenticates a message, or says where it comes from: a recipient that merged such a trailer into
-/// the head would read another message than the one that was checked.
+/// Excludes fields that frame, route or authenticate a message, or identify its sender. A recipient
+/// that merged them into the head would see a different message than the one that was checked.
 fn is_allowed_trailer(name: &HeaderName) -> bool {
     if let Some(read) = normalized(name) {
         return !is_proxy_controlled(&read) && is_allowed_trailer(&read);
@@ -111,7 +108,7 @@ fn is_allowed_trailer(name: &HeaderName) -> bool {
     !identifies_sender && !is_framing_field(name)
 }
 
-/// Whether it is about the message's form, its target, or the hop that it takes.
+/// Whether a field describes the message's format, its target or the current hop.
 fn is_framing_field(name: &HeaderName) -> bool {
     matches!(
         *name,
@@ -136,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trailers_pass_but_not_those_that_would_change_the_message() {
+    fn drops_trailers_that_would_change_the_message() {
         let mut buffer = BytesMut::from(
             "x-sum: 1\r\nHost: evil\r\ncontent-length: 9\r\nX-Forwarded-For: 1.1.1.1\r\n\
              x-forwarded-proto: https\r\nforwarded: for=1.1.1.1\r\nx-request-id: a\r\n\

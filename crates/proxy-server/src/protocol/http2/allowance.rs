@@ -1,6 +1,4 @@
 //! A token bucket for events that are normal now and then, and an attack in bulk.
-//!
-//! Owns the rate. Never reads the clock.
 
 use std::time::Duration;
 

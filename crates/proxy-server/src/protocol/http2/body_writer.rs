@@ -1,6 +1,4 @@
-//! A body that goes out on a stream of HTTP/2.
-//!
-//! Owns when its bytes are made into frames: short pieces wait for each other.
+//! Writes a body to an HTTP/2 stream, coalescing small chunks into fewer DATA frames.
 
 use std::future::poll_fn;
 use std::io;
@@ -14,30 +12,30 @@ use http::HeaderMap;
 use crate::protocol::http1::{MessageKind, without_forbidden};
 use crate::protocol::io::{BodySink, BodySource};
 
-/// A piece of a body below this size may wait for the next one.
+/// A chunk below this size may be buffered until the next one.
 const SMALL_CHUNK_BYTES: usize = 1024;
-/// So much of them at most.
+/// The limit of that buffer.
 const BUFFERED_BYTES_MAX: usize = 16 * 1024;
 
-/// A body that goes out on a stream.
+/// Writes a body to a stream. Dropping it before the end resets the stream.
 #[derive(Debug)]
 pub(crate) struct Http2BodyWriter<'a> {
-    /// `None`: the stream was closed before.
+    /// `None` if the stream was already closed.
     stream: Option<SendStream<Bytes>>,
-    /// Short pieces that wait for more, or for [`BodySink::flush`]: a frame for each would cost both ends more than it has.
+    /// Small chunks that wait for more data or for [`BodySink::flush`]. A frame for each would cost
+    /// both peers more than its payload.
     buffered: BytesMut,
     ended: bool,
-    /// The body's end is not that of the stream: both sides may go over to something else.
+    /// The stream stays open after the body, because an upgrade may follow.
     keeps_open: bool,
-    /// Bytes of body sent.
     body_bytes: &'a mut u64,
-    /// What the other side is told if the body does not come to its end.
+    /// The error code that is sent if the body is not completed.
     pub(super) reset_reason: Reason,
     kind: MessageKind,
 }
 
 impl<'a> Http2BodyWriter<'a> {
-    /// A body that is sent there, unless the stream `ended` with its head.
+    /// `ended` means that the head has already ended the stream.
     pub(super) fn new(
         stream: Option<SendStream<Bytes>>,
         ended: bool,
@@ -58,12 +56,12 @@ impl<'a> Http2BodyWriter<'a> {
         }
     }
 
-    /// Leaves the stream open behind the body, until [`BodySink::upgrade`].
+    /// Keeps the stream open after the body, until [`BodySink::upgrade`].
     pub(crate) fn keep_open(&mut self) {
         self.keeps_open = true;
     }
 
-    /// Sends `data`, or keeps it for a while; nothing follows the `last`.
+    /// Sends or buffers `data`; `last` means that nothing follows.
     async fn write(&mut self, data: Bytes, last: bool) -> io::Result<()> {
         let total = self.buffered.len() + data.len();
         if !last && data.len() < SMALL_CHUNK_BYTES && total < BUFFERED_BYTES_MAX {

@@ -1,4 +1,4 @@
-//! What must hold for any bytes that pass the guard: a target of `fuzz/`.
+//! Fuzz target for arbitrary bytes that pass through the guard.
 
 use tokio::time::Instant;
 
@@ -9,7 +9,7 @@ use super::observer::{IGNORED_TYPE, Observer, Rejection, Role};
 /// Small, so that short inputs exceed it.
 const BLOCK_BYTES_MAX: usize = 8;
 
-/// All that an observer reports.
+/// Everything that an observer reports.
 #[derive(Debug, PartialEq, Eq)]
 struct Report {
     unfinished_block: Option<u64>,

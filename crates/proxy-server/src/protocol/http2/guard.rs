@@ -28,7 +28,7 @@ pub(crate) const ERROR_RESETS_MAX: usize = 4096;
 /// still passed on in full.
 const BATCH_FRAMES: usize = 256;
 
-/// What is known about a connection beside `h2`'s own state.
+/// The state of a connection that `h2` does not track.
 #[derive(Debug)]
 pub(crate) struct Guard {
     pub(super) observer: RefCell<Observer>,

@@ -1,7 +1,7 @@
-//! A request's head as HTTP/2 carries it, in the form that all exchanges have.
+//! Converts an HTTP/2 request head to the version-independent form.
 //!
-//! Owns what RFC 9113, 8 asks of a head beyond what the crate `h2` checks, which is the pseudo
-//! fields, fields of a connection (stream errors) and `content-length`. Never routes.
+//! Adds the checks of RFC 9113, 8 that `h2` leaves out. `h2` itself checks pseudo-headers,
+//! connection-specific fields and `content-length`.
 
 use bytes::Bytes;
 use h2::ext::Protocol;
@@ -14,8 +14,7 @@ use crate::protocol::http1::{
 };
 use crate::protocol::http2::{INVALID_NAME, has_invalid_name};
 
-/// The head of a request, and how its body is framed if nothing is wrong with it. `whole`: there is
-/// no body.
+/// Returns the head, and either the framing of its body or why the head is invalid.
 pub(crate) fn request_head(
     parts: Parts,
     end_stream: bool,
@@ -23,7 +22,7 @@ pub(crate) fn request_head(
 ) -> (RequestHead, Result<Framing, HeadError>) {
     let authority = parts.uri.authority().map(|authority| authority.as_str());
     let target = parts.uri.path_and_query().map_or("", |path| path.as_str());
-    // What follows is no body, but bytes of something else.
+    // The data of a CONNECT stream belongs to the tunnel, not to a body.
     let is_empty = end_stream || parts.method == Method::CONNECT;
     let protocol = parts.extensions.get::<Protocol>();
     let mut head = RequestHead {
@@ -50,7 +49,7 @@ pub(crate) fn request_head(
     (head, checked)
 }
 
-/// As many bytes and fields as a head of HTTP/1 may have.
+/// Applies the same byte and field limits as for HTTP/1.
 fn check_size(head: &RequestHead, bytes_max: usize) -> Result<(), HeadError> {
     let fields = head.headers.iter();
     let bytes = fields.map(|(name, value)| name.as_str().len() + value.len() + ": \r\n".len());
@@ -61,8 +60,8 @@ fn check_size(head: &RequestHead, bytes_max: usize) -> Result<(), HeadError> {
     Ok(())
 }
 
-/// Browsers send each cookie as a field of its own. All of them will be one, so they count as one; how many
-/// there may be, their bytes tell.
+/// Browsers send each cookie as a separate field. They are joined later, so they count as one field
+/// and are limited only by their size.
 fn has_many_fields(headers: &HeaderMap) -> bool {
     let cookies = || headers.get_all(header::COOKIE).iter().count();
     headers.len() > FIELDS_MAX && headers.len() - cookies().saturating_sub(1) > FIELDS_MAX
@@ -75,16 +74,18 @@ fn check_names(headers: &HeaderMap) -> Result<(), HeadError> {
     }
 }
 
-/// A space at an end is none of a value's (RFC 9113, 8.2.1).
+/// Rejects values with surrounding white space (RFC 9113, 8.2.1).
 fn check_values(headers: &HeaderMap) -> Result<(), HeadError> {
     let is_padded = |value: &HeaderValue| value.as_bytes().trim_ascii().len() < value.len();
     if headers.values().any(is_padded) {
-        return Err(HeadError::Malformed("a value begins or ends with a space"));
+        return Err(HeadError::Malformed(
+            "a header value starts or ends with white space",
+        ));
     }
     Ok(())
 }
 
-/// `:authority` is what Host is elsewhere; where both are given they must agree (RFC 9113, 8.3.1).
+/// Copies `:authority` to `Host`. If both are present, they must agree (RFC 9113, 8.3.1).
 fn set_host(headers: &mut HeaderMap, authority: Option<&str>) -> Result<(), HeadError> {
     let Some(authority) = authority else {
         return Ok(());
@@ -97,12 +98,12 @@ fn set_host(headers: &mut HeaderMap, authority: Option<&str>) -> Result<(), Head
     }
     let authority = HeaderValue::from_str(authority);
     let authority = authority.map_err(|_| HeadError::Malformed("the host is malformed"))?;
-    // A map that is full takes no more.
+    // This fails only if the map is full.
     let named = headers.try_insert(header::HOST, authority);
     named.map(|_| ()).map_err(|_| HeadError::TooLarge)
 }
 
-/// Asks for a protocol as HTTP/1.1 does (RFC 8441, 5; the method is GET there).
+/// Expresses an extended CONNECT as an HTTP/1.1 upgrade, whose method is GET (RFC 8441, 5).
 fn add_upgrade_headers(protocol: &Protocol, headers: &mut HeaderMap) -> Result<(), HeadError> {
     let name = HeaderValue::from_str(protocol.as_str());
     let name = name.map_err(|_| HeadError::Malformed("the protocol is malformed"))?;
@@ -127,8 +128,8 @@ fn framing(headers: &HeaderMap, is_empty: bool) -> Result<Framing, HeadError> {
     }
 }
 
-/// Clients may cut the Cookie field into pieces; others expect one (RFC 9113, 8.2.3). Empty pieces say nothing, and
-/// a last one would leave a space at the end.
+/// Joins multiple `Cookie` fields into one (RFC 9113, 8.2.3). Empty ones are skipped, because a
+/// final one would leave a trailing space.
 fn join_cookies(headers: &mut HeaderMap) {
     let received = headers.get_all(header::COOKIE);
     if received.iter().nth(1).is_none() {
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_has_its_host_and_one_cookie() {
+    fn sets_the_host_and_joins_cookies() {
         let (head, framing) = head(
             &[
                 ("cookie", ""),
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn cookies_count_as_one_field_and_by_their_bytes() {
+    fn cookies_count_as_one_field_but_with_all_their_bytes() {
         let with = |cookies: usize, others: usize| {
             let others = [("a", "")].repeat(others);
             let fields = [[("cookie", "a=1")].repeat(cookies), others].concat();
@@ -190,7 +191,7 @@ mod tests {
             let parts = request.body(()).unwrap().into_parts().0;
             request_head(parts, true, 4000)
         };
-        // The host is a field, too.
+        // The host counts as a field.
         let (head, framing) = with(200, FIELDS_MAX - 2);
         assert_eq!(framing, Ok(Framing::Empty));
         assert_eq!(head.headers.len(), FIELDS_MAX);
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_has_a_length_or_none() {
+    fn framing_follows_content_length() {
         let of = |fields: &[_], whole| head(fields, whole).1.unwrap();
         assert_eq!(of(&[], false), Framing::Chunked);
         assert_eq!(of(&[("content-length", "7")], false), Framing::Length(7));
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn doubtful_heads_are_refused() {
+    fn rejects_ambiguous_and_oversized_heads() {
         let malformed = |fields| matches!(head(fields, true).1, Err(HeadError::Malformed(_)));
         assert!(malformed(&[("host", "b")]));
         assert!(malformed(&[("host", "a:8"), ("host", "b")]));

@@ -1,8 +1,7 @@
-//! The ends that are streams of HTTP/2.
+//! The I/O traits for HTTP/2, on top of the streams of the `h2` crate.
 //!
-//! Owns the flow control of one stream: what is received makes room for more only when it was
-//! passed on, and no more is sent than the other side has room for. The frames are the crate
-//! `h2`'s.
+//! Implements per-stream flow control: the receive window is released only for data that has been
+//! forwarded, and no more is sent than the peer's window allows.
 
 use std::future::poll_fn;
 use std::io;
@@ -27,26 +26,26 @@ use crate::protocol::io::{BodySource, RequestBody, ResponseError, ResponseReader
 pub(crate) use crate::protocol::http2::body_writer::Http2BodyWriter;
 use crate::protocol::http2::body_writer::closed;
 
-/// What is wrong with a body whose stream we have reset ourselves.
-const PROTOCOL_VIOLATION: &str = "it breaks the rules of HTTP/2";
+/// The error text for a stream that `h2` has reset because of the peer.
+const PROTOCOL_VIOLATION: &str = "HTTP/2 protocol violation";
 
-/// A body that arrives on a stream.
+/// Reads a body from a stream.
 #[derive(Debug)]
 pub(crate) struct Http2BodyReader {
-    /// `None`: nothing of it is wanted.
+    /// `None` if the body is ignored.
     stream: Option<Body>,
     data: Bytes,
     trailers: Option<HeaderMap>,
     state: ReadState,
 }
 
-/// What a stream brings next.
+/// What the reader expects next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ReadState {
     Data,
     Trailers,
     Done,
-    /// The trailers were refused for this reason.
+    /// The trailers were rejected for this reason.
     Rejected(&'static str),
 }
 
@@ -55,7 +54,8 @@ impl Http2BodyReader {
         Self::from_stream(Some(stream))
     }
 
-    /// One whose bytes are not of the request, and wait until both sides agreed about them.
+    /// A reader for CONNECT. It reports an empty body, and leaves the stream's data unread until
+    /// the tunnel is established.
     pub(crate) fn paused(stream: Body) -> Self {
         Self {
             state: ReadState::Done,
@@ -113,7 +113,7 @@ impl Http2BodyReader {
         })
     }
 
-    /// Whether the peer may still be sending it.
+    /// Whether the peer may still be sending the body.
     pub(crate) fn is_arriving(&self) -> bool {
         self.state == ReadState::Data && !self.is_finished()
     }
@@ -129,7 +129,7 @@ impl Http2BodyReader {
         }
     }
 
-    /// Whether what came on the stream breaks the rules of HTTP/2, so that it is or must be reset.
+    /// Whether the peer violated HTTP/2 on this stream, so that it has been or must be reset.
     pub(crate) fn has_protocol_error(&self) -> bool {
         let Some(stream) = &self.stream else {
             return false;
@@ -140,7 +140,7 @@ impl Http2BodyReader {
         let mut cx = Context::from_waker(Waker::noop());
         loop {
             match stream.poll_data(&mut cx) {
-                // It came before that, and nobody wants it any more.
+                // Data that preceded the error is no longer needed.
                 Poll::Ready(Some(Ok(_))) => {}
                 Poll::Ready(Some(Err(error))) => return error.is_library(),
                 Poll::Ready(None) | Poll::Pending => return false,
@@ -155,8 +155,8 @@ impl Http2BodyReader {
     }
 }
 
-/// A space at an end is none of a value's, and may not be passed on (RFC 9113, 8.2.1). The messages of gRPC's
-/// errors end with one now and then, so it is cut off and nothing is refused for it.
+/// Removes surrounding white space, which must not be forwarded (RFC 9113, 8.2.1). gRPC error
+/// messages sometimes end with a space, so such values are trimmed rather than rejected.
 fn trim_values(headers: &mut HeaderMap) {
     for value in headers.values_mut() {
         let trimmed = value.as_bytes().trim_ascii();
@@ -171,8 +171,7 @@ fn trim_values(headers: &mut HeaderMap) {
 impl BodySource for Http2BodyReader {
     fn step(&mut self) -> Result<Step, BodyError> {
         if self.data.is_empty() && self.state != ReadState::Done {
-            // What is at hand comes without being waited for. Whoever waits asks `more`, which
-            // looks again, so nobody needs to be woken by this.
+            // A no-op waker is enough: a caller that wants to wait calls `fill`, which polls again.
             let polled = self.poll_fill(&mut Context::from_waker(Waker::noop()));
             if let Poll::Ready(result) = polled {
                 result?;
@@ -229,24 +228,23 @@ impl RequestBody for Http2BodyReader {
     }
 
     fn poll_disconnect(&mut self, _: &mut Context<'_>) -> Poll<()> {
-        // A reset is seen by whoever answers.
+        // The response writer notices a reset.
         Poll::Pending
     }
 }
 
-/// Interim answers beyond so many bytes are left out: no window holds them back, so they would pile up for a client
-/// that does not read.
+/// Interim responses beyond this many bytes are dropped. They are not subject to flow control, so
+/// they would pile up for a client that does not read.
 const INTERIM_BYTES_MAX: usize = 128 * 1024;
-/// What a field, or an answer without one, takes beside its text (RFC 7541, 4.1).
+/// The overhead counted for each field and each response (RFC 7541, 4.1).
 const FIELD_OVERHEAD: usize = 32;
 
-/// The way back to a client on its stream.
+/// Writes a response to a client's stream.
 #[derive(Debug)]
 pub(crate) struct Http2ResponseWriter {
     stream: SendResponse<Bytes>,
-    /// Bytes of body sent.
     pub(crate) body_bytes: u64,
-    /// Bytes of interim answers that came.
+    /// The size of all interim responses so far, including dropped ones.
     interim_bytes: usize,
 }
 
@@ -259,7 +257,7 @@ impl Http2ResponseWriter {
         }
     }
 
-    /// Begins a response, with which the stream ends if `whole`.
+    /// Sends the response head, and returns the sink for the body.
     pub(crate) fn send_head(
         &mut self,
         status: StatusCode,
@@ -274,7 +272,7 @@ impl Http2ResponseWriter {
         Http2BodyWriter::new(stream, ended, &mut self.body_bytes, MessageKind::Response)
     }
 
-    /// Whether the stream was reset, and its connection goes on.
+    /// Whether the stream was reset while its connection is still open.
     pub(crate) fn is_reset(&mut self) -> bool {
         let reset = self
             .stream
@@ -296,7 +294,7 @@ impl Http2ResponseWriter {
     }
 }
 
-/// A request on its stream to an upstream, whose response is awaited.
+/// Reads the response to a request that was sent on an upstream stream.
 #[derive(Debug)]
 pub(crate) struct Http2ResponseReader {
     response: PendingResponse,
@@ -305,8 +303,8 @@ pub(crate) struct Http2ResponseReader {
 }
 
 impl Http2ResponseReader {
-    /// Sends a request's head; `whole`: it has no body. What sends the body needs a place for the
-    /// number of bytes sent.
+    /// Sends a request head. Returns the response reader and the body writer, which counts the
+    /// bytes that it sends in `body_bytes`.
     pub(crate) fn send_request<'a>(
         mut opener: StreamOpener,
         request: Request<()>,
@@ -347,14 +345,14 @@ impl Http2ResponseReader {
         match length {
             // An HTTP/1.1 client gets trailers only after chunks.
             Some(0) if expects_trailers(headers) => Framing::Chunked,
-            // `h2` sees to it that it is true.
+            // `h2` verifies the length.
             Some(length) => Framing::Length(length),
             None => Framing::Chunked,
         }
     }
 }
 
-/// Whether a response announces trailers, or is one of gRPC, which always has them.
+/// Whether a response announces trailers, or is a gRPC response, which always has them.
 fn expects_trailers(headers: &HeaderMap) -> bool {
     let kind = headers.get(header::CONTENT_TYPE);
     headers.contains_key(header::TRAILER)
@@ -398,18 +396,18 @@ impl ResponseReader for Http2ResponseReader {
     }
 }
 
-/// What an error means for a request whose response has not begun.
+/// Classifies an error that occurred before the response head.
 fn classify_error(error: &h2::Error) -> ResponseError {
     if error.is_remote() && error.is_go_away() {
-        // Only streams above the last one that the upstream looked at end like this.
+        // Only streams above the last stream id of the GOAWAY fail like this.
         ResponseError::NotProcessed
     } else if error.is_remote() && error.reason() == Some(Reason::REFUSED_STREAM) {
         ResponseError::Refused
     } else if error.is_remote() {
         ResponseError::StreamReset
     } else if error.is_library() {
-        tracing::debug!(%error, "an upstream's answer is malformed");
-        ResponseError::Malformed(HeadError::Malformed("it breaks the rules of HTTP/2"))
+        tracing::debug!(%error, "malformed HTTP/2 response from an upstream");
+        ResponseError::Malformed(HeadError::Malformed("HTTP/2 protocol violation"))
     } else {
         ResponseError::ConnectionClosed
     }
@@ -453,7 +451,7 @@ impl ResponseWriter for Http2ResponseWriter {
         let mut headers = HeaderMap::new();
         interim_fields(&mut headers, head);
         let mut body = self.send_head(StatusCode::OK, headers, false);
-        // What a connection that broke is told by (RFC 9113, 8.5; RFC 8441, 5).
+        // The error code for a tunnel whose upstream fails (RFC 9113, 8.5; RFC 8441, 5).
         body.reset_reason = match upgrade {
             Upgrade::Protocol(_) => Reason::CANCEL,
             Upgrade::Connect => Reason::CONNECT_ERROR,

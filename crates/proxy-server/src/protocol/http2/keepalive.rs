@@ -1,6 +1,4 @@
-//! PING on connections of HTTP/2, to clients and upstreams.
-//!
-//! Owns when the other side counts as gone. Never closes a connection itself.
+//! HTTP/2 keepalive: detects dead clients and upstreams with PING.
 
 use std::cell::Cell;
 use std::future::pending;
@@ -16,12 +14,12 @@ use tokio::time::{sleep, timeout};
 
 use crate::net::io::Stream;
 
-/// What [`MonitoredStream`] notes, for those who do not have it.
+/// The I/O activity of a [`MonitoredStream`], shared with code that does not own the stream.
 #[derive(Debug, Default)]
 pub(crate) struct IoActivity {
-    /// Something arrived since the last look.
+    /// Data has arrived since this was last cleared.
     has_received: Cell<bool>,
-    /// What was written last waits for the other side to read.
+    /// The last write is blocked until the peer reads.
     write_blocked: Cell<bool>,
 }
 
@@ -31,8 +29,8 @@ impl IoActivity {
     }
 }
 
-/// Asks the other side again and again whether it is still there, until it does not answer in time and
-/// nothing else arrives either; for ever where nobody wants to know.
+/// Sends PINGs periodically. Completes when one times out and no other data arrives either. Never
+/// completes if keepalive is disabled.
 pub(crate) async fn ping_timeout(
     pings: Option<PingPong>,
     keepalive: Option<ConnectionKeepalive>,
@@ -48,9 +46,9 @@ pub(crate) async fn ping_timeout(
         loop {
             match timeout(keepalive.timeout, &mut pong).await {
                 Ok(Ok(_)) => break,
-                // The connection broke, and tells so itself.
+                // The connection failed, and reports that itself.
                 Ok(Err(_)) => return pending().await,
-                // On a slow link, PING waits behind what is being sent.
+                // On a slow link, the acknowledgement is queued behind other data.
                 Err(_) if activity.has_received.replace(false) => {}
                 Err(_) => return,
             }
@@ -58,7 +56,7 @@ pub(crate) async fn ping_timeout(
     }
 }
 
-/// A connection that notes when something arrives, and when nothing can be written.
+/// A stream that records when data arrives and when writes block.
 #[derive(Debug)]
 pub(crate) struct MonitoredStream {
     stream: Stream,
@@ -129,7 +127,8 @@ impl AsyncWrite for MonitoredStream {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // Afterwards nobody could tell when all is sent: the end of TCP is left to who lingers, or closes.
+        // After a TCP shutdown it is impossible to detect when all data is sent, so leave the
+        // shutdown to the lingering close.
         if self.stream.has_unsent() {
             self.stream.send_close_notify();
             return self.poll_flush(cx);
@@ -147,7 +146,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_does_not_read_holds_back_what_is_written() {
+    async fn write_is_blocked_while_the_peer_does_not_read() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let connect = TcpStream::connect(listener.local_addr().unwrap());
         let (mut client, accepted) = tokio::try_join!(connect, listener.accept()).unwrap();

@@ -198,7 +198,7 @@ impl Observer {
         }
     }
 
-    /// Notes that a stream is not one that `h2` rejected for its head.
+    /// Stops tracking a stream that `h2` did not reject for its head.
     pub(super) fn forget(&mut self, stream: u32) {
         if let Some(at) = self.position(stream) {
             self.unaccepted.remove(at);

@@ -1,4 +1,4 @@
-//! What a request needs of a connection to an upstream.
+//! The handle for sending one request on an upstream HTTP/2 connection.
 
 use std::rc::Rc;
 

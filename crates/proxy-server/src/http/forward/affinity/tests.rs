@@ -1,4 +1,4 @@
-//! What counts as alike.
+//! Tests of the hash policies.
 
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ fn cookie(ttl: Option<u64>) -> HashOn {
 }
 
 #[test]
-fn a_header_is_known_by_its_values_in_any_order() {
+fn header_hash_ignores_the_order_of_values() {
     let by = |fields: &[(&'static str, &str)]| key(&[(header(), false)], fields, "");
     assert_eq!(by(&[]), None);
     assert_eq!(by(&[("x-other", "a")]), None);
@@ -70,7 +70,7 @@ fn a_header_is_known_by_its_values_in_any_order() {
 }
 
 #[test]
-fn a_cookie_is_found_wherever_it_is() {
+fn cookie_is_found_at_any_position() {
     let by = |fields: &[(&'static str, &str)]| key(&[(cookie(None), false)], fields, "");
     let expected = Some(hash(b"a=b", 0));
     for value in ["sid=a=b", "x=1; sid=a=b", "x=1;sid=a=b ;y=2", "sid=\"a=b\""] {
@@ -83,7 +83,7 @@ fn a_cookie_is_found_wherever_it_is() {
 }
 
 #[test]
-fn a_missing_cookie_is_made_and_leads_to_the_same_place() {
+fn generated_cookie_hashes_to_the_same_key_next_time() {
     let first = affinity(&[(cookie(Some(90)), false)], &[], "");
     let text = first.cookie.unwrap();
     let text = text.to_str().unwrap();
@@ -101,7 +101,7 @@ fn a_missing_cookie_is_made_and_leads_to_the_same_place() {
 }
 
 #[test]
-fn a_query_parameter_is_known_by_its_first_value() {
+fn query_parameter_hash_uses_the_first_value() {
     let by = |text: &str| key(&[(query(), false)], &[], text);
     let expected = Some(hash(b"ann", 0));
     for text in ["?user=ann", "?a=b&user=ann", "?user=ann&user=bob"] {
@@ -114,13 +114,13 @@ fn a_query_parameter_is_known_by_its_first_value() {
 }
 
 #[test]
-fn several_count_together_up_to_a_terminal_one() {
+fn policies_combine_until_a_terminal_one_matches() {
     let fields = [("x-user", "ann")];
     let header_only = key(&[(header(), false)], &fields, "").unwrap();
     let in_order = key(&[(header(), false), (query(), false)], &fields, "?user=1");
     let reversed = key(&[(query(), false), (header(), false)], &fields, "?user=1");
     assert!(in_order != reversed && in_order != Some(header_only));
-    // One that is not there changes nothing.
+    // A policy that does not match has no effect.
     let missing = [(query(), true), (header(), false)];
     assert_eq!(key(&missing, &fields, ""), Some(header_only));
     let terminal = [(header(), true), (query(), false)];
@@ -130,7 +130,7 @@ fn several_count_together_up_to_a_terminal_one() {
 }
 
 #[test]
-fn the_client_is_who_the_trusted_hops_say() {
+fn source_ip_honours_trusted_hops() {
     let headers = headers(&[("x-forwarded-for", "1.1.1.1, 2.2.2.2")]);
     let input = |trusted_hops| HashInput {
         received: &headers,

@@ -1,4 +1,4 @@
-//! What passes a proxy and what does not.
+//! Tests of the request head that upstreams receive.
 
 use bytes::Bytes;
 use http::{HeaderName, StatusCode};
@@ -67,7 +67,7 @@ fn response(
 }
 
 #[test]
-fn a_request_gets_our_fields_and_keeps_its_own() {
+fn request_keeps_its_fields_and_gets_the_proxy_fields() {
     let written = request(
         Method::GET,
         &[("host", "x"), ("a", "1"), ("a", "2")],
@@ -81,7 +81,7 @@ fn a_request_gets_our_fields_and_keeps_its_own() {
 }
 
 #[test]
-fn fields_for_the_next_hop_stay_here() {
+fn hop_by_hop_fields_are_removed() {
     let fields = [
         (
             "connection",
@@ -107,7 +107,7 @@ fn fields_for_the_next_hop_stay_here() {
 }
 
 #[test]
-fn forwarded_fields_grow_and_cannot_be_forged() {
+fn forwarded_fields_are_appended_and_cannot_be_forged() {
     let fields = [
         ("x-forwarded-for", "9.9.9.9"),
         ("x-forwarded-for", "8.8.8.8"),
@@ -126,7 +126,7 @@ fn forwarded_fields_grow_and_cannot_be_forged() {
 }
 
 #[test]
-fn a_response_is_framed_anew() {
+fn response_gets_new_framing() {
     let fields = [
         ("connection", "x-hop"),
         ("x-hop", "1"),
@@ -146,7 +146,7 @@ fn a_response_is_framed_anew() {
 }
 
 #[test]
-fn bodyless_responses_say_the_length_that_a_body_would_have() {
+fn bodiless_response_keeps_the_length_of_the_omitted_body() {
     let sized = [("content-length", "5"), ("date", "d")];
     let of = |method, status| response(method, status, &sized, Framing::Empty);
     assert!(of(Method::HEAD, 200).contains("content-length: 5\r\n"));
@@ -157,7 +157,7 @@ fn bodyless_responses_say_the_length_that_a_body_would_have() {
 }
 
 #[test]
-fn a_length_without_a_body_passes_only_if_it_is_one() {
+fn bodiless_response_drops_an_invalid_length() {
     for (value, passes) in [("5", true), ("5, 7", false), ("-5", false), ("+5", false)] {
         let head = response(
             Method::HEAD,

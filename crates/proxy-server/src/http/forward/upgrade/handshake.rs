@@ -1,23 +1,24 @@
-//! The handshake of WebSocket, where one side of it has to be made: HTTP/2 has none (RFC 8441, 5).
+//! The WebSocket opening handshake (RFC 6455, 4.2.2), for bridging HTTP/1.1 and HTTP/2, which has
+//! none (RFC 8441, 5).
 //!
-//! Owns the key and the proof that a server understood it (RFC 6455, 4.2.2). Neither keeps a secret:
-//! they tell a server of WebSocket from one that sends back what it gets.
+//! The key and the accept value are not secrets. They only distinguish a WebSocket server from one
+//! that echoes its input.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use rand::{Rng, RngExt as _};
 use sha1::{Digest as _, Sha1};
 
-/// What the proof is made with (RFC 6455, 1.3).
+/// RFC 6455, 1.3.
 const GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
-/// A new key.
+/// A random `Sec-WebSocket-Key`.
 pub(super) fn generate_key(rng: &mut impl Rng) -> Box<str> {
     let nonce: u128 = rng.random();
     BASE64_STANDARD.encode(nonce.to_be_bytes()).into()
 }
 
-/// What a server answers to `key`.
+/// The `Sec-WebSocket-Accept` for `key`.
 pub(super) fn accept_value(key: &[u8]) -> String {
     let mut hash = Sha1::new();
     hash.update(key);
@@ -33,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_proof_is_that_of_the_rfc() {
+    fn accept_value_matches_the_rfc_example() {
         let proof = accept_value(b"dGhlIHNhbXBsZSBub25jZQ==");
         assert_eq!(proof, "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
     }
