@@ -1,11 +1,12 @@
-//! A connection as clients and strangers open it.
+//! An accepted connection: protocol detection, a workaround for etcdctl 3.4, and lingering close.
 //!
-//! Counts those that do not open as the port does, with TLS or as HTTP: they end without a word to
-//! anybody. And owns one leniency. etcdctl 3.4 names an endpoint that was given as a URL by that URL, scheme
-//! included (`:authority: http://host:port`), and HTTP/2 takes this for a malformed request. The
-//! name of the server decides nothing here, so it is made well-formed, in place and at the same
-//! length, before HTTP/2 sees it. Never looks past the first request of a connection: later ones
-//! refer to the name by its index. HTTP/1.1 goes through as it is.
+//! A connection that does not start with the port's protocol (TLS or HTTP) is counted as a mismatch
+//! and closed without a log line.
+//!
+//! Given an endpoint as a URL, etcdctl 3.4 sends the whole URL as the authority (`:authority:
+//! http://host:port`), which HTTP/2 rejects as malformed. The authority is not used here, so it is
+//! rewritten in place, at the same length, before HTTP/2 sees it. Only the first request needs
+//! this, because later ones refer to its HPACK table entry. HTTP/1.1 is not changed.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -23,22 +24,22 @@ use crate::mismatch::MismatchCounter;
 use preamble::Preamble;
 pub use preamble::Protocols;
 
-/// How long a connection that this side ended is read on, so that nobody's last words meet a closed
-/// door: the reset that answers them can cost the other side what it has not read yet.
+/// How long to keep reading after this side has closed. Data that arrives at a closed socket causes
+/// a reset, which can discard responses that the client has not read yet.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// How long a connection may take to show what it speaks: as long as HTTP/1.1 has for a request's head.
+/// How long a client has to reveal its protocol: the same as the HTTP/1.1 header timeout.
 const PREAMBLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A connection whose first request has a well-formed authority.
 #[derive(Debug)]
 pub(crate) struct Connection<S> {
     stream: S,
-    /// Until the first request is through.
+    /// `None` once the first request has been passed on.
     preamble: Option<Preamble>,
-    /// Until it has shown what it speaks.
+    /// `None` once the protocol is known.
     deadline: Option<Pin<Box<Sleep>>>,
-    /// Set once this side has ended, to when it closes.
+    /// The linger timer, started when this side closes.
     linger: Option<Pin<Box<Sleep>>>,
     mismatches: MismatchCounter,
     budget: ConnectionBudget,
@@ -63,7 +64,7 @@ impl<S> Connection<S> {
 }
 
 impl<S: AsyncRead + Unpin> Connection<S> {
-    /// Waits for the first bytes, and so for the TLS handshake. They remain to be read.
+    /// Waits for the first bytes, and thus for the TLS handshake, without consuming them.
     pub(crate) async fn is_http2(&mut self) -> io::Result<bool> {
         loop {
             if let Some(is_http2) = self.preamble.as_ref().and_then(Preamble::is_http2) {
@@ -73,7 +74,7 @@ impl<S: AsyncRead + Unpin> Connection<S> {
         }
     }
 
-    /// Reads more of the opening.
+    /// Reads more of the preamble.
     fn poll_preamble(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Some(preamble) = &mut self.preamble else {
             return Poll::Ready(Err(io::ErrorKind::InvalidInput.into()));
@@ -100,7 +101,7 @@ impl<S: AsyncRead + Unpin> Connection<S> {
         Poll::Ready(result)
     }
 
-    /// Reads on until the other side has ended, too, or had the time to.
+    /// Discards input until the client closes too, or the linger time is up.
     fn poll_linger(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let linger = self
             .linger
@@ -196,21 +197,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_ends_here_is_read_until_it_ends_there() {
+    async fn lingers_until_the_client_closes() {
         let (mut connection, mut client) = connection();
-        connection.write_all(b"answer").await.unwrap();
+        connection.write_all(b"response").await.unwrap();
         assert_eq!(connection.shutdown().now_or_never().map(drop), None);
-        client.write_all(b"last words").await.unwrap();
+        client.write_all(b"late data").await.unwrap();
         assert_eq!(connection.shutdown().now_or_never().map(drop), None);
         let mut received = Vec::new();
         client.read_to_end(&mut received).await.unwrap();
-        assert_eq!(received, b"answer");
+        assert_eq!(received, b"response");
         drop(client);
         assert!(connection.shutdown().now_or_never().is_some());
     }
 
     #[tokio::test]
-    async fn who_takes_its_answers_goes_on() {
+    async fn a_client_that_reads_its_responses_is_not_stalled() {
         let (mut connection, _client) = connection();
         connection.budget.add_backlog(1);
         for _ in 0..3 {
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_does_not_say_what_it_speaks_is_not_waited_for() {
+    async fn times_out_a_client_that_never_reveals_its_protocol() {
         const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
         let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
         let whole = [PREFACE, &settings].concat();
@@ -249,11 +250,15 @@ mod tests {
             drop(client);
         };
         let (read, ()) = tokio::join!(reading, leaving);
-        assert_eq!(read.unwrap(), whole, "it may be silent then");
+        assert_eq!(
+            read.unwrap(),
+            whole,
+            "a client may be idle after its preface"
+        );
     }
 
     #[tokio::test]
-    async fn who_never_ends_is_not_waited_for() {
+    async fn stops_lingering_if_the_client_never_closes() {
         let (mut connection, _client) = connection();
         let started = tokio::time::Instant::now();
         connection.shutdown().await.unwrap();

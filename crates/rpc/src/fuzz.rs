@@ -1,6 +1,6 @@
-//! What must hold for whatever a client begins with: targets of `fuzz/`.
+//! Fuzz targets for the connection preamble and gzip requests, run from `fuzz/`.
 //!
-//! Owns these claims; a claim that does not hold panics. Not part of the product.
+//! A target panics when its property does not hold. Not part of the product.
 
 use bytes::Bytes;
 use futures_util::{FutureExt, stream};
@@ -17,10 +17,10 @@ use crate::{Call, decompressed};
 
 type Feed = fn(&[u8]);
 
-/// By name.
+/// The fuzz targets, by name.
 pub const TARGETS: &[(&str, Feed)] = &[("connection_opening", preamble), ("grpc_gzip", gzip)];
 
-/// However it comes in pieces, the same is passed on, and as much as came.
+/// The output has the length of the input and does not depend on the chunk size.
 fn preamble(bytes: &[u8]) {
     let Some((&chunk, bytes)) = bytes.split_first() else {
         return;
@@ -32,7 +32,7 @@ fn preamble(bytes: &[u8]) {
     }
 }
 
-/// What is passed on of pieces of this size, and whether it was taken for another protocol.
+/// The output for chunks of this size, and whether a protocol mismatch was detected.
 fn forwarded(protocols: Protocols, bytes: &[u8], chunk: usize) -> (Vec<u8>, bool) {
     let mut preamble = Preamble::new(protocols);
     let mut passed = Vec::new();
@@ -47,7 +47,7 @@ fn forwarded(protocols: Protocols, bytes: &[u8], chunk: usize) -> (Vec<u8>, bool
     (passed, preamble.is_mismatch())
 }
 
-/// Compressed messages give the same result in pieces of any size, and none exceeds the limit.
+/// Decompression does not depend on the chunk size, and no message exceeds the limit.
 fn gzip(bytes: &[u8]) {
     if let Some((&chunk, bytes)) = bytes.split_first() {
         assert_eq!(
@@ -81,6 +81,6 @@ fn plain_messages(bytes: &[u8], chunk: usize) -> Vec<Result<Bytes, Code>> {
 mod replay;
 
 #[test]
-fn what_was_found_stays_mended() {
+fn fuzz_seeds_still_pass() {
     replay::replay(TARGETS);
 }

@@ -1,7 +1,7 @@
-//! Compressed request messages.
+//! Decompression of request messages.
 //!
-//! Owns their conversion to plain messages, within the method's size limit, before anything decodes
-//! them. Responses are never compressed, which gRPC allows.
+//! Messages are decompressed, within the method's size limit, before they are decoded. Responses
+//! are never compressed, which gRPC allows.
 
 use std::io::Read;
 use std::pin::Pin;
@@ -20,10 +20,10 @@ use crate::memory::backlog::{BacklogGuard, tracked};
 use crate::methods::{PREFIX_BYTES, check_size};
 use crate::service::Call;
 
-/// Output beyond this takes long enough to hold up the thread's other tasks.
+/// Output beyond this size is decompressed off the runtime thread, so other tasks keep running.
 const OFFLOAD_BYTES: usize = 128 << 10;
 
-/// The same call with plain messages of at most `limit` bytes each.
+/// Wraps `call` so that its messages are uncompressed and at most `limit` bytes each.
 pub fn decompressed(mut call: Call, limit: usize) -> Call {
     match call.headers_mut().remove("grpc-encoding") {
         Some(encoding) if encoding != "identity" => call.map(|body| {
@@ -45,13 +45,14 @@ struct Decompressed {
     encoding: HeaderValue,
     limit: usize,
     buffer: BytesMut,
-    /// A stream's decoder keeps a buffer of this size, which cost the client a thousandth of it.
+    /// The largest decompressed message so far. A stream's decoder keeps a buffer of this size,
+    /// which may have cost the client only a thousandth as many bytes.
     largest: usize,
     _counted: Option<BacklogGuard>,
 }
 
 impl Decompressed {
-    /// The next message with its head, if all of it has arrived.
+    /// The next message with its prefix, once it is complete.
     fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
         let Some(&[flag, length @ ..]) = self.buffer.first_chunk::<PREFIX_BYTES>() else {
             return Ok(None);
@@ -94,7 +95,8 @@ impl http_body::Body for Decompressed {
             // A long run of messages that are large when decompressed must let other tasks run.
             let budget = ready!(tokio::task::coop::poll_proceed(context));
             if let Some(message) = this.next_message()? {
-                // Short ones are free: a yield would end a batch of lease keep-alives.
+                // Short messages use no budget: a yield would cut a batch of lease keep-alives
+                // short.
                 if message.len() > SHORT_BYTES {
                     budget.made_progress();
                 }
@@ -115,7 +117,7 @@ impl http_body::Body for Decompressed {
     }
 }
 
-/// The plain message with its head. Never produces more than `limit` bytes and one.
+/// Returns the decompressed message with its prefix. Inflates at most `limit + 1` bytes.
 fn gunzip(compressed: &[u8], limit: usize) -> Result<Vec<u8>, Status> {
     let limit = limit.min(u32::MAX as usize);
     let mut decoder = MultiGzDecoder::new(compressed).take(limit as u64 + 1);
@@ -189,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn compressed_and_plain_messages_mix_in_pieces_of_any_size() {
+    async fn decompresses_mixed_messages_at_any_chunk_size() {
         let large = vec![7; 2 * OFFLOAD_BYTES];
         let two_members = [gzip(b"a"), gzip(b"b")].concat();
         let sent = [
@@ -215,7 +217,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bad_messages_are_refused_with_the_reason() {
+    async fn rejects_bad_messages_with_the_right_code() {
         let good = gzip(b"message");
         let whole = framed(1, &good);
         let cases = [

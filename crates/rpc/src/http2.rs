@@ -1,8 +1,9 @@
-//! One HTTP/2 connection and its calls, on h2 directly.
+//! Serves one HTTP/2 connection and its calls, directly on h2.
 //!
-//! Owns the connection's settings and the order in which it reads, runs calls and writes. A
-//! connection and its calls are one task, because waking a task per call costs more than most calls
-//! do. A call that works for long must yield, or it holds up its own connection (never another).
+//! This module defines the connection's settings and the order in which it reads, runs calls and
+//! writes. A connection and its calls share one task, because waking a task per call costs more
+//! than most calls do. A long-running call must yield, or it blocks its own connection (but never
+//! another).
 
 mod keepalive;
 mod request;
@@ -35,19 +36,20 @@ use self::transport::Transport;
 use crate::memory::budget::ConnectionBudget;
 use crate::service::Handler;
 
-/// Request bytes that one call may have unread. At the limit its client waits.
+/// Unread request bytes per call. At the limit, flow control blocks the client.
 const STREAM_WINDOW: u32 = 1 << 20;
-/// The same for all calls of a connection: a few stalled streams hold up no other call.
+/// Unread request bytes per connection. Large enough that a few stalled streams block no other
+/// call.
 const CONNECTION_WINDOW: u32 = 16 * STREAM_WINDOW;
-/// The largest metadata of a call, counted as in RFC 9113, 6.5.2. Larger ones get status 431.
+/// The largest metadata of a call, counted as in RFC 9113, 6.5.2. Larger requests get status 431.
 /// An unfinished header block holds up to twice this much per connection, outside the port's limit.
 const METADATA_BYTES_MAX: u32 = 256 << 10;
 /// Response bytes that h2 queues for one stream before the call has to wait.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
-/// Streams that ended early are remembered for a few seconds, at least this many. A late frame of
-/// a forgotten one counts as a protocol error, of which h2 allows 1,024 per connection.
+/// The minimum number of reset streams that h2 remembers, for a few seconds each. A late frame for
+/// a forgotten stream is a protocol error, and h2 allows only 1,024 of those per connection.
 const ENDED_STREAMS_MIN: usize = 8192;
-/// How long a client that is disconnected has to take its GOAWAY.
+/// How long a client that is being disconnected has to read its GOAWAY.
 const GOAWAY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a connection ended other than by an orderly close.
@@ -73,7 +75,8 @@ impl From<h2::Error> for CloseReason {
     }
 }
 
-/// Serves `stream` until it ends. Once `drain` completes, calls in flight finish and no more begin.
+/// Serves `stream` until it closes. Once `drain` completes, calls in flight finish and new ones are
+/// refused.
 pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     calls_max: u32,
@@ -85,7 +88,8 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     let mut connection = match builder(calls_max).handshake(transport.clone()).await {
         Ok(connection) => connection,
         Err(error) => {
-            // Our SETTINGS tell a client of another protocol what this port speaks.
+            // Flush our SETTINGS, which show a client of another protocol that this port uses
+            // HTTP/2.
             let _ = timeout(GOAWAY_TIMEOUT, poll_fn(|cx| transport.poll_send(cx))).await;
             return Err(error.into());
         }
@@ -137,7 +141,7 @@ struct Server<S> {
     transport: Transport<S>,
     handler: Arc<dyn Handler>,
     receivers: Receivers,
-    /// Only those that were woken are polled.
+    /// Only calls that were woken are polled.
     calls: FuturesUnordered<BoxFuture<'static, Outcome>>,
     resets: ResetRate,
     keepalive: Keepalive,
@@ -145,10 +149,10 @@ struct Server<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Server<S> {
-    /// Reads once, runs the calls that can go on, and writes all that they produced together.
+    /// Reads once, runs the calls that are ready, and writes all their output together.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), CloseReason>> {
         self.transport.allow_reading();
-        // First, too: busy calls may use up the task's budget before every later attempt.
+        // Also write first: busy calls may use up the task's budget before every later write.
         self.send(context)?;
         let mut calls_ran = false;
         loop {
@@ -195,7 +199,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Server<S> {
         }
         let call = request.map(|stream| self.receivers.body(stream));
         let responding = response::respond(Arc::clone(&self.handler), call, reply);
-        // A panic ends its call alone: what the call held is dropped, which resets its stream.
+        // A panic fails only its own call: dropping the call's state resets its stream.
         let responding = AssertUnwindSafe(responding).catch_unwind().map(|outcome| {
             outcome.unwrap_or_else(|_| {
                 tracing::error!("a call panicked");

@@ -1,15 +1,15 @@
-//! What the TLS handshake proved about a client.
+//! The client identity from the TLS handshake.
 
 use std::sync::Arc;
 
 use crate::service::{Answering, Call, Handler};
 
-/// The Common Name of the verified certificate that the client presented. It is among the
-/// extensions of every call on such a connection.
+/// The Common Name of the client's verified certificate. It is added to the extensions of every
+/// call on that connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommonName(pub Arc<str>);
 
-/// `answers` for one connection, whose client may have a name.
+/// Wraps `handler` so that every call carries the client's Common Name, if there is one.
 pub(crate) fn with_identity(handler: Arc<dyn Handler>, name: Option<&str>) -> Arc<dyn Handler> {
     let Some(name) = name else { return handler };
     let name = CommonName(name.into());

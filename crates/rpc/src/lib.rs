@@ -1,7 +1,7 @@
-//! A port that speaks gRPC: its connections, the calls on them, and the way to the methods that answer.
+//! The gRPC server behind the client port and the peer port: connections, calls and dispatch.
 //!
-//! Owns the server's side of the client and the peer port. Knows no service: the generated code of the
-//! `.proto` files is built on it, and who answers is handed in.
+//! This crate knows no concrete service. The code generated from the `.proto` files builds on it,
+//! and the node passes in a [`Handler`].
 
 mod connection;
 #[cfg(any(test, fuzzing))]

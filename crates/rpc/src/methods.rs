@@ -1,8 +1,8 @@
-//! The four kinds of methods, from the bytes of a call to those of its answer.
+//! The four kinds of gRPC methods: unary, server streaming, client streaming and bidirectional.
 //!
-//! Owns the framing of messages (gRPC over HTTP/2: a flag, four bytes of length, the message) where one
-//! message makes a call, which is what nearly all calls are: it is decoded where it arrived, and the
-//! answer is encoded once, into a buffer of its size. Streams go tonic's way.
+//! Nearly all calls are unary, so their framing is done here: the request is decoded in the buffer
+//! it arrived in, and the response is encoded once, into a buffer of exactly its size. Streaming
+//! calls use tonic's codec.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -27,19 +27,18 @@ use crate::memory::backlog::{TrackedResponseBody, tracked};
 use crate::memory::budget::reserve;
 use crate::service::{Answering, Call, MessageLimits};
 
-/// A flag and the length.
+/// The prefix of a gRPC message: a compression flag and a four-byte length.
 pub(crate) const PREFIX_BYTES: usize = 5;
 
-/// Encoding so much holds up others.
+/// Responses of at least this size are encoded off the runtime thread, so other tasks keep running.
 const OFFLOAD_BYTES: usize = 1024 * 1024;
 
-/// The metadata of gRPC in which a caller tells how long it waits.
+/// The gRPC metadata key that carries the client's timeout.
 pub const TIMEOUT_HEADER: &str = "grpc-timeout";
 
-/// What a method gives.
 type MethodResult<A> = Result<Response<A>, Status>;
 
-/// Answers a call of one message with one message.
+/// Serves a unary call.
 pub fn unary<Q, A, W, F>(call: Call, limits: MessageLimits, handler: W) -> Answering
 where
     Q: Message + Default + 'static,
@@ -73,7 +72,7 @@ where
     })
 }
 
-/// Answers a call of one message with a stream.
+/// Serves a server-streaming call.
 pub fn answers_stream<Q, A, S, W, F>(call: Call, limits: MessageLimits, handler: W) -> Answering
 where
     Q: Message + Default + 'static,
@@ -90,7 +89,7 @@ where
     })
 }
 
-/// Answers a stream with one message.
+/// Serves a client-streaming call.
 pub fn asks_stream<Q, A, W, F>(call: Call, limits: MessageLimits, handler: W) -> Answering
 where
     Q: Message + Default + 'static,
@@ -103,7 +102,7 @@ where
     Box::pin(async move { grpc.client_streaming(Once(Some(handler)), call).await })
 }
 
-/// Answers a stream with a stream.
+/// Serves a bidirectional streaming call.
 pub fn both_stream<Q, A, S, W, F>(call: Call, limits: MessageLimits, handler: W) -> Answering
 where
     Q: Message + Default + 'static,
@@ -129,7 +128,7 @@ where
         .apply_max_message_size_config(Some(limits.request), Some(limits.answer))
 }
 
-/// What a method does, in the form that tonic wants.
+/// Adapts an `FnOnce` handler to tonic's service traits.
 struct Once<W>(Option<W>);
 
 impl<W> Once<W> {
@@ -181,7 +180,8 @@ where
     }
 }
 
-/// How long an answer may take, if its caller says how long it waits: an eighth less, to arrive in.
+/// The time available for a response if the client set a timeout: an eighth less than that timeout,
+/// which leaves time for the response to reach the client.
 pub fn response_timeout(headers: &HeaderMap) -> Option<Duration> {
     client_timeout(headers).map(|timeout| timeout - timeout / 8)
 }
@@ -190,7 +190,7 @@ fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
     parse_timeout(headers.get(TIMEOUT_HEADER)?.to_str().ok()?)
 }
 
-/// Up to eight digits and a unit, as the gRPC protocol has it.
+/// Parses a `grpc-timeout` value: up to eight digits and a unit.
 fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -208,26 +208,26 @@ fn parse_timeout(text: &str) -> Option<Duration> {
     }
 }
 
-/// The call once its only message is there, which has at most `limit` bytes. Who judges a caller after
-/// that need not ask how long the message took.
+/// Buffers the single message of a unary call, of at most `limit` bytes. A caller that is
+/// authorized after this cannot outlast its permissions by delaying the message.
 ///
 /// # Errors
-/// As the method itself refuses what is no message.
+/// The status that the method itself would return for a missing, malformed or oversized message.
 pub async fn buffer_request(call: Call, limit: usize) -> Result<Call, Status> {
     let (head, body) = decompressed(call, limit).into_parts();
     let message = read_framed_message(body, limit).await?;
     Ok(Call::from_parts(head, Body::new(Full::new(message))))
 }
 
-/// The one message of a body, of at most `limit` bytes.
+/// Reads the single message of a body, of at most `limit` bytes.
 async fn read_message(body: Body, limit: usize) -> Result<Bytes, Status> {
     let mut bytes = read_framed_message(body, limit).await?;
     Ok(bytes.split_off(PREFIX_BYTES))
 }
 
-/// The same with its head.
+/// Like [`read_message`], but keeps the message prefix.
 async fn read_framed_message(mut body: Body, limit: usize) -> Result<Bytes, Status> {
-    // Nearly always all of it arrives at once, and is taken as it lies there.
+    // The message nearly always arrives in one frame, which is then used without a copy.
     let mut first = Bytes::new();
     let mut all = BytesMut::new();
     loop {
@@ -235,7 +235,7 @@ async fn read_framed_message(mut body: Body, limit: usize) -> Result<Bytes, Stat
         let length = message_length(received, limit)?;
         if length.is_some_and(|length| received.len() > PREFIX_BYTES + length) {
             return Err(Status::internal(
-                "skein: more than one message where the method takes one",
+                "skein: received more than one message for a unary request",
             ));
         }
         if body.is_end_stream() {
@@ -265,7 +265,7 @@ async fn read_framed_message(mut body: Body, limit: usize) -> Result<Bytes, Stat
     }
 }
 
-/// The length of the message that begins here; `None` before its head is whole.
+/// The length of the message at the start of `bytes`; `None` until its prefix is complete.
 fn message_length(bytes: &[u8], limit: usize) -> Result<Option<usize>, Status> {
     let Some(&[flag, a, b, c, d]) = bytes.first_chunk::<PREFIX_BYTES>() else {
         return Ok(None);
@@ -280,7 +280,7 @@ fn message_length(bytes: &[u8], limit: usize) -> Result<Option<usize>, Status> {
     Ok(Some(length))
 }
 
-/// Refuses a request message of `length` bytes if that exceeds `limit`.
+/// Rejects a request message of `length` bytes if that exceeds `limit`.
 pub(crate) fn check_size(length: usize, limit: usize) -> Result<(), Status> {
     if length > limit {
         return Err(Status::resource_exhausted(format!(
@@ -290,7 +290,7 @@ pub(crate) fn check_size(length: usize, limit: usize) -> Result<(), Status> {
     Ok(())
 }
 
-/// The answer with its message.
+/// Encodes a unary response, once the connection's memory budget has capacity for it.
 async fn encode_response<A: Message>(
     response: Response<A>,
     limit: usize,
@@ -335,7 +335,7 @@ async fn encode_response<A: Message>(
     Ok(response)
 }
 
-/// What is still to be sent of the body of an answer that went well.
+/// The unsent part of a successful unary response.
 enum UnaryBody {
     Message(Bytes),
     Trailers,

@@ -1,7 +1,6 @@
-//! Per-method call metrics, under the names and labels that etcd exports.
+//! Per-method call metrics, with the names and labels that etcd exports.
 //!
-//! Owns the counters and their exposition. Only the methods that are listed are counted, so a
-//! client cannot create series.
+//! Only registered methods are counted, so a client cannot create new series.
 
 mod body;
 
@@ -69,7 +68,7 @@ pub struct MethodInfo {
     pub server_streams: bool,
 }
 
-/// The counters of a set of methods. A clone counts the same.
+/// The counters of a set of methods. Clones share the counters.
 #[derive(Debug, Clone)]
 pub struct CallMetrics(Arc<Methods>);
 
@@ -109,7 +108,7 @@ struct Family {
 const PER_METHOD: [Family; 3] = [
     Family {
         name: "grpc_server_started",
-        help: "Calls that have started",
+        help: "Calls started",
         counter: |method| &method.started,
     },
     Family {
@@ -149,7 +148,7 @@ impl CallMetrics {
         Self(Arc::new(Methods { in_order, by_path }))
     }
 
-    /// `answers`, with its calls counted here.
+    /// Wraps `handler` so that its calls are counted.
     pub fn counting(&self, handler: impl Handler) -> Arc<dyn Handler> {
         let metrics = self.clone();
         Arc::new(Counting { metrics, handler })
@@ -246,7 +245,7 @@ impl Collector for CallMetrics {
             let series = encoder.encode_descriptor(it.name, it.help, None, MetricType::Counter)?;
             encode_count(series, sum.sum())?;
         }
-        let (name, help) = ("grpc_server_handled", "Calls that have ended, by status");
+        let (name, help) = ("grpc_server_handled", "Calls completed, by status code");
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
         for method in methods {
             method.encode_handled(&mut family)?;

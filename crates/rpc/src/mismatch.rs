@@ -1,13 +1,12 @@
-//! Connections that speak something else than their port.
-//!
-//! Owns that each is counted once, whoever finds out.
+//! Counts connections that use a protocol that their port does not accept.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use prometheus_client::metrics::counter::Counter;
 
-/// The count, as one connection sees it. A clone is of the same connection.
+/// One connection's handle to the port's counter. TLS, the preamble and HTTP/2 can each detect a
+/// mismatch; the connection is counted only once.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MismatchCounter {
     counter: Counter,
@@ -22,7 +21,7 @@ impl MismatchCounter {
         }
     }
 
-    /// This connection is one.
+    /// Counts this connection, unless it was counted before.
     pub(crate) fn record(&self) {
         if !self.is_counted.swap(true, Ordering::Relaxed) {
             self.counter.inc();

@@ -1,7 +1,4 @@
-//! The accept loop of a port.
-//!
-//! Owns the listening socket and what every connection is held to. Never waits for a connection
-//! before it accepts the next.
+//! The accept loop of a port, and the setup of each connection.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -30,54 +27,56 @@ use crate::memory::budget::{CONNECTION, ConnectionBudget, PortBudget};
 use crate::mismatch::MismatchCounter;
 use crate::service::{Handler, InfallibleFuture};
 
-/// A silent connection is asked for a sign of life after so long: a watch over HTTP/1.1 may be
-/// silent for ever, and has no pings of its own.
+/// The idle time before TCP keep-alive probes start. A watch over HTTP/1.1 can be idle indefinitely
+/// and has no pings of its own.
 const KEEPALIVE: Duration = Duration::from_secs(30);
-/// The wait after a failed accept (no file descriptors, say), so that it does not spin.
+/// The pause after a failed accept (out of file descriptors, for example), so that the loop does
+/// not spin.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Connections that may wait to be accepted, if the system lets so many (`somaxconn`). A client that finds no place tries
-/// again after a second, and the usual 128 are there within milliseconds when many come at once.
+/// The listen backlog, capped by `somaxconn`. The usual 128 fills within milliseconds when many
+/// clients connect at once, and a client whose SYN is dropped retries only after a second.
 const ACCEPT_QUEUE_MAX: i32 = 4096;
 
-/// The system takes more to write when no more than this is left.
+/// `TCP_NOTSENT_LOWAT`: the socket is writable when at most this many bytes are unsent.
 const UNSENT_BYTES: u32 = 128 << 10;
 
-/// A connection may open for so long before a shutdown ends it: who has connected has perhaps sent a
-/// call already, and could not tell whether it was read.
+/// How long a new connection is served despite a shutdown. Its client may already have sent a call,
+/// and could not know whether the call was processed.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
-/// Calls that one connection may have open at a time, where nothing else is said.
+/// The default limit of concurrent calls per connection.
 const CALLS_MAX: u32 = 200;
 
-/// How a port treats its connections.
+/// The settings and counters of a port.
 #[derive(Clone)]
 pub struct Port {
-    /// What is spoken on it.
+    /// The protocols that the port accepts.
     pub protocols: Protocols,
-    /// With which certificate, if with one.
+    /// The TLS credentials; `None` for plain text.
     pub tls: Option<Arc<Credentials>>,
-    /// Calls that one connection of HTTP/2 may have open at a time.
+    /// The limit of concurrent calls per HTTP/2 connection.
     pub calls_max: u32,
-    /// Counts connections that turn out to speak something else.
+    /// Counts connections that use a protocol that the port does not accept.
     pub mismatches: Counter,
-    /// Counts connections that are closed for flooding, or for holding memory that others need.
+    /// Counts connections that are closed for flooding, or for holding memory that other clients
+    /// need.
     pub abusive: Counter,
 }
 
-/// Answers what comes to `listener` with `answers`, until `shutdown` is requested. Returns when the
-/// last connection has ended, which is after its calls.
+/// Serves the connections of `listener` with `handler` until `shutdown` is requested. Returns when
+/// all calls have finished and all connections have closed.
 pub async fn serve(
     listener: TcpListener,
     port: Port,
     handler: Arc<dyn Handler>,
     mut shutdown: Shutdown,
 ) {
-    // It listens already; this changes the number alone, and without it the port works as well.
+    // The socket is already listening, so this only raises the backlog. The port works without it.
     let _ = SockRef::from(&listener).listen(ACCEPT_QUEUE_MAX);
     let connection_shutdown = shutdown.clone();
     let budget = Arc::<PortBudget>::default();
-    // They end with this, at the latest.
+    // Dropping this aborts the remaining connections.
     let mut connections = JoinSet::new();
     let spawn = |stream: TcpStream, client: SocketAddr, connections: &mut JoinSet<()>| {
         let accepted = Accepted {
@@ -92,7 +91,7 @@ pub async fn serve(
     };
     loop {
         let accepted = tokio::select! {
-            // First, so that the end does not wait for a pause between arrivals.
+            // Shutdown comes first, so that a steady stream of new connections cannot delay it.
             biased;
             () = shutdown.requested() => break,
             Some(_) = connections.join_next() => continue,
@@ -101,12 +100,12 @@ pub async fn serve(
         match accepted {
             Ok((stream, client)) => spawn(stream, client, &mut connections),
             Err(error) => {
-                tracing::warn!(fault = %error, "cannot accept a connection");
+                tracing::warn!(fault = %error, "failed to accept a connection");
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
-    // Those whom the system has let in already.
+    // Serve the connections that the kernel has already accepted.
     if let Ok(listener) = listener.into_std() {
         while let Ok((stream, client)) = listener.accept() {
             let stream = stream.set_nonblocking(true).map(|()| stream);
@@ -120,7 +119,7 @@ pub async fn serve(
 }
 
 impl Port {
-    /// A port without TLS, with the limit to calls that most servers have.
+    /// A port without TLS and with the default limit of concurrent calls.
     pub fn plain(protocols: Protocols) -> Self {
         Self {
             protocols,
@@ -143,7 +142,7 @@ struct Accepted {
 }
 
 impl Accepted {
-    /// Serves the connection, and reports it if its client is to blame for its end.
+    /// Serves the connection, and reports the client if it had to be disconnected.
     async fn run(self, stream: TcpStream) {
         let abuse = tokio::select! {
             ended = CONNECTION.scope(self.budget.clone(), self.serve_connection(stream)) => match ended {
@@ -153,22 +152,23 @@ impl Accepted {
                 Err(CloseReason::Flood) => "sent too many empty, oversized or invalid HTTP/2 frames",
             },
             () = self.budget.evicted() => {
-                "does not read its answers, does not end its requests, or has the most calls open, \
-                 as others need the room"
+                "does not read its responses, does not finish its requests, or has the most open \
+                 calls, while the port is at its limit"
             }
         };
         self.port.abusive.inc();
         if self.budget.may_log() {
-            tracing::warn!(client = %self.client, "ended a client that {abuse}");
+            tracing::warn!(client = %self.client, "disconnected a client that {abuse}");
         }
     }
 
     fn open(&self, stream: TcpStream) -> ServerStream {
         let keepalive = TcpKeepalive::new().with_time(KEEPALIVE);
-        // Whoever is gone already is found out when it is read.
+        // If the client is already gone, the first read reports it.
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
-        // Else it takes nothing until a third of a large buffer is free, and a slow reader looks like none.
+        // Otherwise the socket becomes writable only when a third of a large buffer is free, and a
+        // slow reader looks like a stalled one.
         let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES);
         match &self.port.tls {
             None => ServerStream::plain(stream),
@@ -195,7 +195,7 @@ impl Accepted {
             () = &mut drain => return Ok(()),
         };
         let handler = with_identity(Arc::clone(&self.handler), identity.common_name());
-        // Boxed, so that a connection has the state of one protocol only.
+        // Boxed, so that a connection allocates the state of only one protocol.
         if is_http2 {
             let (calls_max, budget) = (self.port.calls_max, self.budget.clone());
             Box::pin(http2::serve(connection, calls_max, handler, budget, drain)).await
@@ -215,9 +215,10 @@ async fn serve_http1(
         InfallibleFuture(handler.handle(request.map(TrackedRequestBody::new).map(Body::new)))
     });
     let serving = http1::Builder::new()
-        // A request's head has 30 s.
+        // Enables hyper's 30 s header timeout.
         .timer(TokioTimer::new())
-        // An answer is then written as it lies there, and takes its room until it is.
+        // Responses are then written without a copy, and keep their reservation until they are
+        // sent.
         .writev(true)
         .serve_connection(TokioIo::new(connection), service);
     let mut serving = pin!(serving);
@@ -245,9 +246,9 @@ mod tests {
         }
     }
 
-    /// It may have sent what must not be done twice.
+    /// The client may have sent a request that is not safe to retry.
     #[tokio::test]
-    async fn whoever_connected_before_the_end_is_answered() {
+    async fn serves_a_client_that_connected_before_shutdown() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let mut client = TcpStream::connect(address).await.unwrap();
@@ -265,9 +266,10 @@ mod tests {
         assert!(TcpStream::connect(address).await.is_err());
     }
 
-    /// Nobody accepts here: the test has the only thread.
+    /// The test blocks the only thread, so nothing is accepted and the backlog has to hold them
+    /// all.
     #[tokio::test]
-    async fn hundreds_may_connect_at_once() {
+    async fn hundreds_of_clients_can_connect_at_once() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (_stop, shutdown) = ShutdownTrigger::new();
@@ -281,7 +283,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn garbage_behind_a_good_beginning_is_counted_once() {
+    async fn counts_a_protocol_mismatch_once_per_connection() {
         const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
         let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -290,7 +292,7 @@ mod tests {
         let port = Port::plain(Protocols::Http1Or2);
         let mismatches = port.mismatches.clone();
         let served = tokio::spawn(serve(listener, port, Arc::new(Hello), shutdown));
-        // Good, then garbage, then what is foreign from the first byte on.
+        // A valid preface, a valid preface followed by garbage, and garbage from the first byte.
         for (more, counted) in [(&[][..], 0), (&[0xff; 64], 1), (&[0xff; 64], 2)] {
             let mut client = TcpStream::connect(address).await.unwrap();
             let sent = match counted {
@@ -300,7 +302,7 @@ mod tests {
             client.write_all(&sent).await.unwrap();
             client.shutdown().await.unwrap();
             let mut response = Vec::new();
-            // It may be cut while something of it was not read.
+            // The server may reset the connection, because it left input unread.
             let _ = client.read_to_end(&mut response).await;
             while mismatches.get() < counted {
                 tokio::task::yield_now().await;

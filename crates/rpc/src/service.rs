@@ -1,7 +1,6 @@
-//! Services by name.
+//! The service traits, and dispatch from a call's path to its service.
 //!
-//! Owns the way from a call's path to the method that answers it. The generated code of a `.proto` file
-//! implements [`Service`]; what a method does is its implementor's.
+//! The code generated from a `.proto` file implements [`Service`].
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -13,38 +12,38 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http;
 
-/// A call as it arrived: the path names service and method.
+/// An incoming call. Its path names the service and the method.
 pub type Call = http::Request<Body>;
 
-/// An answer in the making.
+/// The future of a response.
 pub type Answering = Pin<Box<dyn Future<Output = http::Response<Body>> + Send>>;
 
-/// Whatever answers calls.
+/// Handles calls: a set of services, or middleware around them.
 pub trait Handler: Send + Sync + 'static {
-    /// Begins to answer `call`.
+    /// Starts handling `call`.
     fn handle(&self, call: Call) -> Answering;
 }
 
-/// One service of gRPC.
+/// A gRPC service.
 pub trait Service: Send + Sync + 'static {
-    /// Its full name, `package.Service`.
+    /// The full name, `package.Service`.
     const NAME: &'static str;
 
-    /// Begins to answer a call of [`method`].
+    /// Dispatches `call` to the method that [`method`] returns for it.
     fn call(&self, call: Call) -> Answering;
 }
 
-/// What a service does with the sizes of messages, in bytes.
+/// The message size limits of a service, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct MessageLimits {
-    /// Of a request; a larger one is refused with `OUT_OF_RANGE` before it is read.
+    /// The largest request. A larger one is rejected before it is read.
     pub request: usize,
-    /// Of an answer.
+    /// The largest response.
     pub answer: usize,
 }
 
 impl Default for MessageLimits {
-    /// gRPC's customary 4 MiB for requests, any size for answers.
+    /// gRPC's usual 4 MiB for requests, and no limit for responses.
     fn default() -> Self {
         Self {
             request: 4 << 20,
@@ -53,39 +52,39 @@ impl Default for MessageLimits {
     }
 }
 
-/// The method that a call names: what follows the last `/` of its path.
+/// The method name of a call: the part of its path after the last `/`.
 pub fn method(call: &Call) -> &str {
     let path = call.uri().path();
     path.rsplit_once('/').map_or(path, |(_, method)| method)
 }
 
-/// The service that a call names, if its path has the form `/service/method`.
+/// The service name of a call, if its path has the form `/service/method`.
 fn service(call: &Call) -> Option<&str> {
     let (service, _) = call.uri().path().strip_prefix('/')?.rsplit_once('/')?;
     Some(service)
 }
 
-/// The answer to a call of a method that the service does not have.
+/// The response to a call of an unknown method.
 pub fn no_such_method(call: &Call) -> Answering {
     let path = call.uri().path();
     reject(Status::unimplemented(format!(
-        "skein: there is no method {path}"
+        "skein: unknown method {path}"
     )))
 }
 
-/// An answer that only tells `status`.
+/// A response that consists of `status` only.
 pub fn reject(status: Status) -> Answering {
     Box::pin(std::future::ready(status.into_http()))
 }
 
-/// Services that answer side by side.
+/// A set of services, looked up by name.
 #[derive(Default)]
 pub struct Services {
     by_name: Vec<(&'static str, Box<dyn Erased>)>,
 }
 
 impl Services {
-    /// Adds `service`, or puts it in the place of the one that has its name.
+    /// Adds `service`, replacing any service of the same name.
     #[must_use]
     pub fn with<S: Service>(mut self, service: S) -> Self {
         self.by_name.retain(|(name, _)| *name != S::NAME);
@@ -93,14 +92,14 @@ impl Services {
         self
     }
 
-    /// Whether the service that `call` names is one of these.
+    /// Whether the set has the service that `call` addresses.
     pub fn contains(&self, call: &Call) -> bool {
         self.find(call).is_some()
     }
 
     fn find(&self, call: &Call) -> Option<&dyn Erased> {
         let wanted = service(call)?;
-        // A dozen names: looking at all of them costs less than a hash.
+        // With about a dozen services, a linear search is faster than hashing.
         let (_, found) = self.by_name.iter().find(|(name, _)| *name == wanted)?;
         Some(&**found)
     }
@@ -115,7 +114,7 @@ impl Handler for Services {
     }
 }
 
-/// A service whose type is forgotten.
+/// An object-safe form of [`Service`].
 trait Erased: Send + Sync {
     fn call(&self, call: Call) -> Answering;
 }
@@ -126,7 +125,7 @@ impl<S: Service> Erased for S {
     }
 }
 
-/// Calls that stay inside the process, for gRPC's clients. A clone calls the same.
+/// A transport for gRPC clients that calls a handler directly, without a socket.
 #[derive(Clone)]
 pub struct InProcess(pub Arc<dyn Handler>);
 
@@ -144,7 +143,7 @@ impl tonic::codegen::Service<Call> for InProcess {
     }
 }
 
-/// An answer in the form that clients and hyper want.
+/// A response future with the `Result` output that tonic and hyper expect.
 pub struct InfallibleFuture(pub(crate) Answering);
 
 impl Future for InfallibleFuture {

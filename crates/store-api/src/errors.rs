@@ -1,6 +1,4 @@
-//! etcd's errors, letter by letter: clients compare the texts.
-//!
-//! Owns text and gRPC code of each. Never decides when one applies.
+//! etcd's errors, with exactly etcd's messages and gRPC codes. Clients compare the messages.
 
 use tonic::Status;
 
@@ -23,9 +21,9 @@ etcd_errors! {
     empty_key = InvalidArgument "etcdserver: key is not provided";
     /// `ignore_value` or `ignore_lease` on a key that does not exist.
     key_not_found = InvalidArgument "etcdserver: key not found";
-    /// A value beside `ignore_value`.
+    /// A value together with `ignore_value`.
     value_provided = InvalidArgument "etcdserver: value is provided";
-    /// A lease beside `ignore_lease`.
+    /// A lease together with `ignore_lease`.
     lease_provided = InvalidArgument "etcdserver: lease is provided";
     /// More operations in a txn than allowed.
     too_many_ops = InvalidArgument "etcdserver: too many operations in txn request";
@@ -33,60 +31,60 @@ etcd_errors! {
     duplicate_key = InvalidArgument "etcdserver: duplicate key given in txn request";
     /// An unknown sort order or target.
     invalid_sort_option = InvalidArgument "etcdserver: invalid sort option";
-    /// A client version header that is not one.
+    /// An invalid client API version header.
     invalid_client_api_version = InvalidArgument "etcdserver: invalid client api version";
-    /// History that compaction dropped.
+    /// The revision has been compacted.
     compacted = OutOfRange "etcdserver: mvcc: required revision has been compacted";
-    /// A revision not reached yet.
+    /// The revision does not exist yet.
     future_revision = OutOfRange "etcdserver: mvcc: required revision is a future revision";
-    /// The quota is used up.
+    /// The storage quota is exhausted.
     no_space = ResourceExhausted "etcdserver: mvcc: database space exceeded";
 
     /// An unknown lease.
     lease_not_found = NotFound "etcdserver: requested lease not found";
-    /// A lease id that is taken.
+    /// The lease id is already in use.
     lease_exists = FailedPrecondition "etcdserver: lease already exists";
-    /// A time to live beyond the maximum.
+    /// The TTL exceeds the maximum.
     lease_ttl_too_large = OutOfRange "etcdserver: too large lease TTL";
 
-    /// A watch that ended.
+    /// The watch was cancelled.
     watch_canceled = Cancelled "etcdserver: watch canceled";
 
-    /// A member id that is taken.
+    /// The member id is already in use.
     member_exists = FailedPrecondition "etcdserver: member ID already exist";
-    /// A peer address that is taken.
+    /// The peer address is already in use.
     peer_url_exists = FailedPrecondition "etcdserver: Peer URLs already exists";
     /// A membership change that would lose the quorum.
     member_not_enough_started = FailedPrecondition
         "etcdserver: re-configuration failed due to not enough started members";
-    /// A member address that is not one.
+    /// An invalid member URL.
     member_bad_urls = InvalidArgument "etcdserver: given member URLs are invalid";
     /// An unknown member.
     member_not_found = NotFound "etcdserver: member not found";
-    /// Promotion of a voter.
+    /// The member to promote is already a voter.
     member_not_learner = FailedPrecondition "etcdserver: can only promote a learner member";
-    /// Promotion of a learner that lags.
+    /// The learner to promote has not caught up.
     learner_not_ready = FailedPrecondition
         "etcdserver: can only promote a learner member which is in sync with leader";
-    /// One learner too many.
+    /// The limit of learners is reached.
     too_many_learners = FailedPrecondition "etcdserver: too many learner members in cluster";
 
-    /// A request beyond the size limit.
+    /// The request exceeds the size limit.
     request_too_large = InvalidArgument "etcdserver: request is too large";
-    /// Overload: nothing was proposed.
+    /// The server is overloaded; nothing was proposed.
     too_many_requests = ResourceExhausted "etcdserver: too many requests";
 
     /// Authentication needs the user root.
     root_user_not_exist = FailedPrecondition "etcdserver: root user does not exist";
     /// Authentication needs root to have the role root.
     root_role_not_exist = FailedPrecondition "etcdserver: root user does not have root role";
-    /// A user name that is taken.
+    /// The user name is already in use.
     user_already_exists = FailedPrecondition "etcdserver: user name already exists";
-    /// A user without a name.
+    /// An empty user name, or a call without credentials.
     user_empty = InvalidArgument "etcdserver: user name is empty";
     /// An unknown user.
     user_not_found = FailedPrecondition "etcdserver: user name not found";
-    /// A role name that is taken.
+    /// The role name is already in use.
     role_already_exists = FailedPrecondition "etcdserver: role name already exists";
     /// An unknown role.
     role_not_found = FailedPrecondition "etcdserver: role name not found";
@@ -97,18 +95,18 @@ etcd_errors! {
         "etcdserver: authentication failed, invalid user ID or password";
     /// A grant without a permission.
     permission_not_given = InvalidArgument "etcdserver: permission not given";
-    /// Not allowed.
+    /// The caller lacks the permission.
     permission_denied = PermissionDenied "etcdserver: permission denied";
     /// The user does not have the role.
     role_not_granted = FailedPrecondition "etcdserver: role is not granted to the user";
     /// The role does not have the permission.
     permission_not_granted = FailedPrecondition
         "etcdserver: permission is not granted to the role";
-    /// Authentication is off.
+    /// Authentication is disabled.
     auth_not_enabled = FailedPrecondition "etcdserver: authentication is not enabled";
     /// A token that is unknown or expired.
     invalid_auth_token = Unauthenticated "etcdserver: invalid auth token";
-    /// A change that would lock everybody out.
+    /// The change would remove root's access.
     invalid_auth_management = InvalidArgument "etcdserver: invalid auth management";
     /// A token from before the last change of users and roles.
     auth_old_revision = InvalidArgument "etcdserver: revision of auth store is old";
@@ -117,18 +115,18 @@ etcd_errors! {
     no_leader = Unavailable "etcdserver: no leader";
     /// Only the leader can do this.
     not_leader = FailedPrecondition "etcdserver: not leader";
-    /// Leadership moved while the request was under way.
+    /// The leader changed while the request was in flight.
     leader_changed = Unavailable "etcdserver: leader changed";
     /// The members' versions do not allow this yet.
     not_capable = FailedPrecondition "etcdserver: not capable";
     /// The server is stopping.
     stopped = Unavailable "etcdserver: server stopped";
-    /// No answer in time.
+    /// The request timed out.
     timeout = Unavailable "etcdserver: request timed out";
-    /// No answer in time, around a change of leader.
+    /// The request timed out during a leader change.
     timeout_due_to_leader_fail = Unavailable
         "etcdserver: request timed out, possibly due to previous leader failure";
-    /// No answer in time, around a lost connection.
+    /// The request timed out after a connection was lost.
     timeout_due_to_connection_lost = Unavailable
         "etcdserver: request timed out, possibly due to connection lost";
     /// This member lags too far behind to read.
@@ -136,14 +134,14 @@ etcd_errors! {
         "etcdserver: request timed out, waiting for the applied index took too long";
     /// Too many members are down.
     unhealthy = Unavailable "etcdserver: unhealthy cluster";
-    /// Members' data differ.
+    /// The members' data differs.
     corrupt = DataLoss "etcdserver: corrupt cluster";
     /// Learners do not serve this.
     not_supported_for_learner = FailedPrecondition "etcdserver: rpc not supported for learner";
-    /// Leadership cannot go to that member.
+    /// Leadership cannot be transferred to that member.
     bad_leader_transferee = FailedPrecondition "etcdserver: bad leader transferee";
 
-    /// A downgrade target that is not a version.
+    /// The downgrade target is not a valid version.
     wrong_downgrade_version_format = InvalidArgument
         "etcdserver: wrong downgrade target version format";
     /// A downgrade target that is not allowed.
@@ -152,15 +150,15 @@ etcd_errors! {
     /// The cluster version is not known yet.
     cluster_version_unavailable = FailedPrecondition
         "etcdserver: cluster version not found during downgrade";
-    /// A downgrade is under way.
+    /// A downgrade is in progress.
     downgrade_in_process = FailedPrecondition
         "etcdserver: cluster has a downgrade job in progress";
     /// There is no downgrade to cancel.
     no_inflight_downgrade = FailedPrecondition "etcdserver: no inflight downgrade job";
 
-    /// The caller went away.
+    /// The client cancelled the request.
     request_canceled = Cancelled "etcdserver: request canceled";
-    /// The caller's deadline passed.
+    /// The client's deadline passed.
     deadline_exceeded = DeadlineExceeded "etcdserver: context deadline exceeded";
 }
 
@@ -171,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_text_is_etcds_and_unique() {
+    fn every_message_has_etcds_prefix_and_is_unique() {
         let mut seen = HashSet::new();
         for (name, error) in ALL {
             let status = error();

@@ -1,13 +1,12 @@
-//! The store's wire: etcd's client interface and Skein's own calls between nodes, as Rust types.
+//! The store's wire protocol as Rust types: etcd's client API and Skein's calls between nodes.
 //!
-//! Owns the `.proto` files, the code made from them (`generated`, by `tests/generated`) and etcd's literal
-//! error texts.
-//! Never speaks: no sockets, no state, no conversions to other crates' types.
+//! This crate holds the `.proto` files, the code that `tools/codegen` generates from them, and
+//! etcd's error messages. It has no sockets, no state and no conversions to other crates' types.
 
 pub mod errors;
 pub mod verdict;
 
-/// All messages and services below, described: an encoded `google.protobuf.FileDescriptorSet`.
+/// The descriptors of all messages and services, as an encoded `google.protobuf.FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
 
 /// etcd's client services and messages.
@@ -20,7 +19,7 @@ pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
     clippy::large_futures,
     clippy::too_many_lines,
     clippy::use_self,
-    reason = "made by the protobuf compiler; the .proto file is what people read"
+    reason = "generated code; the .proto file is the reference"
 )]
 pub mod etcdserverpb {
     include!("generated/etcdserverpb.rs");
@@ -36,7 +35,7 @@ pub mod etcdserverpb {
     clippy::large_futures,
     clippy::too_many_lines,
     clippy::use_self,
-    reason = "made by the protobuf compiler; the .proto file is what people read"
+    reason = "generated code; the .proto file is the reference"
 )]
 pub mod v3lockpb {
     include!("generated/v3lockpb.rs");
@@ -52,28 +51,20 @@ pub mod v3lockpb {
     clippy::large_futures,
     clippy::too_many_lines,
     clippy::use_self,
-    reason = "made by the protobuf compiler; the .proto file is what people read"
+    reason = "generated code; the .proto file is the reference"
 )]
 pub mod v3electionpb {
     include!("generated/v3electionpb.rs");
 }
 
-/// etcd's rows and events.
-#[allow(
-    missing_docs,
-    clippy::use_self,
-    reason = "made by the protobuf compiler"
-)]
+/// etcd's key-values and events.
+#[allow(missing_docs, clippy::use_self, reason = "generated code")]
 pub mod mvccpb {
     include!("generated/mvccpb.rs");
 }
 
 /// etcd's permissions.
-#[allow(
-    missing_docs,
-    clippy::use_self,
-    reason = "made by the protobuf compiler"
-)]
+#[allow(missing_docs, clippy::use_self, reason = "generated code")]
 pub mod authpb {
     include!("generated/authpb.rs");
 }
@@ -88,7 +79,7 @@ pub mod authpb {
     clippy::large_futures,
     clippy::too_many_lines,
     clippy::use_self,
-    reason = "made by the protobuf compiler; the .proto file is what people read"
+    reason = "generated code; the .proto file is the reference"
 )]
 pub mod skeinpb {
     include!("generated/skeinpb.rs");

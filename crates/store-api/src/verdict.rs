@@ -1,30 +1,31 @@
-//! What an error says about the write that met it: Skein's words beside etcd's.
+//! Whether a failed write was proposed, and so whether it is safe to retry.
 //!
-//! Owns the metadata `skein-proposed`, the text that opens a refusal, and the reading of transport
-//! errors. Never decides what a caller does with the answer.
+//! Skein adds the metadata `skein-proposed` to etcd's errors. This module writes and reads it, and
+//! classifies transport errors.
 
 use std::error::Error;
 
 use tonic::metadata::MetadataValue;
 use tonic::{ConnectError, Status};
 
-/// How the text of every refusal by admission begins; its gRPC code is `InvalidArgument`.
+/// The prefix of every message with which admission rejects a change. The code is
+/// `InvalidArgument`.
 pub const CONFIG_REFUSED: &str = "skein: config refused";
 
-/// The gRPC metadata of an error that tells whether the write was proposed.
+/// The gRPC metadata key that states whether a failed write was proposed.
 pub const PROPOSED_KEY: &str = "skein-proposed";
 
-/// Whether the write behind an error was proposed.
+/// Whether a failed write was proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Proposed {
-    /// Surely not, now or ever: it may be tried elsewhere.
+    /// The write was not proposed and never will be. It is safe to retry on another node.
     No,
-    /// Perhaps: it may be committed, now or later.
+    /// The write may have been proposed, and may be committed now or later.
     Unknown,
 }
 
 impl Proposed {
-    /// Says so in the status.
+    /// Adds this value to the metadata of `status`.
     #[must_use]
     pub fn mark(self, mut status: Status) -> Status {
         let value = match self {
@@ -37,7 +38,7 @@ impl Proposed {
         status
     }
 
-    /// What the status says, if it says anything.
+    /// Reads the value from the metadata of `status`, if it has one.
     pub fn of(status: &Status) -> Option<Self> {
         match status.metadata().get(PROPOSED_KEY)?.to_str() {
             Ok("no") => Some(Self::No),
@@ -47,16 +48,17 @@ impl Proposed {
     }
 }
 
-/// True if the status was made on this side because nobody looked at the request: there was no
-/// connection, it closed while the request still waited for its turn, or the other side said so, as a
-/// server does that stops (RFC 9113, 8.7). False means "perhaps".
+/// Whether `status` is a transport error that proves the server never processed the request: the
+/// connection failed, it closed before the request was sent, or the server refused the stream, as
+/// it does when it shuts down (RFC 9113, 8.7). False means that the request may have been
+/// processed.
 pub fn never_processed(status: &Status) -> bool {
     let mut cause = status.source();
     while let Some(error) = cause {
         if error.is::<ConnectError>() {
             return true;
         }
-        // hyper's word for a request that it gives back unsent.
+        // hyper reports a request that it never sent as canceled.
         if error
             .downcast_ref::<hyper::Error>()
             .is_some_and(hyper::Error::is_canceled)
@@ -71,8 +73,8 @@ pub fn never_processed(status: &Status) -> bool {
     false
 }
 
-/// What a server says of requests that it did not process. Of those on a connection that it ends,
-/// only the ones behind the last that it processed end like this.
+/// Whether the server reported that it did not process the request. After a GOAWAY, h2 returns this
+/// error only for streams beyond the last one that the server processed.
 fn is_refusal(error: &h2::Error) -> bool {
     error.is_remote() && (error.is_go_away() || error.reason() == Some(h2::Reason::REFUSED_STREAM))
 }
@@ -82,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_word_survives_the_wire_and_silence_stays_silence() {
+    fn proposed_survives_encoding_and_is_absent_by_default() {
         for proposed in [Proposed::No, Proposed::Unknown] {
             let status = proposed.mark(crate::errors::no_leader());
             let (parts, ()) = status.into_http::<()>().into_parts();
@@ -93,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_was_sent_for() {
+    fn a_status_from_the_server_counts_as_processed() {
         assert!(!never_processed(&Status::unavailable("connection refused")));
     }
 }

@@ -1,4 +1,4 @@
-//! The bytes are etcd's: field numbers that a mistake would change silently.
+//! Checks field numbers against etcd's, where a mistake would go unnoticed.
 
 use bytes::Bytes;
 use prost::Message;
@@ -44,7 +44,7 @@ fn compare_range_end_is_field_64() {
 }
 
 #[test]
-fn watch_events_are_field_11_and_rows_have_etcds_numbers() {
+fn watch_events_are_field_11_and_key_values_have_etcds_numbers() {
     let kv = mvccpb::KeyValue {
         key: Bytes::from_static(b"k"),
         create_revision: 1,

@@ -1,6 +1,4 @@
-//! etcd's Auth calls: users, roles, and whether they count.
-//!
-//! Owns which of them are reads and which are writes. Never changes a request.
+//! etcd's Auth API: users, roles, and enabling authentication.
 
 use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::auth_client::AuthClient;
@@ -12,9 +10,7 @@ macro_rules! calls {
     ($($(#[$doc:meta])* $kind:ident $name:ident($request:ident) -> $answer:ident;)*) => {
         impl Client {$(
             $(#[$doc])*
-            ///
-            /// # Errors
-            /// As [`Client::read`] or [`Client::write`].
+            /// See [`Client::read`] and [`Client::write`].
             pub async fn $name(
                 &self,
                 request: pb::$request,
@@ -30,36 +26,36 @@ macro_rules! calls {
 }
 
 calls! {
-    /// From now on callers are asked who they are.
+    /// Enables authentication.
     write auth_enable(AuthEnableRequest) -> AuthEnableResponse;
-    /// From now on nobody is asked.
+    /// Disables authentication.
     write auth_disable(AuthDisableRequest) -> AuthDisableResponse;
-    /// Whether callers are asked who they are.
+    /// Returns whether authentication is enabled.
     read auth_status(AuthStatusRequest) -> AuthStatusResponse;
     /// Adds a user.
     write user_add(AuthUserAddRequest) -> AuthUserAddResponse;
-    /// The roles of a user.
+    /// Returns the roles of a user.
     read user_get(AuthUserGetRequest) -> AuthUserGetResponse;
-    /// All users.
+    /// Lists all users.
     read user_list(AuthUserListRequest) -> AuthUserListResponse;
     /// Removes a user.
     write user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse;
     /// Sets a user's password.
     write user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse;
-    /// Gives a role to a user.
+    /// Grants a role to a user.
     write user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse;
-    /// Takes a role from a user.
+    /// Revokes a role from a user.
     write user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse;
     /// Adds a role.
     write role_add(AuthRoleAddRequest) -> AuthRoleAddResponse;
-    /// The permissions of a role.
+    /// Returns the permissions of a role.
     read role_get(AuthRoleGetRequest) -> AuthRoleGetResponse;
-    /// All roles.
+    /// Lists all roles.
     read role_list(AuthRoleListRequest) -> AuthRoleListResponse;
     /// Removes a role.
     write role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse;
-    /// Gives a permission to a role.
+    /// Grants a permission to a role.
     write role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse;
-    /// Takes a permission from a role.
+    /// Revokes a permission from a role.
     write role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse;
 }

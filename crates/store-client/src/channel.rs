@@ -1,8 +1,8 @@
-//! The connection to one endpoint, for one call.
+//! The channel for one call to one endpoint.
 //!
-//! Owns the words to the server how long the caller waits (`grpc-timeout`), so that a node that
-//! finds no leader answers in time instead of leaving the caller in doubt, and who it is (`token`). Never ends a call: the
-//! client does.
+//! It adds the auth token and `grpc-timeout` to each request. With the timeout, a node that has no
+//! leader can reject a write before the deadline, instead of leaving its outcome unknown. The
+//! client, not this channel, enforces the deadline.
 
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -13,17 +13,16 @@ use tonic::codegen::http::HeaderValue;
 use tonic::codegen::{Service, http};
 use tonic::transport::Channel;
 
-/// The metadata of gRPC that tells a deadline.
 const TIMEOUT_KEY: &str = "grpc-timeout";
 /// The metadata that carries a token, as etcd's clients send it.
 pub(crate) const TOKEN_KEY: &str = "token";
-/// Told beyond the deadline. The transport enforces what is told, too, and would say less about
-/// it than the client.
+/// Added to the timeout that is sent. The transport enforces that timeout too, and must not fire
+/// before the client's own deadline, which gives a better error.
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(100);
-/// The longest time that the metadata has digits for, in milliseconds.
+/// The largest value that fits the eight digits of `grpc-timeout`, in milliseconds.
 const TIMEOUT_MS_MAX: u128 = 99_999_999;
 
-/// A channel whose calls tell the server until when the caller waits.
+/// A channel that sends the call's deadline and auth token with each request.
 #[derive(Debug, Clone)]
 pub struct CallChannel {
     channel: Channel,

@@ -1,7 +1,7 @@
-//! The client: an ordered set of endpoints and the two ways to call them.
+//! The client and its two failover loops, one for reads and one for writes.
 //!
-//! Owns which endpoint is tried when, and the deadline of a whole call. The call itself is a
-//! closure over a channel, so any gRPC service of the client port fails over alike.
+//! A call is a closure over a channel, so every gRPC service of the client port fails over in the
+//! same way and under one deadline.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,16 +20,17 @@ use crate::error::{
 };
 use crate::selection::{CallKind, Selection};
 
-/// How a client connects, its times, and who calls.
+/// Timeouts, TLS settings and credentials of a client.
 #[derive(Debug, Clone)]
 pub struct ClientOptions {
-    /// How long one call may take over all endpoints together.
+    /// The total time for one call, across all endpoints.
     pub deadline: Duration,
-    /// How long one endpoint may take to accept a connection.
+    /// The connect timeout for each endpoint.
     pub connect_timeout: Duration,
-    /// How TLS is spoken: with endpoints that are `https://…`, and those without a scheme.
+    /// TLS settings, used for `https://` endpoints and for endpoints without a scheme.
     pub tls: Option<Dialer>,
-    /// Who calls. Without, calls work only where auth is off.
+    /// The user to authenticate as. Without it, calls need auth to be disabled or a client
+    /// certificate.
     pub credentials: Option<Credentials>,
 }
 
@@ -44,21 +45,21 @@ impl Default for ClientOptions {
     }
 }
 
-/// A call that was served by another endpoint than the preferred one.
+/// A call that was served by an endpoint other than the preferred one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Failover {
     /// The endpoint that responded, as `HOST:PORT`.
     pub endpoint: String,
-    /// The endpoints that were passed over, and why.
+    /// The endpoints that were skipped, with the reasons.
     pub skipped: Vec<Tried>,
 }
 
-/// A client of one mesh. A clone shares connections and the memory of which endpoint answers.
+/// A client of one store cluster. Clones share the connections and the preferred endpoint.
 #[derive(Debug, Clone)]
 pub struct Client {
     endpoints: Arc<[Endpoint]>,
-    /// The endpoint that answered last; calls begin there.
+    /// The endpoint that responded last. Calls start there.
     preferred: Arc<AtomicUsize>,
     last_failover: Arc<Mutex<Option<Failover>>>,
     options: ClientOptions,
@@ -66,8 +67,9 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client of the nodes at `endpoints` (`HOST:PORT`, perhaps after `http://` or `https://`),
-    /// tried in this order, those with quorum first. Connects on first use; must be called inside a tokio runtime.
+    /// Creates a client for `endpoints` (`HOST:PORT`, optionally with `http://` or `https://`).
+    /// They are tried in this order, nodes with quorum first. Connects on first use. Must be called
+    /// inside a tokio runtime.
     ///
     /// # Errors
     /// [`ClientError::NoEndpoint`] and [`ClientError::BadEndpoint`].
@@ -93,11 +95,11 @@ impl Client {
         })
     }
 
-    /// Runs a call that changes nothing, on one endpoint after the other until one answers. An
-    /// endpoint that hangs gets half of the remaining time only, unless it is the last.
+    /// Runs a read-only call on one endpoint after another until one responds. Each attempt but the
+    /// last gets half of the remaining time, so an endpoint that hangs cannot use it all.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] when none answered, otherwise the answer's error.
+    /// [`ClientError::Unavailable`] if no endpoint responded, otherwise the server's error.
     pub async fn read<T, F, Fut>(&self, call: F) -> Result<T, ClientError>
     where
         F: Fn(CallChannel) -> Fut,
@@ -129,13 +131,14 @@ impl Client {
         Err(ClientError::Unavailable { tried })
     }
 
-    /// Runs a call that changes something. Goes on with the next endpoint only if the change
-    /// surely was not proposed: never sent, or answered with `skein-proposed: no`. It is sent only
-    /// to an endpoint that has just responded, so one that is silent does not leave it in doubt.
+    /// Runs a call that changes state. Fails over only if the write was certainly not proposed: it
+    /// was never sent, or was rejected with `skein-proposed: no`. A write is sent only to an
+    /// endpoint that has just responded, so an unresponsive endpoint does not leave its outcome
+    /// unknown.
     ///
     /// # Errors
-    /// [`ClientError::OutcomeUnknown`] when it may have happened, [`ClientError::Unavailable`]
-    /// when it surely did not, otherwise the answer's error.
+    /// [`ClientError::OutcomeUnknown`] if the write may have been applied,
+    /// [`ClientError::Unavailable`] if it certainly was not, otherwise the server's error.
     pub async fn write<T, F, Fut>(&self, call: F) -> Result<T, ClientError>
     where
         F: Fn(CallChannel) -> Fut,
@@ -146,7 +149,7 @@ impl Client {
         while let Some(index) = selection.next().await {
             let endpoint = &self.endpoints[index];
             let unknown = |reason| {
-                // It may hang: the next call begins with another one.
+                // The endpoint may be hanging, so the next call starts with another one.
                 endpoint.set_verified(false);
                 self.prefer((index + 1) % self.endpoints.len());
                 ClientError::OutcomeUnknown {
@@ -176,8 +179,9 @@ impl Client {
         Err(ClientError::Unavailable { tried })
     }
 
-    /// Selects the endpoint that a read would use now, and makes it the preferred one, where watches
-    /// begin. Returns its index among the endpoints as they were given; `None` if all are unreachable.
+    /// Selects the endpoint that a read would use now and makes it the preferred one, where watches
+    /// start. Returns its index in the list given to [`Client::new`], or `None` if all are
+    /// unreachable.
     pub async fn select_endpoint(&self) -> Option<usize> {
         let deadline = Instant::now() + self.options.deadline;
         let mut selection = Selection::new(self, CallKind::Read, deadline);
@@ -186,13 +190,13 @@ impl Client {
         Some(index)
     }
 
-    /// The endpoint where the next call begins, as `HOST:PORT`. After a call that succeeded, it is
-    /// the one that responded.
+    /// The endpoint that the next call tries first, as `HOST:PORT`. After a successful call, this
+    /// is the endpoint that responded.
     pub fn preferred_endpoint(&self) -> &str {
         &self.endpoints[self.preferred.load(Ordering::Relaxed)].address
     }
 
-    /// The latest call that passed over an endpoint, if any did.
+    /// The most recent call that skipped an endpoint, if any did.
     pub fn last_failover(&self) -> Option<Failover> {
         self.failover().clone()
     }
@@ -213,8 +217,8 @@ impl Client {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// One call at one endpoint; a second one if the first came with an old token, which is refused
-    /// before anything is done.
+    /// Makes the call on one endpoint. If the token is rejected, which happens before anything is
+    /// executed, refreshes it and retries once.
     async fn attempt<T, F, Fut>(
         &self,
         endpoint: &Endpoint,
@@ -245,7 +249,7 @@ impl Client {
         &self.authenticator
     }
 
-    /// Every endpoint's index once, the one that answered last first.
+    /// The indexes of all endpoints, starting with the preferred one.
     pub(crate) fn order(&self) -> impl Iterator<Item = usize> + use<> {
         let (first, count) = (self.preferred.load(Ordering::Relaxed), self.endpoints.len());
         (0..count).map(move |step| (first + step) % count)
@@ -276,8 +280,8 @@ impl Endpoint {
 pub(crate) fn timeout_reason(waited: Duration) -> String {
     let seconds = waited.as_secs_f32();
     if seconds < 1.0 {
-        format!("no answer within {:.0} ms", seconds * 1000.0)
+        format!("no response within {:.0} ms", seconds * 1000.0)
     } else {
-        format!("no answer within {seconds:.1} s")
+        format!("no response within {seconds:.1} s")
     }
 }

@@ -1,7 +1,7 @@
-//! Who a client says it is.
+//! Password authentication.
 //!
-//! Owns the token: fetched with the password when it is first needed, and anew when the store takes
-//! it no longer. Never shows the password, and never signs in at a store that asks nobody.
+//! The token is fetched on first use and refreshed when the store rejects it. If the store has auth
+//! disabled, calls are sent without a token. The password is never logged.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +20,7 @@ use crate::client::timeout_reason;
 use crate::endpoint::Endpoint;
 use crate::error::{is_retryable_read, reason};
 
-/// A user and the password. Not shown.
+/// A user name and password. `Debug` omits the password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
     /// The user's name.
@@ -37,10 +37,10 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// The standing of a client with the store. A clone shares it.
+/// Fetches and caches the auth token. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct Authenticator {
-    /// Without, calls come as nobody's.
+    /// Without credentials, calls are sent without a token.
     credentials: Option<Credentials>,
     state: Arc<Mutex<State>>,
     /// Whether calls have been sent without a token because auth was disabled.
@@ -50,7 +50,7 @@ pub(crate) struct Authenticator {
 #[derive(Debug, Clone)]
 enum State {
     Unknown,
-    /// Auth was off when it was tried.
+    /// Auth was disabled at the last attempt to authenticate.
     AuthDisabled,
     Token(HeaderValue),
 }
@@ -65,25 +65,25 @@ impl Authenticator {
         }
     }
 
-    /// Whether an error says that a newer token could help.
+    /// Whether a new token could fix this error.
     pub(crate) fn should_refresh(&self, status: &Status) -> bool {
         self.should_refresh_for(status.message())
     }
 
-    /// The same, by the error's text.
+    /// Like [`Self::should_refresh`], for an error message.
     pub(crate) fn should_refresh_for(&self, text: &str) -> bool {
         let known = [errors::invalid_auth_token(), errors::user_empty()];
         let is = |known: &Status| text.ends_with(known.message());
-        // Once auth is enabled, a call without a token is judged by the client certificate.
+        // Once auth is enabled, a call without a token is authorized by the client certificate.
         let as_certificate =
             self.omitted_token.load(Ordering::Relaxed) && is(&errors::permission_denied());
         self.credentials.is_some() && (known.iter().any(is) || as_certificate)
     }
 
-    /// The token for a call; `fresh`: the one there is was not taken. `None`: none is needed.
+    /// The token for a call, or `None` if it needs none. `refresh` discards the cached token.
     ///
     /// # Errors
-    /// The answer to the attempt; whatever was to be called is surely not done.
+    /// The error of the `Authenticate` call, marked as not proposed.
     pub(crate) async fn token(
         &self,
         endpoint: &Endpoint,
@@ -104,7 +104,7 @@ impl Authenticator {
             password: credentials.password.clone(),
         };
         let remaining = deadline.saturating_duration_since(Instant::now());
-        // Ahead of the deadline of the call itself, so that it is clear that that was not made.
+        // Time out before the call's own deadline, so that the call is known not to have been sent.
         let auth_deadline = deadline - remaining / 8;
         let channel = CallChannel::new(endpoint.channel.clone(), auth_deadline, None);
         let mut client = AuthClient::new(channel);
@@ -116,7 +116,9 @@ impl Authenticator {
         let state = match response {
             Ok(response) => {
                 let token = HeaderValue::from_str(&response.into_inner().token);
-                State::Token(token.map_err(|_| Status::internal("skein: the token is no text"))?)
+                State::Token(token.map_err(|_| {
+                    Status::internal("skein: the auth token is not a valid header value")
+                })?)
             }
             Err(status) if status.message() == not_enabled.message() => {
                 self.omitted_token.store(true, Ordering::Relaxed);
@@ -134,10 +136,10 @@ impl Authenticator {
         })
     }
 
-    /// A request with the token, for a call through no [`CallChannel`].
+    /// Builds a request with the token, for a call that does not use a [`CallChannel`].
     ///
     /// # Errors
-    /// As [`Authenticator::token`].
+    /// See [`Authenticator::token`].
     pub(crate) async fn request<T>(
         &self,
         endpoint: &Endpoint,
@@ -148,7 +150,9 @@ impl Authenticator {
         let mut request = Request::new(message);
         if let Some(token) = self.token(endpoint, deadline, refresh).await? {
             let token = token.as_bytes().try_into();
-            let token = token.map_err(|_| Status::internal("skein: the token is no text"))?;
+            let token = token.map_err(|_| {
+                Status::internal("skein: the auth token is not a valid header value")
+            })?;
             request.metadata_mut().insert(TOKEN_KEY, token);
         }
         Ok(request)

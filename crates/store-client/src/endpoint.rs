@@ -1,7 +1,7 @@
-//! One endpoint: its address as the user wrote it, and the connection to it.
+//! One endpoint: its address, transport settings and connection.
 //!
-//! Owns parsing and the transport settings; `https://` asks for TLS. Connects when first used, and again when a connection
-//! is lost; never retries a call.
+//! The channel connects on first use and reconnects when the connection is lost. It never retries a
+//! call.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,14 +17,15 @@ use tonic::transport::{Channel, Endpoint as Transport};
 use crate::client::timeout_reason;
 use crate::error::ClientError;
 
-/// A silent connection is probed this often …
+/// The interval of keep-alive pings on an idle connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// … and given up when a probe has no answer for this long.
+/// The connection is closed if a ping gets no response within this time.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Response bytes that one stream may have unread.
 const STREAM_WINDOW: u32 = 1 << 20;
-/// The largest that HTTP/2 allows, so that stalled watchers hold up no other call. h2 also closes a
-/// connection whose unread short DATA frames cost more than half of this. Memory is bounded per stream.
+/// The largest window that HTTP/2 allows, so that stalled watchers block no other call. h2 also
+/// closes a connection whose unread short DATA frames cost more than half of this. Memory is
+/// bounded per stream.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 /// How long an endpoint is used without another probe.
 const VERIFIED_FOR: Duration = Duration::from_secs(1);
@@ -34,14 +35,14 @@ const VERIFIED_FOR: Duration = Duration::from_secs(1);
 pub(crate) struct Endpoint {
     pub(crate) address: String,
     pub(crate) channel: Channel,
-    /// When a probe or a write last showed that it is the one to use.
+    /// When a probe or a write last confirmed that this endpoint is usable.
     verified_at: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Endpoint {
-    /// Reads `HOST:PORT`, `http://HOST:PORT` or `https://HOST:PORT`; without a scheme TLS is spoken
-    /// if `tls` is there. Must be called inside a tokio runtime, because the
-    /// channel's worker is spawned here; nothing is connected yet.
+    /// Parses `HOST:PORT`, `http://HOST:PORT` or `https://HOST:PORT`. Without a scheme, TLS is used
+    /// if `tls` is set. Does not connect, but spawns the channel's worker, so it must be called
+    /// inside a tokio runtime.
     pub(crate) fn parse(
         text: &str,
         connect_timeout: Duration,
@@ -57,21 +58,23 @@ impl Endpoint {
             Some(("http", address)) => (None, address),
             Some(("https", address)) if tls.is_some() => (tls, address),
             Some(("https", _)) => {
+                return Err(invalid("https needs a CA certificate; specify --cacert"));
+            }
+            Some(_) => {
                 return Err(invalid(
-                    "TLS needs the CA of its certificate; give --cacert",
+                    "unsupported scheme; use HOST:PORT or https://HOST:PORT",
                 ));
             }
-            Some(_) => return Err(invalid("write HOST:PORT, or https://HOST:PORT")),
         };
         let Some((host, port)) = address.rsplit_once(':') else {
-            return Err(invalid("the port is missing; write HOST:PORT"));
+            return Err(invalid("the port is missing; use HOST:PORT"));
         };
         if host.is_empty() || port.parse::<u16>().is_err() {
-            return Err(invalid("write HOST:PORT with a port from 1 to 65535"));
+            return Err(invalid("use HOST:PORT with a port from 1 to 65535"));
         }
         let scheme = if dialer.is_some() { "https" } else { "http" };
         let channel = Transport::from_shared(format!("{scheme}://{address}"))
-            .map_err(|_| invalid("not an address; write HOST:PORT"))?
+            .map_err(|_| invalid("not a valid address; use HOST:PORT"))?
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
@@ -125,7 +128,7 @@ impl Service<Uri> for Connector {
         let (dial, wait) = (self.dialer.call(uri), self.timeout);
         Box::pin(async move {
             timeout(wait, dial).await.unwrap_or_else(|_elapsed| {
-                let text = format!("cannot connect: {}", timeout_reason(wait));
+                let text = format!("failed to connect: {}", timeout_reason(wait));
                 Err(io::Error::new(io::ErrorKind::TimedOut, text))
             })
         })
@@ -137,7 +140,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn addresses_with_and_without_scheme_are_one() {
+    async fn the_scheme_is_optional() {
         for text in [
             "127.0.0.1:2379",
             "http://127.0.0.1:2379",
@@ -150,7 +153,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_bad_address_names_itself_and_the_remedy() {
+    async fn an_invalid_address_error_shows_the_expected_form() {
         for text in [
             "",
             "localhost",

@@ -1,18 +1,16 @@
-//! What can go wrong for a caller, sorted by what the caller does next.
-//!
-//! Owns the sorting of gRPC statuses. Never hides which endpoint said what.
+//! Client errors, and the classification of gRPC statuses for failover.
 
 use std::fmt;
 
 use store_api::verdict::{self, Proposed};
 use tonic::{Code, Status};
 
-/// An endpoint that was tried, and why it did not answer.
+/// An endpoint that was tried without success.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tried {
     /// The endpoint as `HOST:PORT`.
     pub endpoint: String,
-    /// Why it gave no answer.
+    /// Why the attempt failed.
     pub reason: String,
 }
 
@@ -22,59 +20,60 @@ impl fmt::Display for Tried {
     }
 }
 
-/// Why a call did not succeed.
+/// The error of a client call.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
-    /// The change was looked at and turned down; nothing changed. Correct it and send it again.
+    /// Admission rejected the change; nothing was modified. Correct it and send it again.
     #[error("{message}")]
     Refused {
-        /// The store's own words: resource, path, fault and remedy.
+        /// The server's message: resource, path, cause and remedy.
         message: String,
     },
-    /// What was asked for does not exist.
+    /// The requested object does not exist.
     #[error("{message}")]
     NotFound {
-        /// The store's own words.
+        /// The server's message.
         message: String,
     },
-    /// The write may or may not have happened. Read before writing it again.
+    /// The write may or may not have been applied. Read the state before retrying.
     #[error(
-        "the outcome is unknown: {endpoint} may have done it ({reason}); read before trying again"
+        "the outcome is unknown: {endpoint} may have applied the write ({reason}); read the \
+         current state before retrying"
     )]
     OutcomeUnknown {
-        /// The endpoint that took the write.
+        /// The endpoint that the write was sent to.
         endpoint: String,
-        /// How the answer got lost.
+        /// Why no response arrived.
         reason: String,
     },
-    /// No endpoint answered, and surely nothing was changed. Try again, or with other endpoints.
+    /// No endpoint could serve the call, and nothing was changed. Retry, or use other endpoints.
     #[error(
-        "no endpoint could do it: {}; check --endpoints, that a node runs there, and with `skein \
-         status` that there is a quorum",
+        "no endpoint is available: {}; check --endpoints, that a node is running there, and that \
+         `skein status` shows a quorum",
         list(.tried)
     )]
     Unavailable {
         /// Every endpoint that was tried, in order.
         tried: Vec<Tried>,
     },
-    /// The store answered with an error of another kind: a bad argument, a compacted revision, ….
+    /// The server returned any other error, such as an invalid argument or a compacted revision.
     #[error("{message}")]
     Answered {
         /// The gRPC code.
         code: Code,
-        /// The store's own words.
+        /// The server's message.
         message: String,
     },
-    /// The address of an endpoint cannot be read.
-    #[error("`{endpoint}` is not an endpoint: {reason}")]
+    /// An endpoint address is invalid.
+    #[error("invalid endpoint `{endpoint}`: {reason}")]
     BadEndpoint {
         /// The text as it was given.
         endpoint: String,
-        /// What is wrong with it and what to write instead.
+        /// The cause and the expected form.
         reason: String,
     },
     /// No endpoint was given.
-    #[error("no endpoint given; name at least one as HOST:PORT")]
+    #[error("no endpoint given; specify at least one as HOST:PORT")]
     NoEndpoint,
 }
 
@@ -87,7 +86,7 @@ fn list(tried: &[Tried]) -> String {
 }
 
 impl ClientError {
-    /// The error of an endpoint that did answer.
+    /// Converts an error that a server returned.
     pub(crate) fn from_status(status: &Status) -> Self {
         let message = status.message().to_owned();
         match status.code() {
@@ -98,20 +97,20 @@ impl ClientError {
     }
 }
 
-/// What a failed attempt at a write means.
+/// How to proceed after a failed write attempt.
 pub(crate) enum WriteFailure {
-    /// Surely not proposed, and another endpoint may do better.
+    /// The write was certainly not proposed, and another endpoint may succeed.
     TryNextEndpoint,
-    /// The store's final word; nothing was changed.
+    /// The store rejected the write; nothing was changed.
     Final,
-    /// Perhaps done.
+    /// The write may have been applied.
     Unknown,
 }
 
-/// Sorts a failed write. Where nothing is said, only codes that a store gives before it proposes
-/// count as final.
+/// Classifies a failed write. Without `skein-proposed` metadata, only the codes that a store
+/// returns before it proposes count as final.
 pub(crate) fn classify_write_failure(status: &Status) -> WriteFailure {
-    // Turned away in the handshake, it was sent and never read.
+    // If the TLS handshake was rejected, the request may have been sent but was never read.
     if verdict::never_processed(status) || tls::was_refused(&reason(status)) {
         return WriteFailure::TryNextEndpoint;
     }
@@ -136,17 +135,18 @@ pub(crate) fn classify_write_failure(status: &Status) -> WriteFailure {
     }
 }
 
-/// True if another endpoint may answer the same read.
+/// Whether a failed read should be retried on another endpoint.
 pub(crate) fn is_retryable_read(status: &Status) -> bool {
     status.code() == Code::Unavailable || is_transport_error(status)
 }
 
-/// A status that the transport made here, because no answer came: only those carry a source.
+/// Whether the local transport created this status for lack of a response. Only those have a
+/// source.
 fn is_transport_error(status: &Status) -> bool {
     std::error::Error::source(status).is_some()
 }
 
-/// Why an attempt failed, in one line: the innermost cause says most ("connection refused").
+/// A one-line reason for a failed attempt: its innermost cause, such as "connection refused".
 pub(crate) fn reason(status: &Status) -> String {
     let mut cause: &dyn std::error::Error = status;
     while let Some(source) = cause.source() {

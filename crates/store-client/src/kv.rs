@@ -1,6 +1,4 @@
-//! etcd's calls, typed, with fail-over.
-//!
-//! Owns which of them are reads and which are writes. Never changes a request.
+//! etcd's KV, Cluster and Maintenance calls, with failover.
 
 use bytes::Bytes;
 use store_api::etcdserverpb as pb;
@@ -12,11 +10,10 @@ use crate::channel::CallChannel;
 use crate::client::Client;
 use crate::error::ClientError;
 
-/// The largest answer that is taken, in bytes: a range has no limit of its own.
+/// The largest response that the client accepts, in bytes. A range has no size limit of its own.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 512 << 20;
 
-/// The end of the range of all keys that begin with `prefix`: etcd's convention, in which `\0`
-/// means "no end".
+/// The `range_end` that selects all keys with `prefix`. As in etcd, `\0` means no upper bound.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
     let kept = prefix.iter().rposition(|byte| *byte != u8::MAX);
     match kept {
@@ -37,7 +34,7 @@ impl Client {
     /// Reads a key or a range.
     ///
     /// # Errors
-    /// As [`Client::read`].
+    /// See [`Client::read`].
     pub async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, ClientError> {
         self.read(|channel| {
             let request = request.clone();
@@ -49,7 +46,7 @@ impl Client {
     /// Writes one key.
     ///
     /// # Errors
-    /// As [`Client::write`].
+    /// See [`Client::write`].
     pub async fn put(&self, request: pb::PutRequest) -> Result<pb::PutResponse, ClientError> {
         self.write(|channel| {
             let request = request.clone();
@@ -61,7 +58,7 @@ impl Client {
     /// Deletes a key or a range.
     ///
     /// # Errors
-    /// As [`Client::write`].
+    /// See [`Client::write`].
     pub async fn delete_range(
         &self,
         request: pb::DeleteRangeRequest,
@@ -73,10 +70,10 @@ impl Client {
         .await
     }
 
-    /// Runs a transaction. It counts as a write, whatever is in it.
+    /// Runs a transaction. For failover it counts as a write, even if it only reads.
     ///
     /// # Errors
-    /// As [`Client::write`].
+    /// See [`Client::write`].
     pub async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, ClientError> {
         self.write(|channel| {
             let request = request.clone();
@@ -85,10 +82,10 @@ impl Client {
         .await
     }
 
-    /// Forgets the history before a revision.
+    /// Compacts the history before a revision.
     ///
     /// # Errors
-    /// As [`Client::write`].
+    /// See [`Client::write`].
     pub async fn compact(
         &self,
         request: pb::CompactionRequest,
@@ -97,10 +94,10 @@ impl Client {
             .await
     }
 
-    /// The Raft members, by the answering node's knowledge if `linearizable` is not asked for.
+    /// Lists the members. Unless `linearizable` is set, the list may be stale.
     ///
     /// # Errors
-    /// As [`Client::read`].
+    /// See [`Client::read`].
     pub async fn member_list(
         &self,
         request: pb::MemberListRequest,
@@ -114,10 +111,10 @@ impl Client {
         .await
     }
 
-    /// Adds the node that runs at a peer address, as a learner.
+    /// Adds the node that is running at a peer address, as a learner.
     ///
     /// # Errors
-    /// As [`Client::write`].
+    /// See [`Client::write`].
     pub async fn member_add(
         &self,
         request: pb::MemberAddRequest,
@@ -137,7 +134,7 @@ impl Client {
     /// Changes a member's peer address.
     ///
     /// # Errors
-    /// As [`Client::write`].
+    /// See [`Client::write`].
     pub async fn member_update(
         &self,
         request: pb::MemberUpdateRequest,
@@ -157,7 +154,7 @@ impl Client {
     /// Removes a member.
     ///
     /// # Errors
-    /// As [`Client::write`].
+    /// See [`Client::write`].
     pub async fn member_remove(
         &self,
         request: pb::MemberRemoveRequest,
@@ -171,10 +168,10 @@ impl Client {
         .await
     }
 
-    /// Gives a learner a vote.
+    /// Promotes a learner to a voter.
     ///
     /// # Errors
-    /// As [`Client::write`].
+    /// See [`Client::write`].
     pub async fn member_promote(
         &self,
         request: pb::MemberPromoteRequest,
@@ -188,10 +185,10 @@ impl Client {
         .await
     }
 
-    /// Hands leadership over. Only the leader takes this call.
+    /// Transfers leadership. Only the leader accepts this call.
     ///
     /// # Errors
-    /// As [`Client::write`].
+    /// See [`Client::write`].
     pub async fn move_leader(
         &self,
         request: pb::MoveLeaderRequest,
@@ -205,10 +202,10 @@ impl Client {
         .await
     }
 
-    /// Goes back to the minor version before, asks whether that can be, or stays after all.
+    /// Validates, enables or cancels a downgrade to the previous minor version.
     ///
     /// # Errors
-    /// As [`Client::write`].
+    /// See [`Client::write`].
     pub async fn downgrade(
         &self,
         request: pb::DowngradeRequest,
@@ -225,10 +222,10 @@ impl Client {
         .await
     }
 
-    /// The status of the first endpoint that answers.
+    /// Returns the status of the first endpoint that responds.
     ///
     /// # Errors
-    /// As [`Client::read`].
+    /// See [`Client::read`].
     pub async fn status(&self) -> Result<pb::StatusResponse, ClientError> {
         self.read(|channel| async move {
             let request = pb::StatusRequest::default();
@@ -246,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_a_prefix_skips_bytes_that_cannot_grow() {
+    fn prefix_end_drops_trailing_0xff_bytes() {
         assert_eq!(prefix_end(b"a/"), Bytes::from_static(b"a0"));
         assert_eq!(prefix_end(b"a\xff\xff"), Bytes::from_static(b"b"));
         assert_eq!(prefix_end(b"\xff"), Bytes::from_static(b"\0"));

@@ -1,7 +1,4 @@
-//! Leases, with fail-over: granted, kept alive, ended.
-//!
-//! Owns when a lease is kept alive and how long a keeper tries. Never grants one by itself, and
-//! never revokes one.
+//! etcd's Lease calls, with failover, and a loop that keeps a lease alive.
 
 use std::time::Duration;
 
@@ -15,9 +12,9 @@ use crate::channel::CallChannel;
 use crate::client::Client;
 use crate::error::ClientError;
 
-/// A lease is kept alive so many times in its time to live, so that one may fail.
+/// Several keep-alives per TTL, so that the lease survives a failed one.
 const KEEP_ALIVES_PER_TTL: u32 = 3;
-/// The pause after no endpoint could do it.
+/// The pause before retrying when no endpoint is available.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// Whether the same call may succeed a little later.
@@ -34,10 +31,10 @@ fn lease(channel: CallChannel) -> LeaseClient<CallChannel> {
 }
 
 impl Client {
-    /// Makes a lease. Without an id (0) one is chosen.
+    /// Grants a lease. If the id is 0, the server chooses one.
     ///
     /// # Errors
-    /// As [`Client::write`].
+    /// See [`Client::write`].
     pub async fn lease_grant(
         &self,
         request: pb::LeaseGrantRequest,
@@ -48,10 +45,10 @@ impl Client {
         .await
     }
 
-    /// Ends a lease, with its keys.
+    /// Revokes a lease and deletes its keys.
     ///
     /// # Errors
-    /// As [`Client::write`].
+    /// See [`Client::write`].
     pub async fn lease_revoke(&self, id: i64) -> Result<pb::LeaseRevokeResponse, ClientError> {
         let request = pb::LeaseRevokeRequest { id };
         self.write(
@@ -60,10 +57,10 @@ impl Client {
         .await
     }
 
-    /// What is left of a lease, and perhaps its keys.
+    /// Returns the remaining TTL of a lease and, if requested, its keys.
     ///
     /// # Errors
-    /// As [`Client::read`].
+    /// See [`Client::read`].
     pub async fn lease_time_to_live(
         &self,
         request: pb::LeaseTimeToLiveRequest,
@@ -75,10 +72,10 @@ impl Client {
         .await
     }
 
-    /// All leases.
+    /// Lists all leases.
     ///
     /// # Errors
-    /// As [`Client::read`].
+    /// See [`Client::read`].
     pub async fn lease_leases(&self) -> Result<pb::LeaseLeasesResponse, ClientError> {
         self.read(|channel| async move {
             let request = pb::LeaseLeasesRequest {};
@@ -87,11 +84,11 @@ impl Client {
         .await
     }
 
-    /// Gives a lease its whole time again, once; returns that time.
+    /// Sends one keep-alive and returns the lease's new TTL.
     ///
     /// # Errors
-    /// [`ClientError::NotFound`] if there is no such lease (any more), else as [`Client::read`]:
-    /// a keep-alive that was done twice did no harm.
+    /// [`ClientError::NotFound`] if the lease does not exist. Otherwise see [`Client::read`]: a
+    /// keep-alive is safe to repeat.
     pub async fn lease_keep_alive(&self, id: i64) -> Result<Duration, ClientError> {
         let request = pb::LeaseKeepAliveRequest { id };
         let response = self.read(|channel| async move {
@@ -108,8 +105,8 @@ impl Client {
         }
     }
 
-    /// Keeps a lease alive until it is gone or the future is dropped. Where no endpoint answers it
-    /// goes on trying: without a quorum the time of leases stands still.
+    /// Keeps a lease alive until it is gone or the future is dropped. Keeps retrying while no
+    /// endpoint is available, because the lease clock is paused while there is no quorum.
     pub async fn keep_lease(&self, id: i64) -> ClientError {
         loop {
             match self.lease_keep_alive(id).await {

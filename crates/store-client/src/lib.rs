@@ -1,9 +1,8 @@
-//! The client of a mesh's client port: etcd's API over several endpoints, as the command line
-//! and the tests use it.
+//! A client for etcd's API on several endpoints, used by the command line and the tests.
 //!
-//! Owns fail-over (a read goes on to the next endpoint; a write only if it surely was not
-//! proposed), deadlines, typed errors, and watches that resume elsewhere without loss or
-//! duplicate. Never decides anything about keys, and never retries a write whose fate is unknown.
+//! It provides deadlines, typed errors, failover, and watches that resume on another endpoint
+//! without losing or repeating events. A read fails over to the next endpoint. A write does so only
+//! if it was certainly not proposed; one with an unknown outcome is never retried.
 
 mod auth;
 mod channel;

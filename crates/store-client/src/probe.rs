@@ -56,7 +56,7 @@ async fn check(mut channel: CallChannel) -> Result<Health, tonic::transport::Err
     while let Some(Ok(_)) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {}
     Ok(match Status::from_header_map(&head.headers) {
         Some(status) if status.code() == Code::Unavailable => Health::NoQuorum(reason(&status)),
-        // A server without the health service is reachable all the same.
+        // A server without the health service is still reachable.
         _ => Health::Ready,
     })
 }

@@ -13,8 +13,8 @@ use crate::client::{Client, timeout_reason};
 use crate::error::Tried;
 use crate::probe::{Health, probe};
 
-/// How long a pending probe holds back the endpoints after it. It is not a timeout: the probe goes
-/// on, so an endpoint behind a slow link is still used when no other responds sooner.
+/// How long a pending probe delays the endpoints after it. This is not a timeout: the probe
+/// continues, so an endpoint behind a slow link is still used if no other responds sooner.
 const HEAD_START: Duration = Duration::from_millis(300);
 /// The pause before a write probes a node without quorum again.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,7 +29,7 @@ pub(crate) enum CallKind {
 #[derive(Debug)]
 enum State {
     Unprobed,
-    /// A probe has been in flight since then.
+    /// A probe has been in flight since this time.
     Probing(Instant),
     Ready,
     NoQuorum(String),
@@ -53,7 +53,7 @@ struct Probed {
 enum Step {
     /// Use the candidate at this position.
     Use(usize),
-    /// Wait for a probe, at most until then.
+    /// Wait for a probe result, at most until this time.
     Wait(Instant),
     GiveUp,
 }
@@ -65,7 +65,7 @@ pub(crate) struct Selection<'a> {
     deadline: Instant,
     /// The preferred endpoint comes first.
     candidates: Vec<Candidate>,
-    /// Until when a node with quorum is waited for; set when all endpoints are being probed.
+    /// The deadline for finding a node with quorum; set once all endpoints are being probed.
     quorum_by: Option<Instant>,
     sender: mpsc::Sender<Probed>,
     results: mpsc::Receiver<Probed>,
@@ -103,7 +103,7 @@ impl<'a> Selection<'a> {
                 Step::Use(position) => {
                     let Candidate { index, state } = &self.candidates[position];
                     if matches!(state, State::NoQuorum(_)) {
-                        // There is no better one; the next call need not search again.
+                        // No endpoint is better, so the next call need not search again.
                         self.client.endpoint(*index).set_verified(true);
                     }
                     return Some(*index);
@@ -132,13 +132,13 @@ impl<'a> Selection<'a> {
         self.candidates.iter().filter(usable).count()
     }
 
-    /// The endpoints ahead of `index` that were passed over, with the reasons.
+    /// The endpoints before `index` that were skipped, with the reasons.
     pub(crate) fn skipped_before(&self, index: usize) -> Vec<Tried> {
         let ahead = self.candidates.iter().take_while(|it| it.index != index);
         ahead.filter_map(|it| self.problem(it)).collect()
     }
 
-    /// Every endpoint that was of no use, with the reason.
+    /// Every endpoint that could not be used, with the reason.
     pub(crate) fn tried(&self) -> Vec<Tried> {
         let candidates = self.candidates.iter();
         candidates.filter_map(|it| self.problem(it)).collect()
@@ -211,7 +211,7 @@ impl<'a> Selection<'a> {
         self.candidates.iter().position(|it| wanted(&it.state))
     }
 
-    /// Probes the preferred endpoint alone, or all the others together.
+    /// Probes only the preferred endpoint, or all the others together.
     fn start_probes(&mut self, from: usize, now: Instant) {
         let end = if from == 0 { 1 } else { self.candidates.len() };
         if from > 0 {
@@ -226,8 +226,8 @@ impl<'a> Selection<'a> {
         }
     }
 
-    /// A probe that is no longer needed still runs to its end: a connection attempt that is
-    /// abandoned halfway would fail the next call to that endpoint.
+    /// A probe that is no longer needed still runs to completion: abandoning a connection attempt
+    /// would fail the next call to that endpoint.
     fn spawn_probe(&self, position: usize) {
         let index = self.candidates[position].index;
         let endpoint = self.client.endpoint(index).clone();

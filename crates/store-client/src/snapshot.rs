@@ -1,7 +1,7 @@
-//! Taking a snapshot away from one node.
+//! Downloads a snapshot from one node.
 //!
-//! Owns the deadline, which is for each piece: a large snapshot may take its time, a silent node
-//! may not. Never goes on at another endpoint: its bytes are others.
+//! The deadline applies to each chunk, so a large snapshot may take long but a stalled node times
+//! out. There is no failover, because another node's snapshot has different bytes.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use tonic::{Status, Streaming};
 use crate::client::{Client, timeout_reason};
 use crate::error::{ClientError, Tried, is_retryable_read, reason};
 
-/// The largest piece that is taken, in bytes.
+/// The largest chunk that the client accepts, in bytes.
 const CHUNK_BYTES_MAX: usize = 16 << 20;
 
-/// A snapshot that arrives. Ends when dropped.
+/// A snapshot download. Dropping it cancels the download.
 #[derive(Debug)]
 pub struct SnapshotStream {
     endpoint: String,
@@ -25,14 +25,14 @@ pub struct SnapshotStream {
 }
 
 impl Client {
-    /// Asks the first of the client's endpoints, and only that one, for a snapshot of its store.
+    /// Requests a snapshot from the client's first endpoint, without failover.
     ///
     /// # Errors
-    /// [`ClientError`]: `Unavailable` where another endpoint may do better.
+    /// [`ClientError::Unavailable`] if another endpoint may succeed, otherwise the server's error.
     pub async fn snapshot(&self) -> Result<SnapshotStream, ClientError> {
         let endpoint = self.endpoint(0);
         let chunk_timeout = self.options().deadline;
-        // Not through a channel that tells the deadline: the node would end the stream at it.
+        // Not a `CallChannel`: it sends the deadline, at which the node would close the stream.
         let mut client = MaintenanceClient::new(endpoint.channel.clone())
             .max_decoding_message_size(CHUNK_BYTES_MAX);
         let opening = async {
@@ -63,10 +63,11 @@ impl Client {
 }
 
 impl SnapshotStream {
-    /// The next piece; `None` after the last one.
+    /// The next chunk, or `None` after the last one.
     ///
     /// # Errors
-    /// [`ClientError`]: `Unavailable` where it may be begun anew at another endpoint.
+    /// [`ClientError::Unavailable`] if the download can be restarted on another endpoint, otherwise
+    /// the server's error.
     pub async fn next(&mut self) -> Result<Option<SnapshotResponse>, ClientError> {
         let next = timeout(self.chunk_timeout, self.responses.message()).await;
         let next =
@@ -76,7 +77,7 @@ impl SnapshotStream {
 }
 
 fn classify(endpoint: &str, status: &Status) -> ClientError {
-    // What ends a stream in the middle is no verdict on the request.
+    // An aborted stream does not mean that the request was invalid.
     let aborted = status.code() == tonic::Code::Aborted;
     if aborted || is_retryable_read(status) {
         unavailable(endpoint, reason(status))

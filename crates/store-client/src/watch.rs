@@ -1,8 +1,8 @@
-//! A watch that outlives connections and nodes.
+//! A watch that survives lost connections and failed nodes.
 //!
-//! Owns the position (the first revision not yet delivered) and goes on from there on the next
-//! endpoint: nothing is lost, nothing comes twice, no revision is torn. Never skips over
-//! compacted history; it reports it and ends.
+//! The watcher tracks the first revision it has not delivered, and resumes from there on the next
+//! endpoint. No event is lost or repeated, and no revision is split. If that revision has been
+//! compacted, the watch fails rather than skip events.
 
 use std::time::Duration;
 
@@ -20,26 +20,27 @@ use crate::client::{Client, timeout_reason};
 use crate::error::{ClientError, Tried, is_retryable_read, reason};
 use crate::kv::RESPONSE_BYTES_MAX;
 
-/// The first pause after every endpoint failed; it doubles up to [`BACKOFF_MAX`].
+/// The first pause after all endpoints failed. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// The longest pause between two rounds over the endpoints.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// Requests that wait to be sent; only the create request ever does.
+/// The capacity of the request queue, which only ever holds the create request.
 const REQUESTS_MAX: usize = 4;
 
-/// Events of whole revisions, in order.
+/// The events of one or more complete revisions, in order.
 #[derive(Debug, Clone, PartialEq)]
 pub struct WatchBatch {
-    /// Everything up to this revision that the watch asked for has now been delivered.
+    /// All matching events up to this revision have now been delivered.
     pub revision: i64,
-    /// The events; empty on a progress notice.
+    /// The events; empty for a progress notification.
     pub events: Vec<Event>,
 }
 
-/// Why a watch has nothing more to say.
+/// The error of a watch.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WatchError {
-    /// The next revision is compacted. Read the keys anew, then watch from that read's revision.
+    /// The next revision has been compacted. Read the keys again, then watch from that read's
+    /// revision.
     #[error(
         "required revision has been compacted: history begins at revision {compact_revision}; \
          read the keys again and watch from there"
@@ -48,27 +49,27 @@ pub enum WatchError {
         /// The oldest revision that the store still has.
         compact_revision: i64,
     },
-    /// The store ended the watch.
-    #[error("the store ended the watch: {reason}")]
+    /// The store cancelled the watch.
+    #[error("the store cancelled the watch: {reason}")]
     Canceled {
-        /// The store's own words.
+        /// The server's reason.
         reason: String,
     },
-    /// For the time of the client's deadline no endpoint took the watch. The position is kept:
-    /// ask again to go on.
+    /// No endpoint accepted the watch within the client's deadline. The position is kept, so
+    /// calling [`Watcher::next`] again resumes the watch.
     #[error(transparent)]
     Unavailable(ClientError),
 }
 
-/// A watch in progress. Ends when dropped.
+/// A running watch. Dropping it cancels the watch.
 #[derive(Debug)]
 pub struct Watcher {
     client: Client,
     request: WatchCreateRequest,
     stream: Option<OpenStream>,
-    /// Where the next connection is tried, counted on from the preferred endpoint.
+    /// The next endpoint to try, as an offset from the preferred one.
     next_offset: usize,
-    /// Whether an endpoint will not do that hears of no leader, and so of no events.
+    /// Whether to reject endpoints without a leader, which receive no events.
     needs_leader: bool,
 }
 
@@ -78,24 +79,24 @@ struct OpenStream {
     responses: Streaming<WatchResponse>,
     /// Kept so that the stream is not half closed.
     _requests: mpsc::Sender<WatchRequest>,
-    /// Something came after the watch was created.
+    /// A response arrived after the watch was created.
     has_responded: bool,
-    /// Events of a response that comes in fragments.
+    /// The events of an incomplete fragmented response.
     fragments: Vec<Event>,
 }
 
-/// Why an endpoint did not take a watch.
+/// Why an endpoint did not accept a watch.
 enum OpenError {
-    /// Another one may.
+    /// Another endpoint may accept it.
     TryNextEndpoint(Tried),
-    /// The store's final word.
+    /// The store rejected it.
     Final(String),
 }
 
 impl Client {
-    /// Watches what the request names, beginning at its `start_revision` (0: from the moment that
-    /// the first endpoint takes the watch). Connects in [`Watcher::next`]. A `watch_id` is ignored:
-    /// every watcher has a stream of its own.
+    /// Creates a watcher that starts at the request's `start_revision`, or for 0, when the first
+    /// endpoint accepts it. It connects in [`Watcher::next`]. `watch_id` is ignored, because every
+    /// watcher has its own stream.
     pub fn watch(&self, request: WatchCreateRequest) -> Watcher {
         let request = WatchCreateRequest {
             watch_id: 0,
@@ -112,16 +113,17 @@ impl Client {
 }
 
 impl Watcher {
-    /// The first revision that was not delivered yet; 0 until a watch from "now" is under way.
+    /// The first revision that has not been delivered; 0 until a watch without a start revision is
+    /// open.
     pub fn next_revision(&self) -> i64 {
         self.request.start_revision
     }
 
-    /// Waits for the next events or progress notice. Cancel safe: dropping the future loses
+    /// Waits for the next events or progress notification. Cancel safe: dropping the future loses
     /// nothing.
     ///
     /// # Errors
-    /// [`WatchError`]; after `Unavailable` it can be called again.
+    /// [`WatchError`]. After `Unavailable`, it can be called again.
     pub async fn next(&mut self) -> Result<WatchBatch, WatchError> {
         loop {
             if self.stream.is_none() {
@@ -130,12 +132,12 @@ impl Watcher {
             let Some(stream) = &mut self.stream else {
                 continue;
             };
-            // A lost stream is no error: the position is known, so go on elsewhere.
+            // A lost stream is not an error: resume from the known position on another endpoint.
             let Ok(Some(response)) = stream.responses.message().await else {
                 let was_silent = !stream.has_responded;
                 self.stream = None;
                 if was_silent {
-                    // An endpoint that takes every watch and drops it must not be asked in a spin.
+                    // Do not spin on an endpoint that accepts every watch and then drops it.
                     sleep(BACKOFF_MIN).await;
                 }
                 continue;
@@ -147,11 +149,11 @@ impl Watcher {
         }
     }
 
-    /// Tries endpoints, round after round, until one takes the watch or the deadline passes.
+    /// Tries the endpoints in rounds until one accepts the watch or the deadline passes.
     async fn connect(&mut self) -> Result<(), WatchError> {
         let deadline = Instant::now() + self.client.options().deadline;
         let mut backoff = BACKOFF_MIN;
-        // Who has no choice waits where he is.
+        // With a single endpoint, watch there even if it has no leader.
         self.needs_leader = self.client.order().count() > 1;
         loop {
             let order: Vec<usize> = self.client.order().collect();
@@ -162,8 +164,7 @@ impl Watcher {
                 match self.open(index).await {
                     Ok(response) => {
                         self.client.prefer(index);
-                        // The preferred endpoint is now this one; when it fails, the one after it
-                        // comes first.
+                        // This endpoint is now the preferred one. If it fails, start with the next.
                         self.next_offset = 1;
                         return self.on_created(&response);
                     }
@@ -174,15 +175,15 @@ impl Watcher {
             if Instant::now() + backoff >= deadline {
                 return Err(WatchError::Unavailable(ClientError::Unavailable { tried }));
             }
-            // None has one: the first that answers will do.
+            // No endpoint has a leader, so accept the first that responds.
             self.needs_leader = false;
             sleep(backoff).await;
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 
-    /// Asks one endpoint and waits until it says that the watch is created (or refused); asks once
-    /// more if it came with an old token.
+    /// Sends the create request to one endpoint and waits for the response. If the token is
+    /// rejected, refreshes it and retries once.
     async fn open(&mut self, index: usize) -> Result<WatchResponse, OpenError> {
         let authenticator = self.client.authenticator().clone();
         let should_refresh = |result: &Result<WatchResponse, OpenError>| match result {
@@ -225,7 +226,9 @@ impl Watcher {
                 .await?
                 .into_inner();
             let first = responses.message().await?;
-            let first = first.ok_or_else(|| Status::unavailable("the stream ended at once"))?;
+            let first = first.ok_or_else(|| {
+                Status::unavailable("the stream closed before the watch was created")
+            })?;
             let live = OpenStream {
                 responses,
                 _requests: requests,
@@ -249,7 +252,7 @@ impl Watcher {
         }
     }
 
-    /// Takes the answer to the create request: it fixes the position of a watch from "now".
+    /// Handles the response to the create request, which fixes the position of a watch from "now".
     fn on_created(&mut self, created: &WatchResponse) -> Result<(), WatchError> {
         self.end_if_canceled(created)?;
         if self.request.start_revision == 0 {
@@ -258,7 +261,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Takes a response of a running watch; answers when it completes a batch.
+    /// Handles a response of a running watch. Returns a batch when one is complete.
     fn on_response(&mut self, response: WatchResponse) -> Result<Option<WatchBatch>, WatchError> {
         self.end_if_canceled(&response)?;
         let Some(stream) = &mut self.stream else {
@@ -276,8 +279,8 @@ impl Watcher {
             return Ok(None);
         }
         let events = std::mem::take(&mut stream.fragments);
-        // The header of a response with events may be ahead of what is still to come; the header
-        // of one without is a promise that everything up to it was sent.
+        // The header of a response with events may be ahead of events still to come. The header of
+        // a response without events guarantees that everything up to its revision was sent.
         let revision = match events.last() {
             Some(last) => mod_revision(last),
             None => header_revision,

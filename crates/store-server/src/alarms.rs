@@ -1,7 +1,8 @@
-//! Alarms that an operator raises with etcd's `Alarm` call, and what they refuse.
+//! Alarms that an operator raises with etcd's `Alarm` call, and the requests that they block.
 //!
 //! Each is an empty key, `/skein/alarms/<type>/<member id>`, so it is replicated, stored and backed
-//! up like any other. Alarms that Skein raises itself are not stored: see `quota` and `damaged`.
+//! up like any other. Alarms that Skein raises itself are not stored: see `write::quota` and
+//! `corruption`.
 
 use std::sync::LazyLock;
 
@@ -16,12 +17,12 @@ use tonic::Status;
 use crate::request::response::auth_error;
 
 const PREFIX: &str = "/skein/alarms/";
-/// An older leader would neither store an alarm nor obey it.
+/// The first version with alarms. An older leader would neither store nor enforce one.
 const SINCE: Version = Version { major: 0, minor: 2 };
-/// Alarms that can be raised at a time. They bypass the quota, so more are refused.
+/// The limit of active alarms. It is needed because alarms bypass the quota.
 const ALARMS_MAX: usize = 256;
 
-/// The alarms that are raised in `image`.
+/// The active alarms in `image`.
 pub(crate) fn active(image: &Image) -> impl Iterator<Item = AlarmMember> {
     static KEYS: LazyLock<KeyRange> = LazyLock::new(|| KeyRange::prefix(PREFIX));
     image.live(&KEYS).filter_map(|kv| parse(&kv.key))
@@ -30,7 +31,7 @@ pub(crate) fn active(image: &Image) -> impl Iterator<Item = AlarmMember> {
 /// The command that raises `alarm`.
 ///
 /// # Errors
-/// `FailedPrecondition` while the mesh has nodes that do not know alarms.
+/// `FailedPrecondition` while the cluster has members that do not support alarms.
 pub(crate) fn activate(image: &Image, alarm: AlarmMember) -> Result<Command, Status> {
     check_version(image)?;
     Ok(Command::Put(PutOp::new(key(alarm), Bytes::new())))
@@ -40,14 +41,14 @@ fn check_version(image: &Image) -> Result<(), Status> {
     let mesh = image.cluster_version();
     if mesh < SINCE {
         return Err(Status::failed_precondition(format!(
-            "skein: raising an alarm needs every node at version {SINCE} or newer; the mesh is at \
-             {mesh}: finish the upgrade first"
+            "skein: raising an alarm needs every node at version {SINCE} or newer; the cluster \
+             version is {mesh}: finish the upgrade first"
         )));
     }
     Ok(())
 }
 
-/// The command that clears `alarm`, if it is raised.
+/// The command that clears `alarm`, if it is active.
 pub(crate) fn deactivate(image: &Image, alarm: AlarmMember) -> Option<Command> {
     let key = key(alarm);
     image.get(key.as_bytes())?;
@@ -65,11 +66,11 @@ pub(crate) fn is_change(command: &Command) -> bool {
     }
 }
 
-/// The leader's check before it proposes `command`: only root changes alarms, and raised ones
-/// refuse what they refuse in etcd.
+/// The leader's check before it proposes `command`: only root may change alarms, and active alarms
+/// block the same commands as in etcd.
 ///
 /// # Errors
-/// etcd's.
+/// etcd's errors, marked as not proposed.
 pub(crate) fn check_write(image: &Image, caller: &Caller, command: &Command) -> Result<(), Status> {
     let refusal = if is_change(command) {
         let raises = matches!(command, Command::Put(_));
@@ -93,7 +94,7 @@ pub(crate) fn check_write(image: &Image, caller: &Caller, command: &Command) -> 
     refusal.map_or(Ok(()), |status| Err(Proposed::No.mark(status)))
 }
 
-/// Refuses reads, too, while `CORRUPT` is raised.
+/// Rejects reads while a `CORRUPT` alarm is active.
 ///
 /// # Errors
 /// etcd's "corrupt cluster".
@@ -106,7 +107,7 @@ pub(crate) fn check_read(image: &Image) -> Result<(), Status> {
 
 fn too_many() -> Status {
     Status::resource_exhausted(format!(
-        "skein: {ALARMS_MAX} alarms are raised already; clear them with `etcdctl alarm disarm`"
+        "skein: {ALARMS_MAX} alarms are already active; clear them with `etcdctl alarm disarm`"
     ))
 }
 
@@ -172,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn only_so_many_can_be_raised_and_each_can_be_cleared() {
+    fn limits_active_alarms_and_allows_clearing_them() {
         let mut machine = Machine::new();
         let raise = |id| Command::Put(PutOp::new(key(no_space(id)), ""));
         let set_version =
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn none_is_raised_before_every_node_knows_alarms() {
+    fn alarms_need_cluster_version_0_2() {
         let refused = activate(&Image::default(), no_space(1)).unwrap_err();
         assert_eq!(refused.code(), tonic::Code::FailedPrecondition);
     }

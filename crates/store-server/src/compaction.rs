@@ -1,9 +1,9 @@
-//! How much history is kept, and the task of the leader that compacts the rest.
+//! History compaction: the retention policy, and the leader's task that applies it.
 //!
-//! Owns the decision up to where: by age, by number and by bytes, of which bytes win, since memory
-//! ends and patience does not. The clock starts anew with the process: a node that was started
-//! just now keeps longer than it was told, never shorter. Never compacts much at once: apply frees
-//! what a step names before it goes on, so long histories go in small steps.
+//! History is limited by age, number of revisions and bytes. The byte limit wins, because memory is
+//! finite. Ages are measured from process start, so a restarted node keeps history longer than
+//! configured, never shorter. Apply frees the compacted revisions synchronously, so a long history
+//! is compacted in small steps.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -15,17 +15,17 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::limits::{HistoryLimits, Limits};
 
-/// How often history is looked at.
+/// How often the policy is evaluated.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Revisions that one log entry gives up: a few milliseconds of every member's time.
+/// Revisions that one log entry compacts. This takes each member a few milliseconds.
 const STEP: i64 = 2_000;
-/// Samples of one keeping time: history goes in pieces of about this part of it.
+/// Samples per retention period, which sets the granularity of compaction by age.
 const SAMPLES_PER_RETENTION: u32 = 64;
-/// Above a bound of bytes, history goes down to so many sixteenths of it, and not again with every
-/// write.
+/// History over its byte budget is compacted to this many sixteenths of the budget, so that the
+/// next write does not trigger another compaction.
 const TARGET_SIXTEENTHS: u64 = 15;
 
-/// What the decision looks at in an image.
+/// The figures of an image that the policy needs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HistoryStats {
     revision: i64,
@@ -44,17 +44,17 @@ impl HistoryStats {
         }
     }
 
-    /// The oldest revision whose changes are there.
+    /// The oldest revision that is still in the history.
     fn start(&self) -> i64 {
         self.compact_revision.max(1)
     }
 }
 
-/// Which revision was the newest at what time, as far back as it matters.
+/// Decides how far to compact. It samples the revision over time to know the age of revisions.
 #[derive(Debug, Clone)]
 pub(crate) struct CompactionPolicy {
     limits: HistoryLimits,
-    /// The history and the current rows together.
+    /// The limit for history and live key-values together.
     quota: u64,
     samples: VecDeque<Sample>,
 }
@@ -74,14 +74,14 @@ impl CompactionPolicy {
         }
     }
 
-    /// At `now`, counted from any fixed moment, `revision` is the newest.
+    /// Records that `revision` is the newest at `now`, measured from any fixed instant.
     pub(crate) fn observe(&mut self, now: Duration, revision: i64) {
         let keep = self.limits.retention;
         let spaced = |last: &Sample| now.saturating_sub(last.at) >= keep / SAMPLES_PER_RETENTION;
         if self.samples.back().is_none_or(spaced) {
             self.samples.push_back(Sample { at: now, revision });
         }
-        // Of those that are old enough, the newest says it all.
+        // Of the samples older than the retention period, only the newest matters.
         while self
             .samples
             .get(1)
@@ -91,7 +91,7 @@ impl CompactionPolicy {
         }
     }
 
-    /// Up to where to compact next, if anything is due. Told again after each step.
+    /// The revision to compact to next, if any. Call it again after each step.
     pub(crate) fn next_target(&self, now: Duration, stats: HistoryStats) -> Option<i64> {
         let start = stats.start();
         let budget = self.byte_budget(stats);
@@ -104,7 +104,8 @@ impl CompactionPolicy {
         (to > start).then_some(to)
     }
 
-    /// Up to where neither age nor number wants it kept.
+    /// The revision up to which neither the retention period nor the minimum count protects
+    /// history.
     fn expired_revision(&self, now: Duration, stats: HistoryStats) -> i64 {
         let old = |first: &&Sample| now.saturating_sub(first.at) >= self.limits.retention;
         let aged = self.samples.front().filter(old);
@@ -113,8 +114,9 @@ impl CompactionPolicy {
         aged.map_or(i64::MIN, |aged| aged.revision.min(unneeded))
     }
 
-    /// What history may take: its own bound, and what the current rows leave of the quota. It makes
-    /// way before the quota is reached, or writes were refused for the sake of the past.
+    /// The bytes that history may use: its own limit, or what the live key-values leave of the
+    /// quota. History shrinks before the quota is reached, so that it never causes writes to be
+    /// rejected.
     fn byte_budget(&self, stats: HistoryStats) -> u64 {
         let free = with_headroom(self.quota).saturating_sub(stats.live_bytes);
         self.limits.max_bytes.min(free)
@@ -125,7 +127,7 @@ fn with_headroom(bytes: u64) -> u64 {
     bytes / 16 * TARGET_SIXTEENTHS
 }
 
-/// How many revisions to give up so that what is left fits `room`, if all were equally large.
+/// How many revisions to compact so that the rest fits `budget`, assuming equal sizes.
 fn excess_revisions(stats: HistoryStats, budget: u64) -> i64 {
     let excess = stats.history_bytes.saturating_sub(with_headroom(budget));
     let revisions = u128::try_from(stats.revision.saturating_sub(stats.start())).unwrap_or(0);
@@ -133,7 +135,7 @@ fn excess_revisions(stats: HistoryStats, budget: u64) -> i64 {
     i64::try_from(share + 1).unwrap_or(i64::MAX)
 }
 
-/// Keeps history within its bounds while this node leads; runs until it stops.
+/// Keeps history within its limits while this node is the leader. Runs until shutdown.
 pub(crate) async fn run(store: Store, limits: Limits, mut shutdown: Shutdown) {
     let started = Instant::now();
     let mut policy = CompactionPolicy::new(limits.history, limits.quota_bytes);
@@ -144,7 +146,7 @@ pub(crate) async fn run(store: Store, limits: Limits, mut shutdown: Shutdown) {
             _ = ticker.tick() => {}
             () = shutdown.requested() => return,
         }
-        // Noted on every node, so that a new leader knows the past.
+        // Every node samples, so that a new leader knows the ages of revisions.
         policy.observe(started.elapsed(), store.image().revision());
         while store.status().role == Role::Leader
             && let Some(revision) =
@@ -154,7 +156,7 @@ pub(crate) async fn run(store: Store, limits: Limits, mut shutdown: Shutdown) {
             match store.propose(&proposal).await {
                 Ok(_) => tracing::debug!(revision, "compacted the history"),
                 Err(error) => {
-                    tracing::debug!(%error, "the history is not compacted yet");
+                    tracing::debug!(%error, "failed to compact the history; retrying");
                     break;
                 }
             }
@@ -162,11 +164,11 @@ pub(crate) async fn run(store: Store, limits: Limits, mut shutdown: Shutdown) {
     }
 }
 
-/// Compacts up to `to` as a client asked, in steps. The answer is the last step's.
+/// Compacts up to `to` for a client, in steps, and returns the outcome of the last step.
 ///
 /// # Errors
-/// As for one proposal: of which nothing is known where some steps were done and others were not. Where another node
-/// has to go on, some may have been done, too.
+/// The error of a proposal, or `OutcomeUnknown` if earlier steps succeeded. `NotLeader` and
+/// `NoQuorum` may also follow successful steps.
 pub(crate) async fn compact(
     store: &Store,
     caller: Caller,
@@ -191,7 +193,7 @@ where
     let mut is_partly_done = false;
     loop {
         let stats = read_stats();
-        // What apply refuses is refused at once.
+        // A revision that apply will reject is proposed as is, so that it fails immediately.
         let step = if to > stats.revision || to <= stats.start() {
             to
         } else {
@@ -202,19 +204,19 @@ where
             ..Proposal::new(Command::Compact { revision: step })
         };
         let outcome = match propose(proposal).await {
-            // Whoever leads next goes on where this ended.
+            // The next leader can continue from here.
             Err(error @ (ProposeError::NotLeader { .. } | ProposeError::NoQuorum)) => {
                 return Err(error);
             }
             Err(error) if is_partly_done => {
-                let text = format!("compacted in part: {error}");
+                let text = format!("partly compacted: {error}");
                 return Err(ProposeError::OutcomeUnknown(text));
             }
             outcome => outcome?,
         };
         match &outcome.result {
             Ok(_) if step < to => is_partly_done = true,
-            // Somebody else was faster; the image has it by now.
+            // A concurrent compaction passed this step, and the image already reflects it.
             Err(CommandError::Compacted(_)) if step < to => {}
             _ => return Ok(outcome),
         }

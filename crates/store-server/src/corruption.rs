@@ -1,7 +1,7 @@
-//! What a node does on its client port while its state is damaged: it says so, and answers nothing
-//! else.
+//! How the client port behaves while this node's state is corrupt: it reports the corruption and
+//! rejects all other calls.
 //!
-//! Owns the words, and which calls need no sound state. Finding and healing damage is the store's.
+//! Detection and repair are in `store-raft`.
 
 use store_api::etcdserverpb::{AlarmMember, AlarmType};
 use store_api::verdict::Proposed;
@@ -11,7 +11,7 @@ use tonic::Status;
 use crate::alarms;
 use crate::watch::WatchHub;
 
-/// Calls that tell about the node and the mesh, and nothing from the state.
+/// Path prefixes of the methods that report status and read nothing from the state machine.
 const STATUS_METHODS: [&str; 4] = [
     "/etcdserverpb.Maintenance/Status",
     "/etcdserverpb.Maintenance/Alarm",
@@ -19,11 +19,11 @@ const STATUS_METHODS: [&str; 4] = [
     "/skein.v1.Mesh/",
 ];
 
-/// Refuses what needs a sound state while there is none. Nothing was done, so any other node may be
-/// asked at once.
+/// Fails while the local state is corrupt. Nothing was proposed, so the client can retry on another
+/// node immediately.
 ///
 /// # Errors
-/// `Unavailable` names the fault and the remedy.
+/// `Unavailable`, with the cause and the remedy.
 pub(crate) fn check(store: &Store) -> Result<(), Status> {
     match store.corruption() {
         None => Ok(()),
@@ -31,10 +31,10 @@ pub(crate) fn check(store: &Store) -> Result<(), Status> {
     }
 }
 
-/// The same for a call of the client port, which a `CORRUPT` alarm may refuse as well.
+/// Like [`check`], for a call on the client port, which a `CORRUPT` alarm may also block.
 ///
 /// # Errors
-/// As for [`check`].
+/// See [`check`].
 pub(crate) fn check_path(store: &Store, path: &str) -> Result<(), Status> {
     if STATUS_METHODS.iter().any(|prefix| path.starts_with(prefix)) {
         return Ok(());
@@ -47,11 +47,13 @@ pub(crate) fn check_path(store: &Store, path: &str) -> Result<(), Status> {
 }
 
 fn refusal(damage: &str) -> Status {
-    Proposed::No.mark(Status::unavailable(format!("skein: {damage}; ask another")))
+    Proposed::No.mark(Status::unavailable(format!(
+        "skein: {damage}; try another node"
+    )))
 }
 
-/// The alarm that etcd's clients know: of this member if it is damaged, of member 0, as in etcd, if
-/// nobody can tell which one is.
+/// The `CORRUPT` alarm for etcd clients: with this member's id if it is corrupt, or with member 0,
+/// as in etcd, if the members differ and no majority agrees.
 pub(crate) fn alarm(store: &Store) -> Option<AlarmMember> {
     let soundness = store.integrity();
     let state = soundness.borrow();
@@ -64,7 +66,7 @@ pub(crate) fn alarm(store: &Store) -> Option<AlarmMember> {
     Some(AlarmMember { member_id, alarm })
 }
 
-/// What is wrong with the state, in words.
+/// A description of the corruption that affects this node, if there is any.
 pub fn state_error(store: &Store) -> Option<String> {
     let soundness = store.integrity();
     let Integrity {
@@ -75,7 +77,7 @@ pub fn state_error(store: &Store) -> Option<String> {
     damage.as_ref().or(undecided.as_ref()).cloned()
 }
 
-/// Ends all watches when damage is found; runs until the store is gone.
+/// Closes all watch streams when corruption is detected, and again after the repair. Never returns.
 pub(crate) async fn reset_on_corruption(store: Store, hub: std::sync::Arc<WatchHub>) {
     let mut soundness = store.integrity();
     loop {
@@ -88,7 +90,7 @@ pub(crate) async fn reset_on_corruption(store: Store, hub: std::sync::Arc<WatchH
         if healed.await.is_err() {
             return std::future::pending().await;
         }
-        // What was handed out meanwhile may go beyond what there is.
+        // The hub may have published revisions beyond the repaired state.
         hub.reset().await;
     }
 }

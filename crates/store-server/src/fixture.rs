@@ -1,6 +1,4 @@
-//! States that tests begin from, and a runtime that they look at.
-//!
-//! Owns made-up values; nothing here is compiled into the product.
+//! Fixtures for unit tests.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,7 +16,7 @@ use tokio::sync::watch;
 use crate::watch::WatchHub;
 use crate::{Admission, AdmissionError, Limits, Liveness, MemberState, StoreServer};
 
-/// Node 1 leads mesh 9 in term 3, with a log of 1000 entries and no members yet.
+/// Node 1 is the leader of mesh 9 in term 3, with a log of 1000 entries and no members yet.
 pub(crate) fn leading_status() -> RaftStatus {
     RaftStatus {
         id: NodeId(1),
@@ -49,7 +47,7 @@ pub(crate) fn leading_status() -> RaftStatus {
     }
 }
 
-/// A hub that sees this image and none after it.
+/// A hub that stays at this image.
 pub(crate) fn hub(image: Image) -> Arc<WatchHub> {
     let (_trigger, shutdown) = ShutdownTrigger::new();
     let seen = (
@@ -60,7 +58,7 @@ pub(crate) fn hub(image: Image) -> Arc<WatchHub> {
     WatchHub::new(seen, status, shutdown)
 }
 
-/// The images after each of many transactions with so many puts.
+/// The images after successive transactions of `puts` puts each.
 pub(crate) fn images(puts: usize) -> impl Iterator<Item = Image> {
     let put = |key: usize| Op::Put(PutOp::new(key.to_string(), ""));
     let txn = TxnOp {
@@ -74,7 +72,7 @@ pub(crate) fn images(puts: usize) -> impl Iterator<Item = Image> {
     })
 }
 
-/// How often another task of the only thread ran while the work was done many times.
+/// How often another task was polled on a single worker thread while `work` ran repeatedly.
 pub(crate) fn other_task_polls(mut work: impl FnMut() + Send + 'static) -> usize {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(1).build().unwrap();
@@ -93,7 +91,7 @@ pub(crate) fn other_task_polls(mut work: impl FnMut() + Send + 'static) -> usize
     runtime.block_on(working).unwrap()
 }
 
-/// The only member of a mesh, without ports.
+/// A single-member cluster without ports.
 pub(crate) async fn single_member(dir: &Path, shutdown: Shutdown) -> (Store, StoreServer) {
     let config = StoreConfig::new(DataDir::open(dir).unwrap());
     let store = Store::start(config).await.unwrap();
@@ -111,7 +109,7 @@ pub(crate) async fn single_member(dir: &Path, shutdown: Shutdown) -> (Store, Sto
     (store, server)
 }
 
-/// A node that admits everything, and knows nothing of others.
+/// Admits every command and knows nothing about other members.
 struct PermissiveNode;
 
 impl Admission for PermissiveNode {

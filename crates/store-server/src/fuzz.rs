@@ -1,6 +1,4 @@
-//! What must hold for whatever a client of the store or another node sends: targets of `fuzz/`.
-//!
-//! Owns the list; the claims are beside what they are about. Not part of the product.
+//! Fuzz targets for input from clients and other nodes, run from `fuzz/`. Not part of the product.
 
 use std::time::Duration;
 
@@ -21,7 +19,7 @@ use crate::{gateway, watch};
 
 type Feed = fn(&[u8]);
 
-/// By name.
+/// The fuzz targets, by name.
 pub const TARGETS: &[(&str, Feed)] = &[
     ("json_calls", gateway::fuzz::calls),
     ("member_calls", member_calls),
@@ -29,12 +27,12 @@ pub const TARGETS: &[(&str, Feed)] = &[
     ("watch_requests", watch::fuzz::requests),
 ];
 
-/// What nodes say to each other beside Raft; the first byte says which message it is.
+/// The messages between nodes other than Raft's. The first byte selects the message type.
 fn member_calls(bytes: &[u8]) {
     let Some((&kind, bytes)) = bytes.split_first() else {
         return;
     };
-    // One that cannot be decoded ends with its call.
+    // A message that does not decode only fails its call.
     let _ = match kind % 5 {
         0 => pb::JoinRequest::decode(bytes).map(join),
         1 => pb::Joined::decode(bytes).map(joined),
@@ -44,7 +42,7 @@ fn member_calls(bytes: &[u8]) {
     };
 }
 
-/// A node is asked for as it asks.
+/// A join request survives a round trip through `Member`.
 fn join(request: pb::JoinRequest) {
     let (mesh, returning) = (MeshId(request.mesh_id), request.returning);
     let rebuilt = pb::JoinRequest {
@@ -54,7 +52,7 @@ fn join(request: pb::JoinRequest) {
     assert_eq!(rebuilt, request);
 }
 
-/// The members are those that the leader told.
+/// The member list survives a round trip.
 fn joined(response: pb::Joined) {
     let known = joined_from_pb(response.clone()).members;
     for (known, reply) in known.iter().zip(response.members) {
@@ -62,7 +60,7 @@ fn joined(response: pb::Joined) {
     }
 }
 
-/// Where a member is said to be, it can be called.
+/// An accepted peer URL parses to a canonical address.
 fn change(request: pb::ChangeMembersRequest) {
     let urls = match request.change {
         Some(Change::Add(add)) => add.peer_ur_ls,
@@ -75,7 +73,7 @@ fn change(request: pb::ChangeMembersRequest) {
     }
 }
 
-/// Who is taken in has no mesh, and is called as he calls himself.
+/// An accepted node belongs to no mesh and keeps the identity that it reported.
 fn introduced(reply: pb::IntroduceReply) {
     let node = reply.node.clone().unwrap_or_default();
     if let Ok(member) = joinable(reply, &node.peer_addr, MeshId(9)) {
@@ -83,7 +81,7 @@ fn introduced(reply: pb::IntroduceReply) {
     }
 }
 
-/// A write is tried again only if the leader says that it surely was not proposed.
+/// A write is retried only if the leader reports that it was not proposed.
 fn proposed(reply: pb::ProposeReply) {
     let not_proposed = match &reply.result {
         Some(pb::propose_reply::Result::Failure(failure)) => {
@@ -99,7 +97,7 @@ fn proposed(reply: pb::ProposeReply) {
     assert_eq!(is_retried, not_proposed);
 }
 
-/// No bytes are a token, but those that were issued.
+/// Only issued tokens are accepted.
 fn token(bytes: &[u8]) {
     const KEY: TokenKey = TokenKey([7; 32]);
     let tokens = Tokens::new(Duration::from_secs(300));
@@ -107,7 +105,7 @@ fn token(bytes: &[u8]) {
     let Ok(name) = std::str::from_utf8(bytes) else {
         return;
     };
-    // Longer ones are refused when a user is added.
+    // Longer names are rejected when a user is added.
     if name.len() < 4096 {
         let issued = Tokens::issue(KEY, name, 9, 1);
         let (name, revision) = (name.to_owned(), 9);
@@ -121,6 +119,6 @@ fn token(bytes: &[u8]) {
 mod replay;
 
 #[test]
-fn what_was_found_stays_mended() {
+fn fuzz_seeds_still_pass() {
     replay::replay(TARGETS);
 }

@@ -1,8 +1,7 @@
-//! etcd's JSON interface and its HTTP pages, beside gRPC on the client port.
+//! etcd's JSON gateway and HTTP pages, served next to gRPC on the client port.
 //!
-//! Owns which path is answered by what. A JSON call is made into the gRPC call that it stands for
-//! and goes through the very services that gRPC's clients use; no message has code of its own here.
-//! Never stands in a gRPC call's way: it is asked only for paths that no gRPC service has.
+//! A JSON request is transcoded to the corresponding gRPC call and goes through the same services
+//! as a gRPC client's, so no message needs its own code here. gRPC calls bypass the gateway.
 
 mod body;
 mod call;
@@ -28,7 +27,7 @@ use self::routes::Methods;
 pub use self::pages::MetricsText;
 pub(crate) use self::pages::Pages;
 
-/// `services`, and for all other paths the gateway to them.
+/// Serves gRPC calls with `services`, and all other requests with the gateway.
 pub(crate) fn with_gateway(
     services: GuardedServices,
     calls: &CallMetrics,
@@ -47,7 +46,7 @@ struct Gateway(Arc<Shared>);
 struct Shared {
     methods: Methods,
     services: GuardedServices,
-    /// The same services. As in etcd, a JSON call counts as the gRPC call that it stands for.
+    /// `services` with call metrics. As in etcd, a JSON request counts as its gRPC call.
     counted: Arc<dyn Handler>,
     pages: Pages,
 }
@@ -66,7 +65,7 @@ impl Shared {
     async fn handle_http(&self, request: http::Request<Body>) -> http::Response<Body> {
         let path = request.uri().path();
         if is_grpc(request.headers()) {
-            return Status::unimplemented(format!("skein: there is no method {path}")).into_http();
+            return Status::unimplemented(format!("skein: unknown method {path}")).into_http();
         }
         if let Some(page) = Page::at(path) {
             return self.pages.serve(page, request).await;
@@ -77,8 +76,8 @@ impl Shared {
         if request.method() != http::Method::POST {
             return error::method_not_allowed("POST");
         }
-        // Only browsers say it. A page of any site could write here with the rights of whoever
-        // looks at it: such calls need no permission of ours to be sent.
+        // Only browsers send `Origin`. These requests need no CORS preflight, so any web page could
+        // otherwise write to the store with its visitor's access.
         if request.headers().contains_key(http::header::ORIGIN) {
             return error::cross_origin();
         }
@@ -87,8 +86,8 @@ impl Shared {
     }
 }
 
-/// As gRPC's clients do, and no web page can without being asked first: what a form or a script sends over
-/// HTTP/1.1 would write here with the rights of whoever looks at that page.
+/// A web page cannot send such a request without a CORS preflight. Accepting gRPC bodies from a
+/// form or script would let any page write to the store with its visitor's access.
 fn is_grpc_over_http2(call: &Call) -> bool {
     call.version() == http::Version::HTTP_2 && is_grpc(call.headers())
 }

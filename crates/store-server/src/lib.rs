@@ -1,8 +1,11 @@
-//! The store's servers: etcd's interface on the client port, `Forward` on the peer port.
+//! The store's gRPC services: etcd's API on the client port and `Forward` on the peer port.
 //!
-//! Owns admission's lane, the way to the leader, watches, and the care of the membership. Knows
-//! neither openraft nor what a config value means; listens on no port itself: the services are
-//! handed out.
+//! This crate covers authorization, config admission, forwarding to the leader, watches, leases and
+//! membership. It does not depend on openraft, does not interpret config values, and opens no port:
+//! the node serves the services that [`StoreServer`] builds.
+//!
+//! A write goes from `services` to `write`. On a follower, `forward` sends it to the leader, where
+//! `services::forward` passes it to `write` again to be admitted and proposed.
 
 mod alarms;
 mod auth;

@@ -1,123 +1,121 @@
-//! How much and how long: the limits of the client port and the peer port.
-//!
-//! Owns the numbers. What happens at each is said beside it.
+//! The size and time limits of the client port and the peer port.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use store_mvcc::TXN_OPS_MAX;
 
-/// What [`Limits::request_bytes`] may be set to.
+/// The valid range of [`Limits::request_bytes`].
 pub const REQUEST_BYTES: RangeInclusive<usize> = 1024..=8 << 20;
-/// What [`Limits::txn_ops`] may be set to.
+/// The valid range of [`Limits::txn_ops`].
 pub const TXN_OPS: RangeInclusive<usize> = 1..=100_000;
-/// What [`Limits::lease_ttl_min`] may be set to: above, nobody would notice in time that a client died.
+/// The valid range of [`Limits::lease_ttl_min`]. A higher minimum would detect dead clients too
+/// late.
 pub const LEASE_TTL_MIN: RangeInclusive<i64> = 1..=3_600;
-/// What [`Limits::quota_bytes`] may be set to: below, nothing useful fits.
+/// The valid range of [`Limits::quota_bytes`]. Nothing useful fits into less.
 pub const QUOTA_BYTES: RangeInclusive<u64> = 1 << 20..=u64::MAX;
 
-/// What is read of a message beyond the largest request, in bytes: room for a request somewhat too
-/// large to be told so in etcd's words. Larger ones end with the transport's error.
+/// Bytes that the transport accepts beyond the request limit, so that a slightly oversized request
+/// gets etcd's error. A larger one gets the transport's error.
 pub(crate) const REQUEST_SLACK: usize = 5 << 19;
-/// The largest JSON object that is read from a client, in bytes, whatever
-/// [`Limits::request_bytes`] is: a request of 4 MiB with its keys and values in base64. Larger ones
-/// get etcd's "request is too large"; gRPC takes them.
+/// The largest JSON request in bytes, regardless of [`Limits::request_bytes`]: 4 MiB of keys and
+/// values in base64. A larger one gets etcd's "request is too large", even if gRPC would accept it.
 pub(crate) const JSON_BYTES_MAX: usize = 6 << 20;
-/// The time for the body of a JSON request to arrive. Later ones get "deadline exceeded". A stream
-/// of requests has no end to wait for.
+/// The time for a JSON request body to arrive, after which it gets "deadline exceeded". Does not
+/// apply to request streams.
 pub(crate) const JSON_BODY_TIMEOUT: Duration = Duration::from_secs(30);
-/// From so many bytes on, nothing else waits while JSON is read or written.
+/// JSON of at least this size is transcoded off the runtime thread.
 pub(crate) const JSON_OFFLOAD_BYTES: usize = 128 << 10;
-/// Snapshots that clients take away from one node at one time: each keeps an old state in memory and
-/// a thread busy. One more gets "too many requests".
+/// Concurrent snapshot downloads per node. Each keeps an old image in memory and a thread busy.
+/// Further requests get "too many requests".
 pub(crate) const SNAPSHOTS_MAX: usize = 4;
-/// A client that takes nothing of its snapshot for so long has lost it: its stream ends.
+/// A snapshot download is aborted when its client reads nothing for this long.
 pub(crate) const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Pages of metrics that are put together at one time; more wait.
+/// Metrics pages that are rendered concurrently. Further requests wait.
 pub(crate) const CONCURRENT_SCRAPES_MAX: usize = 2;
-/// The largest request between nodes on the `Forward` service, in bytes: more than the largest
-/// proposal that Raft takes. Larger ones are refused by the transport.
+/// The largest request of the `Forward` service, in bytes. It exceeds the largest proposal that
+/// Raft accepts. The transport rejects larger ones.
 pub(crate) const FORWARD_BYTES_MAX: usize = 16 << 20;
-/// The largest answer that is taken from the leader, in bytes: a transaction may read a lot.
+/// The largest response accepted from the leader, in bytes. A transaction may read a lot.
 pub(crate) const FORWARD_RESPONSE_BYTES_MAX: usize = 512 << 20;
-/// The largest answer to one proposal of another node, in bytes: its message has room for others.
+/// The largest reply to one forwarded proposal, in bytes. It leaves space for the rest of its
+/// batch.
 pub(crate) const REPLY_BYTES_MAX: usize = FORWARD_RESPONSE_BYTES_MAX - 2 * FORWARD_BATCH_BYTES;
-/// A message of relayed proposals, or of their answers, takes no more of them once it has so many
-/// bytes,
+/// A batch of forwarded proposals, or of their replies, is closed once it reaches this size.
 pub(crate) const FORWARD_BATCH_BYTES: usize = 1 << 20;
-/// or, of proposals, so many: the rest goes into the next message.
+/// The most proposals in one batch. The rest go into the next.
 pub(crate) const FORWARD_BATCH_PROPOSALS: usize = 1_024;
-/// Config changes that wait for their turn in the serial lane. One more gets "too many requests".
+/// Config changes that can wait for admission. Further ones get "too many requests".
 pub(crate) const ADMISSION_QUEUE_MAX: usize = 256;
-/// How often one config change is admitted anew because the config moved under it. After that it
-/// gets "too many requests".
+/// How often a config change is admitted while the config keeps changing concurrently. After that
+/// it gets "too many requests".
 pub(crate) const ADMISSION_ATTEMPTS_MAX: usize = 8;
-/// The longest text of a refusal, in bytes: it travels in an HTTP/2 header, which peers limit to
-/// 16 KiB. The rest is cut off.
+/// The longest admission error, in bytes; the rest is truncated. The message travels in an HTTP/2
+/// header, which peers limit to 16 KiB.
 pub(crate) const REJECTION_TEXT_MAX: usize = 4096;
 
-/// Leases that are kept alive through one node by one proposal. More wait for the next one. (A proposal of so
-/// many has 1 MiB.)
+/// The most leases in one keep-alive proposal, which then has 1 MiB. The rest wait for the next.
 pub(crate) const KEEP_ALIVES_MAX: usize = 128 * 1024;
 
-/// The longest time between two proposals of keep-alives through one node: a proposal costs all
-/// members the same, whether it keeps one lease or a thousand. Far below the shortest lease.
+/// The longest interval between a node's keep-alive proposals. A proposal costs the members about
+/// the same for one lease as for a thousand. Far below the shortest TTL.
 pub(crate) const KEEP_ALIVE_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
-/// That time is no longer than this part of the shortest lease that was kept alive the last time.
+/// The interval is at most the shortest TTL of the last round divided by this.
 pub(crate) const KEEP_ALIVE_TTL_DIVISOR: u32 = 20;
 
-/// That time where somebody asks for a lease that is about to end. It is never shorter: a lease of a second has it.
+/// The shortest interval, used when a lease is about to expire. It is that of a one-second lease.
 pub(crate) const KEEP_ALIVE_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
-/// What a test or an operator may want otherwise.
+/// The configurable limits of the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// The largest request of a client, in bytes. Larger ones get etcd's "request is too large".
+    /// The largest client request, in bytes. A larger one gets etcd's "request is too large".
     pub request_bytes: usize,
-    /// The most operations of one list of a client's transaction. Larger ones get etcd's "too many
+    /// The most operations in one list of a client's transaction. More get etcd's "too many
     /// operations".
     pub txn_ops: usize,
-    /// The most that current rows and history may take, in bytes. From there on only what makes room
-    /// is accepted; the rest gets etcd's "database space exceeded".
+    /// The limit for live key-values and history together, in bytes. At the limit, only writes that
+    /// do not grow the store are accepted; others get etcd's "database space exceeded".
     pub quota_bytes: u64,
     /// How much history is kept.
     pub history: HistoryLimits,
-    /// How long a write or a linearizable read may take on this node, the search for a leader
-    /// included. As in etcd: 5 s plus two election timeouts.
+    /// The timeout of a write or linearizable read on this node, including the wait for a leader.
+    /// As in etcd: 5 s plus two election timeouts.
     pub request_deadline: Duration,
-    /// How long a write or a linearizable read waits for a leader, unless its caller waits less:
-    /// longer than an election takes, and shorter than most callers wait. Then it is turned away,
-    /// surely undone, and may be tried at another node.
+    /// How long a write or linearizable read waits for a leader, unless the client's timeout is
+    /// shorter. It is longer than an election and shorter than most client timeouts. The request
+    /// then fails without having been proposed, and can be retried on another node.
     pub leader_wait: Duration,
-    /// How often a watcher that asked for it and had no event is told that it misses nothing.
+    /// The interval of progress notifications for idle watchers that requested them.
     pub watch_progress_interval: Duration,
-    /// The least time to live that a lease is granted, in seconds: shorter ones are raised to it.
-    /// As in etcd: longer than an election takes, so that there is time for a keep-alive.
+    /// The minimum lease TTL in seconds; shorter TTLs are raised to it. As in etcd, it is longer
+    /// than an election, which leaves time for a keep-alive.
     pub lease_ttl_min: i64,
-    /// How long a token counts that is not used.
+    /// How long an unused auth token stays valid.
     pub auth_token_ttl: Duration,
-    /// How long a member must have been dead, by the leader's own sight, before it is removed;
-    /// `None`: never by itself.
+    /// How long the leader must have seen a member dead before it removes the member. `None`
+    /// disables automatic removal.
     pub remove_dead_after: Option<Duration>,
 }
 
-/// How long a token counts after it was last used, as in etcd.
+/// The default lifetime of an auth token after its last use, as in etcd.
 pub const AUTH_TOKEN_TTL: Duration = Duration::from_secs(300);
 
-/// A member that is dead for so long is removed, unless told otherwise: a machine that was repaired
-/// after a weekend is still a member, and one that is replaced under its name never waits for this.
+/// The default time after which a dead member is removed. A machine that is repaired after a
+/// weekend is still a member, and a replacement with the same name does not have to wait for this.
 pub const REMOVE_DEAD_AFTER: Duration = Duration::from_secs(72 * 3600);
 
-/// How much history is kept: revisions that can be read, and watched from. What no limit wants
-/// kept is compacted; of two that differ, the bytes win.
+/// How much history is kept for reads and watches at past revisions. The rest is compacted. If the
+/// limits conflict, `max_bytes` wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HistoryLimits {
-    /// As long as this.
+    /// Keep revisions for this long.
     pub retention: Duration,
-    /// At least so many revisions, however old.
+    /// Keep at least this many revisions, regardless of age.
     pub min_revisions: u64,
-    /// At most so many bytes, however young. Less, when the current rows leave less of the quota.
+    /// Keep at most this many bytes, regardless of age; less if the live key-values leave less of
+    /// the quota.
     pub max_bytes: u64,
 }
 
@@ -132,7 +130,7 @@ impl Default for HistoryLimits {
 }
 
 impl Default for Limits {
-    /// etcd's, but for the history, of which etcd keeps all.
+    /// etcd's defaults, except for the history, which etcd keeps indefinitely.
     fn default() -> Self {
         Self {
             request_bytes: 1536 * 1024,

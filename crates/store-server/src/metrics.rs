@@ -1,8 +1,7 @@
-//! The store's metrics, under etcd's names where they mean the same: dashboards and alerts that
-//! were made for etcd go on.
+//! The store's metrics. They have etcd's names where the meaning is the same, so that etcd's
+//! dashboards and alerts keep working.
 //!
-//! Owns names and helps. Reads what the parts know anyway when somebody asks; a request costs
-//! nothing for it but the relaxed counters that those parts have.
+//! Values are read at scrape time. A request pays only for a few relaxed counters.
 
 mod calls;
 mod peers;
@@ -24,7 +23,7 @@ use crate::request::require_leader::has_leader;
 use crate::services::maintenance::API_VERSION;
 use crate::watch::WatchHub;
 
-/// Reads one store.
+/// Collects the metrics of one store.
 pub(crate) struct StoreCollector {
     pub(crate) store: Store,
     pub(crate) hub: Arc<WatchHub>,
@@ -51,12 +50,12 @@ impl Collector for StoreCollector {
         let totals: [Sample; 2] = [
             (
                 "etcd_server_leader_changes_seen",
-                "The number of leader changes seen",
+                "Leader changes seen by this member",
                 counters.leader_changes,
             ),
             (
                 "etcd_server_proposals_failed",
-                "Proposals without a known outcome, or not proposed",
+                "Proposals that were rejected or have an unknown outcome",
                 counters.failed,
             ),
         ];
@@ -78,13 +77,13 @@ impl Collector for StoreCollector {
         peers::PeerMetrics::of(&self.store).encode_into(&mut encoder)?;
         let syncs = Syncs(self.store.sync_times());
         let name = "etcd_disk_wal_fsync_duration_seconds";
-        let help = "How long making the log durable takes";
+        let help = "Latency of WAL fsync calls";
         syncs.encode(encoder.encode_descriptor(name, help, None, syncs.metric_type())?)
     }
 }
 
 impl StoreCollector {
-    /// What is told by a label alone: a metric's name, help, label and the label's value.
+    /// The metrics whose information is in a label: name, help, label and label value.
     fn info_metrics(&self) -> [(&'static str, &'static str, &'static str, String); 3] {
         let minor = API_VERSION
             .rsplit_once('.')
@@ -92,19 +91,20 @@ impl StoreCollector {
         [
             (
                 "etcd_server_version",
-                "Which version of etcd's interface is running. 1 for 'server_version' label with current version",
+                "The etcd API version that this member implements, in the 'server_version' \
+                 label",
                 "server_version",
                 API_VERSION.to_owned(),
             ),
             (
                 "etcd_cluster_version",
-                "Which version of etcd's interface the mesh has. 1 for 'cluster_version' label with current version",
+                "The etcd API version of the cluster, in the 'cluster_version' label",
                 "cluster_version",
                 minor.to_owned(),
             ),
             (
                 "etcd_server_id",
-                "This member's id in hexadecimal format. 1 for 'server_id' label with current ID",
+                "This member's id in hexadecimal, in the 'server_id' label",
                 "server_id",
                 format!("{:x}", self.store.id().0),
             ),
@@ -118,37 +118,37 @@ impl StoreCollector {
         [
             (
                 "etcd_server_has_leader",
-                "Whether or not a leader exists. 1 is existence, 0 is not",
+                "Whether this member knows a leader with quorum: 1 if it does, 0 if not",
                 u64::from(has_leader),
             ),
             (
                 "etcd_server_is_leader",
-                "Whether or not this member is a leader. 1 if is, 0 otherwise",
+                "Whether this member is the leader: 1 if it is, 0 if not",
                 u64::from(has_leader && status.role == Role::Leader),
             ),
             (
                 "etcd_server_is_learner",
-                "Whether or not this member is a learner. 1 if is, 0 otherwise",
+                "Whether this member is a learner: 1 if it is, 0 if not",
                 is(Role::Learner),
             ),
             (
                 "etcd_server_proposals_committed_total",
-                "The last entry of the log that is committed",
+                "Index of the last committed log entry",
                 status.committed,
             ),
             (
                 "etcd_server_proposals_applied_total",
-                "The last entry of the log that is applied",
+                "Index of the last applied log entry",
                 status.applied,
             ),
             (
                 "etcd_server_proposals_pending",
-                "Proposals that wait or are under way on this member",
+                "Proposals that are queued or in flight on this member",
                 self.store.pending_proposals() as u64,
             ),
             (
                 "etcd_server_quota_backend_bytes",
-                "What the store may hold, in bytes",
+                "Storage quota in bytes",
                 self.limits.quota_bytes,
             ),
         ]
@@ -160,12 +160,12 @@ impl StoreCollector {
         [
             (
                 "etcd_mvcc_db_total_size_in_bytes",
-                "Current rows and history in memory, in bytes",
+                "Bytes of live key-values and history in memory",
                 image.resident_bytes(),
             ),
             (
                 "etcd_mvcc_db_total_size_in_use_in_bytes",
-                "Current rows in memory, in bytes",
+                "Bytes of live key-values in memory",
                 image.live_bytes(),
             ),
             (
@@ -175,12 +175,12 @@ impl StoreCollector {
             ),
             (
                 "etcd_debugging_mvcc_current_revision",
-                "The newest revision",
+                "The current revision",
                 revision(image.revision()),
             ),
             (
                 "etcd_debugging_mvcc_compact_revision",
-                "The oldest revision that can be read; 0 if all can",
+                "The oldest readable revision; 0 if nothing was compacted",
                 revision(image.compact_revision()),
             ),
             (

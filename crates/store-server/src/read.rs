@@ -1,7 +1,7 @@
-//! Linearizable reads on any node.
+//! Linearizable reads on any node, using Raft's read index.
 //!
-//! Owns the way to the leader's read index. On a follower one call serves all readers who asked
-//! before it was sent. Never reads a lease, never reads a clock to decide what is fresh.
+//! On a follower, one call to the leader serves all reads that started before it was sent.
+//! Freshness never depends on a leader lease or a clock.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -19,7 +19,7 @@ use crate::forward::client::LeaderClient;
 use crate::limits::Limits;
 use crate::request::deadline::LeaderDeadline;
 
-/// Reads of this node. A clone is another handle.
+/// Provides images for reads. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Reader {
     inner: Arc<Inner>,
@@ -29,16 +29,16 @@ struct Inner {
     store: Store,
     leader: Arc<LeaderClient>,
     limits: Limits,
-    /// The call that is still to be sent; whoever asks now shares it. Those who wait for it hold it: it
-    /// holds this.
+    /// The next call, which new reads join. The reference is weak because the call holds `Inner`;
+    /// the waiting reads keep it alive.
     next: Mutex<Option<WeakShared<ReadIndexCall>>>,
-    /// One call is under way at a time; those who ask meanwhile gather for the next.
+    /// Held while a call is in flight. Reads that start meanwhile join the next one.
     in_flight: tokio::sync::Mutex<()>,
 }
 
-/// Learns the leader's read index.
+/// A call for the leader's read index.
 type ReadIndexCall = BoxFuture<'static, Result<u64, Status>>;
-/// The same, for many who wait for it.
+/// A call that several reads share.
 type Round = Shared<ReadIndexCall>;
 
 impl Reader {
@@ -55,15 +55,15 @@ impl Reader {
         }
     }
 
-    /// The newest image of this node, which may lack what it has not applied yet.
+    /// This node's newest image, which may be stale.
     pub(crate) fn local(&self) -> Image {
         self.inner.store.image()
     }
 
-    /// An image that has everything that was acknowledged, by whichever node, before this call.
+    /// An image that includes every write acknowledged by any node before this call.
     ///
     /// # Errors
-    /// `Unavailable` when no leader answered in time.
+    /// `Unavailable` if no leader responded in time.
     pub(crate) async fn linearizable(
         &self,
         leader_deadline: LeaderDeadline,
@@ -83,7 +83,7 @@ impl Reader {
                 _ if planted::is(Bug::StaleFollower) => Ok(()),
                 _ if leader.is_none() => Err(errors::no_leader()),
                 _ => {
-                    // One that has gone may be asked in vain for long after there is another.
+                    // A call to a dead leader can hang long after a new one has been elected.
                     let other = status.wait_for(|now| (now.role, &now.leader) != (role, &leader));
                     tokio::select! {
                         attempt = self.catch_up(deadline) => attempt,
@@ -97,7 +97,7 @@ impl Reader {
                     corruption::check(store)?;
                     return Ok(image);
                 }
-                // Reads change nothing, so any doubt is worth another try.
+                // Reads have no side effects, so every `Unavailable` is safe to retry.
                 Err(error) if error.code() != Code::Unavailable => return Err(error),
                 Err(error) if leader_deadline.is_expired() => return Err(error),
                 Err(_) => {}
@@ -107,7 +107,7 @@ impl Reader {
         }
     }
 
-    /// Learns the leader's read index, and waits until this node has applied that far.
+    /// Gets the leader's read index and waits until this node has applied it.
     async fn catch_up(&self, deadline: Instant) -> Result<(), Status> {
         let round = self.join_round(deadline);
         let index = round.await?;
@@ -141,9 +141,9 @@ impl Inner {
 
     async fn request_read_index(self: Arc<Self>, deadline: Instant) -> Result<u64, Status> {
         let _guard = self.in_flight.lock().await;
-        // Whoever is about to ask gets into the same round.
+        // Let reads that are ready to run join this round.
         tokio::task::yield_now().await;
-        // From here on nobody can join, so the call is younger than all who wait for it.
+        // No read can join from here on, so the call is sent after all its reads started.
         self.lock_next().take();
         let leader = self.store.status_watch().borrow().leader.clone();
         let leader = leader.ok_or_else(errors::no_leader)?;

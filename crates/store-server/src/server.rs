@@ -1,6 +1,6 @@
-//! All services of one node's store, wired.
+//! Builds the services and background tasks of one node's store.
 //!
-//! Owns what they share. Spawns nothing: the node runs the tasks and serves the services.
+//! Nothing is spawned here: the node runs the tasks and serves the services.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -49,7 +49,7 @@ use crate::watch::{WatchHub, WatchService};
 use crate::write::Writer;
 use crate::write::admission::Admission;
 
-/// The servers of one store. A clone serves the same.
+/// The services of one store, and the state that they share. Cheap to clone.
 #[derive(Clone)]
 pub struct StoreServer {
     store: Store,
@@ -68,8 +68,8 @@ pub struct StoreServer {
 }
 
 impl StoreServer {
-    /// Wires the servers of `store`. On `shutdown` watch streams end, so that a server that waits
-    /// for its connections can stop.
+    /// Builds the services of `store`. On `shutdown`, watch streams are closed, so that a port that
+    /// is draining its connections can stop.
     pub fn new(
         store: Store,
         admission: Arc<dyn Admission>,
@@ -124,16 +124,16 @@ impl StoreServer {
         registry.register_collector(Box::new(self.calls.clone()));
     }
 
-    /// The way into the log, for the node's own services.
+    /// The write path, for the node's own services.
     pub fn writer(&self) -> Writer {
         self.writer.clone()
     }
 
-    /// An image that has everything that was acknowledged before this call, for the node's own
+    /// An image that includes every write acknowledged before this call, for the node's own
     /// services.
     ///
     /// # Errors
-    /// `Unavailable` when no leader answered in time.
+    /// `Unavailable` if no leader responded in time.
     pub async fn linearizable_image(
         &self,
         leader_deadline: LeaderDeadline,
@@ -141,10 +141,10 @@ impl StoreServer {
         self.reader.linearizable(leader_deadline).await
     }
 
-    /// Whether `caller` may have `command` done, for the node's own services.
+    /// Checks that `caller` may execute `command`, for the node's own services.
     ///
     /// # Errors
-    /// etcd's.
+    /// etcd's auth errors.
     pub async fn authorize(
         &self,
         caller: &Caller,
@@ -156,13 +156,14 @@ impl StoreServer {
             .await
     }
 
-    /// How long a request with this metadata, arrived now, looks for a leader.
+    /// The deadline for finding a leader, for a request with this metadata that arrives now.
     pub fn leader_deadline(&self, metadata: &MetadataMap) -> LeaderDeadline {
         LeaderDeadline::of(metadata, &self.limits)
     }
 
-    /// The services of the client port, with the node's own, which `also` has, and their JSON gateway.
-    /// `metrics` tells the node's metrics. Every call is asked who makes it: [`crate::caller_of`] tells.
+    /// The handler of the client port: etcd's services, `node_services` and the JSON gateway.
+    /// `metrics` renders the node's metrics. Every call is authenticated; [`crate::caller_of`]
+    /// returns its caller.
     pub fn client_services(
         &self,
         metrics: MetricsText,
@@ -266,8 +267,8 @@ impl StoreServer {
         )
     }
 
-    /// The service of the peer port, beside [`Store::peer_service`]. `introduction` tells who this
-    /// node is, each time that somebody asks; `keys` are its data keys.
+    /// The `Forward` service, which runs on the peer port next to [`Store::peer_service`].
+    /// `describe` returns this node's current description, and `keys` holds its data keys.
     pub fn forward_service(
         &self,
         describe: Arc<dyn Fn() -> NodeDescription + Send + Sync>,
@@ -284,7 +285,7 @@ impl StoreServer {
         .into_server()
     }
 
-    /// Hands the store's changes to watchers until the store or the node stops: run it as a task.
+    /// The task that delivers changes to watchers until the store or the node stops.
     pub fn watch_task(&self) -> impl Future<Output = ()> + Send + 'static {
         let reset = corruption::reset_on_corruption(self.store.clone(), self.hub.clone());
         let leader_wait = require_leader::grace_period(self.store.timings());
@@ -297,14 +298,14 @@ impl StoreServer {
         }
     }
 
-    /// Counts the time of leases while this node leads: run it as a task.
+    /// The task that advances the lease clock while this node is the leader.
     pub fn lease_task(&self) -> impl Future<Output = ()> + Send + 'static {
         let lease_clock = self.lease_clock.clone();
         lease_clock.run(self.store.clone(), self.shutdown.clone())
     }
 
-    /// Looks after the membership, the mesh's version and the history while this node leads: run it
-    /// as a task.
+    /// The task that maintains the membership, the cluster version and the history while this node
+    /// is the leader.
     pub fn autopilot_task(&self) -> impl Future<Output = ()> + Send + 'static {
         let members = autopilot::run(
             self.store.clone(),

@@ -1,8 +1,8 @@
 //! etcd's Watch service.
 //!
-//! Owns the gRPC shell: one [`Session`] per stream, polled by the connection itself, so a client
-//! that does not read stops its own session and nothing else. It is not the generated service,
-//! because that would encode every event anew for every watcher.
+//! Each stream has a [`Session`], which its connection polls, so a client that does not read blocks
+//! only its own session. The generated server is not used, because it would encode every event
+//! again for every watcher.
 
 mod batch;
 mod deferred;
@@ -39,7 +39,7 @@ use crate::read::Reader;
 use crate::request::header::HeaderBuilder;
 use crate::request::require_leader;
 
-/// The service for the client port. A clone serves the same hub.
+/// The Watch service of the client port. Clones share the hub.
 #[derive(Clone)]
 pub(crate) struct WatchService {
     context: Arc<WatchContext>,
@@ -48,7 +48,7 @@ pub(crate) struct WatchService {
 /// What all sessions share.
 pub(crate) struct WatchContext {
     pub(crate) hub: Arc<WatchHub>,
-    /// Where a session learns what this node may not have heard of yet.
+    /// Used to catch up with the leader before a watch starts. `None` in unit tests.
     pub(crate) reader: Option<Reader>,
     pub(crate) headers: HeaderBuilder,
     pub(crate) limits: Limits,

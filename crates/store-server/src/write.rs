@@ -1,7 +1,10 @@
-//! Every write of this node, whoever makes it: the client port, the control service, a follower.
+//! The write path, for every write on this node: from the client port, the control API or a
+//! follower.
 //!
-//! Owns the way to the leader: here, or forwarded, until the deadline. Goes on after a failure only
-//! if surely nothing was proposed, and says in each error whether that is so.
+//! [`Writer::submit`] validates and authorizes a command, then proposes it if this node is the
+//! leader, or forwards it. It retries until the deadline, but only while the command was certainly
+//! not proposed, and every error states whether it was. On the leader, [`Writer::submit_as_leader`]
+//! makes the remaining checks.
 
 pub(crate) mod admission;
 pub(crate) mod admission_queue;
@@ -36,11 +39,11 @@ use crate::write::admission_queue::AdmissionQueue;
 use crate::write::quota::Quota;
 use crate::write::reserved::{Route, check_compares, route};
 
-/// How long the answer to a forwarded write waits for this node to apply it. Where it lags further behind, its clients
-/// may read an older state than they wrote.
+/// How long a forwarded write waits for this node to apply it. If the node lags further, its
+/// clients' serializable reads may not see their own writes.
 const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The way into the log. A clone is another handle.
+/// Submits commands to the Raft log. Cheap to clone.
 #[derive(Clone)]
 pub struct Writer {
     inner: Arc<Inner>,
@@ -57,21 +60,21 @@ struct Inner {
     limits: Limits,
 }
 
-/// How many operations a transaction may have.
+/// Which limit applies to the number of operations in a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TxnLimit {
-    /// etcd's limit, for clients.
+    /// The configured limit, as in etcd.
     Client,
-    /// As many as fit into a proposal, for Skein's own.
+    /// As many as fit into a proposal, for Skein's own writes.
     Internal,
 }
 
-/// Why an attempt gave no outcome.
+/// Why an attempt to write failed.
 #[derive(Debug, Clone)]
 pub(crate) enum WriteError {
-    /// Surely not proposed, and the leader may do it: this one if it is known.
+    /// Certainly not proposed. Retry on the leader, which is given if it is known.
     NotLeader(Option<Leader>),
-    /// What the client gets. Its metadata says whether the command was proposed.
+    /// The error for the client. Its metadata states whether the command was proposed.
     Final(Status),
 }
 
@@ -79,7 +82,7 @@ impl From<ProposeError> for WriteError {
     fn from(error: ProposeError) -> Self {
         Self::Final(match error {
             ProposeError::NotLeader { leader } => return Self::NotLeader(leader),
-            // The others may be slow for a moment, or about to elect another.
+            // The followers may be briefly slow, or about to elect another leader.
             ProposeError::NoQuorum => return Self::NotLeader(None),
             ProposeError::Overloaded => Proposed::No.mark(errors::too_many_requests()),
             ProposeError::Invalid(unfit) => status_of_unfit(unfit),
@@ -87,7 +90,7 @@ impl From<ProposeError> for WriteError {
                 Proposed::No.mark(Status::unavailable(format!("skein: {text}")))
             }
             ProposeError::OutcomeUnknown(text) => {
-                tracing::debug!(text, "a write has no known outcome");
+                tracing::debug!(text, "the outcome of a write is unknown");
                 Proposed::Unknown.mark(errors::timeout())
             }
             ProposeError::Stopped => Proposed::No.mark(errors::stopped()),
@@ -95,7 +98,7 @@ impl From<ProposeError> for WriteError {
     }
 }
 
-/// What the sender of a command that no node can propose gets.
+/// The error for a command that no node can propose.
 fn status_of_unfit(unfit: InvalidProposal) -> Status {
     Proposed::No.mark(match unfit {
         InvalidProposal::TooLarge(_) => errors::request_too_large(),
@@ -129,29 +132,27 @@ impl Writer {
         }
     }
 
-    /// The bound on what is stored.
     pub(crate) fn quota(&self) -> &Quota {
         &self.inner.quota
     }
 
-    /// What this node knows of the mesh's leader.
+    /// Subscribes to this node's Raft status.
     pub(crate) fn status(&self) -> watch::Receiver<RaftStatus> {
         self.inner.store.status_watch()
     }
 
-    /// The newest image of this node, which may lack what it has not applied yet.
+    /// This node's newest image, which may be stale.
     pub(crate) fn local_image(&self) -> Image {
         self.inner.store.image()
     }
 
-    /// Gets a command of `caller` committed and applied, through whichever node leads, and waits for its
-    /// outcome (on this node, if it leads; otherwise on the leader). Commands below `/skein/` are
-    /// admitted on the way. A transaction may have any number of operations. What the caller may not is
-    /// refused before it is proposed, and again when it is applied.
+    /// Commits a command on behalf of `caller` through the current leader, and returns its outcome
+    /// once it is applied. Commands below `/skein/` pass admission first. A transaction may have
+    /// any number of operations. Permissions are checked before the proposal and again in apply.
     ///
     /// # Errors
-    /// etcd's errors, `skein: config refused: …`, and for lack of a leader `Unavailable`. The
-    /// metadata `skein-proposed` ([`Proposed::of`]) tells what is known where that is in doubt.
+    /// etcd's errors, `skein: config refused: …`, or `Unavailable` if there is no leader. The
+    /// metadata `skein-proposed` ([`Proposed::of`]) states whether the command was proposed.
     pub async fn submit(
         &self,
         caller: &Caller,
@@ -162,7 +163,7 @@ impl Writer {
             .await
     }
 
-    /// As [`Writer::submit`], with the limit that `size` means.
+    /// Like [`Writer::submit`], with a limit on transaction size.
     pub(crate) async fn submit_limited(
         &self,
         caller: &Caller,
@@ -177,7 +178,7 @@ impl Writer {
         command
             .validate(ops_max)
             .map_err(|error| Proposed::No.mark(command_error(&error)))?;
-        // Before anybody looks for a leader, who could do nothing about it.
+        // Checked before waiting for a leader, which would reject it anyway.
         let proposal = Proposal {
             caller: caller.clone(),
             ..Proposal::new(command)
@@ -217,7 +218,7 @@ impl Writer {
             let was_attempted = role == Role::Leader || leader.is_some();
             let was_abandoned = was_attempted && matches!(attempt, Err(WriteError::NotLeader(_)));
             if was_abandoned && matches!(proposal.command, Command::Compact { .. }) {
-                // It has steps, and some may have been done there.
+                // A compaction runs in steps, and that leader may have committed some.
                 proposed = Proposed::Unknown;
             }
             match attempt {
@@ -243,17 +244,17 @@ impl Writer {
         }
     }
 
-    /// Waits until this node has a revision that the leader made for it, as etcd's members do before they answer:
-    /// whoever wrote here reads and watches here.
+    /// Waits until this node has applied a forwarded write, as etcd's members do before they
+    /// respond. Clients expect to read and watch their own writes on the same node.
     async fn wait_for_local_apply(&self, revision: i64, leader_deadline: LeaderDeadline) {
         let mut images = self.inner.store.images();
         let applied = images.wait_for(|image| image.revision() >= revision);
-        // Its caller must not give up a write that is done.
+        // The client must not time out on a write that has succeeded.
         let deadline = leader_deadline.at.min(Instant::now() + LOCAL_APPLY_TIMEOUT);
         let _ = timeout_at(deadline, applied).await;
     }
 
-    /// Admits and proposes on this node, which should lead.
+    /// Checks, admits and proposes a command on this node, which is expected to be the leader.
     pub(crate) async fn submit_as_leader(
         &self,
         caller: Caller,
@@ -302,7 +303,7 @@ impl Writer {
         let response = result.map_err(|error| WriteError::Final(command_error(&error)))?;
         let command_response = CommandResponse::new(response, revision).ok_or_else(|| {
             WriteError::Final(Status::internal(
-                "skein: the outcome does not fit the command",
+                "skein: the outcome does not match the command",
             ))
         })?;
         Ok(WriteOutcome {

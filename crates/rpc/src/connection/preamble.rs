@@ -1,46 +1,46 @@
-//! The bytes of a connection up to and with its first request.
+//! Inspects the bytes of a connection up to and including its first request.
 //!
-//! Owns where the first request's head lies (RFC 9113, 4.1 and 6.2) and where in it the authority
-//! (RFC 7541, 6). Whatever is not as expected is passed on as it came: HTTP/2 judges it.
+//! Finds the first HEADERS frame (RFC 9113, 4.1 and 6.2) and the authority in it (RFC 7541, 6).
+//! Anything unexpected is passed on unchanged, for HTTP/2 to reject.
 
 use tokio::io::ReadBuf;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER_BYTES: usize = 9;
-/// The largest frame that is held until it is whole: what a client may send unasked. A larger one
-/// is passed on.
+/// The largest frame that is buffered until it is complete: HTTP/2's default maximum. A larger one
+/// is passed on uninspected.
 const FRAME_BYTES_MAX: usize = 16 * 1024;
 const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
-/// The place of `:authority` in HPACK's static table.
+/// The index of `:authority` in HPACK's static table.
 const AUTHORITY: usize = 1;
 
-/// The longest name of an HTTP/1.1 method that is taken for one.
+/// The longest token that is accepted as an HTTP/1.1 method.
 const METHOD_BYTES_MAX: usize = 16;
 
-/// What a port speaks.
+/// The protocols that a port accepts.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub enum Protocols {
-    /// gRPC.
+    /// HTTP/2 only, for gRPC.
     #[default]
     Http2,
-    /// gRPC, and JSON.
+    /// HTTP/1.1 and HTTP/2, for gRPC and the JSON gateway.
     Http1Or2,
 }
 
-/// What has arrived and was not passed on yet.
+/// Bytes that were received and not passed on yet.
 #[derive(Debug, Default)]
 pub(crate) struct Preamble {
     protocols: Protocols,
     bytes: Vec<u8>,
-    /// So many of them may be passed on.
+    /// The length of the prefix of `bytes` that may be passed on.
     inspected: usize,
     phase: Phase,
-    /// It does not begin as what the port speaks.
+    /// The connection does not start with a protocol of the port.
     mismatch: bool,
-    /// It began with the preface of HTTP/2.
+    /// The connection started with the HTTP/2 preface.
     has_preface: bool,
 }
 
@@ -48,10 +48,10 @@ pub(crate) struct Preamble {
 enum Phase {
     #[default]
     Preface,
-    /// The first frame, which must be of settings (RFC 9113, 3.4).
+    /// Expecting the first frame, which must be SETTINGS (RFC 9113, 3.4).
     Settings,
     Frames,
-    /// Nothing more is looked at.
+    /// Inspection has finished.
     Done,
 }
 
@@ -63,11 +63,11 @@ impl Preamble {
         }
     }
 
-    /// Bytes that arrived; none means that no more will.
+    /// Adds received bytes. An empty slice means end of stream.
     pub(crate) fn feed(&mut self, received: &[u8]) {
         self.bytes.extend_from_slice(received);
         if received.is_empty() {
-            // Who connects and leaves without a byte only looks whether somebody is here.
+            // A connection that closes without sending a byte is a port check, not a mismatch.
             self.mismatch |= self.phase == Phase::Preface && !self.bytes.is_empty();
             self.phase = Phase::Done;
         }
@@ -77,7 +77,7 @@ impl Preamble {
         }
     }
 
-    /// Passes on what it may; false if there is nothing yet and more must arrive.
+    /// Moves inspected bytes into `buffer`. Returns false if more input is needed first.
     pub(crate) fn drain_into(&mut self, buffer: &mut ReadBuf<'_>) -> bool {
         let count = self.inspected.min(buffer.remaining());
         buffer.put_slice(&self.bytes[..count]);
@@ -86,28 +86,27 @@ impl Preamble {
         count > 0 || self.is_done() || buffer.remaining() == 0
     }
 
-    /// Whether this is another protocol than the port speaks.
+    /// Whether the client uses a protocol that the port does not accept.
     pub(crate) fn is_mismatch(&self) -> bool {
         self.mismatch
     }
 
-    /// Whether all was passed on, and nothing more is to be looked at.
+    /// Whether inspection has finished and all bytes were passed on.
     pub(crate) fn is_done(&self) -> bool {
         self.phase == Phase::Done && self.bytes.is_empty()
     }
 
-    /// Whether it is to be served as HTTP/2; `None` until enough has arrived.
+    /// Whether to serve the connection as HTTP/2; `None` until enough bytes have arrived.
     pub(crate) fn is_http2(&self) -> Option<bool> {
         let is_known = self.phase != Phase::Preface;
         is_known.then_some(self.has_preface || self.protocols == Protocols::Http2)
     }
 
-    /// Whether it has shown what it speaks.
     pub(crate) fn is_protocol_known(&self) -> bool {
         !matches!(self.phase, Phase::Preface | Phase::Settings)
     }
 
-    /// No more is waited for. Whoever said nothing at all only looked.
+    /// Handles the preamble timeout. A client that sent nothing at all is not a mismatch.
     pub(crate) fn expire(&mut self) {
         self.mismatch |= self.phase != Phase::Preface || !self.bytes.is_empty();
     }
@@ -117,7 +116,8 @@ impl Preamble {
         self.phase = Phase::Done;
     }
 
-    /// Looks at the next part, if it is whole.
+    /// Inspects the next preface or frame. Returns false if it is incomplete or inspection has
+    /// ended.
     fn inspect_next(&mut self) -> bool {
         let rest = &mut self.bytes[self.inspected..];
         let consumed = match self.phase {
@@ -161,7 +161,7 @@ impl Preamble {
                     return false;
                 };
                 if kind == HEADERS {
-                    // `None`: it ends too early, which is for HTTP/2 to say.
+                    // `None` means a truncated header block, which HTTP/2 will reject.
                     let _ = fix_authority(payload, flags);
                     self.phase = Phase::Done;
                 }
@@ -173,19 +173,19 @@ impl Preamble {
     }
 }
 
-/// Whether a request of HTTP/1.1 begins so; `None` while that cannot be told.
+/// Whether `bytes` start like an HTTP/1.1 request; `None` if more bytes are needed.
 fn starts_like_http1(bytes: &[u8]) -> Option<bool> {
     let capital = |byte: &&u8| byte.is_ascii_uppercase();
     let length = bytes.iter().take_while(capital).count();
     match bytes.get(length) {
         None if length <= METHOD_BYTES_MAX => None,
-        // `PRI` is reserved for those who speak HTTP/2, and these do not.
+        // `PRI` is reserved for the HTTP/2 preface, which did not match.
         Some(b' ') => Some((1..=METHOD_BYTES_MAX).contains(&length) && &bytes[..length] != b"PRI"),
         _ => Some(false),
     }
 }
 
-/// Mends the authority in the payload of a HEADERS frame.
+/// Fixes the authority in the payload of a HEADERS frame.
 fn fix_authority(payload: &mut [u8], flags: u8) -> Option<()> {
     let mut at = 0;
     if flags & PADDED != 0 {
@@ -197,13 +197,13 @@ fn fix_authority(payload: &mut [u8], flags: u8) -> Option<()> {
     loop {
         let first = *payload.get(at)?;
         let name = match first {
-            // A field that the table has whole.
+            // An indexed header field.
             0x80.. => {
                 integer(payload, &mut at, 7)?;
                 continue;
             }
             0x40.. => integer(payload, &mut at, 6)?,
-            // A new size of the table.
+            // A dynamic table size update.
             0x20.. => {
                 integer(payload, &mut at, 5)?;
                 continue;
@@ -223,7 +223,8 @@ fn fix_authority(payload: &mut [u8], flags: u8) -> Option<()> {
     }
 }
 
-/// Makes a host name of `http://`. In HPACK's Huffman code `x` is as long as `:`, and `-` as `/`.
+/// Replaces `http://` with `httpx--`, which is valid in a host name. In HPACK's Huffman code `x`
+/// has the same length as `:`, and `-` the same as `/`.
 fn replace_scheme(value: &mut [u8], is_huffman: bool) {
     let (from, to): (&[u8], &[u8]) = if is_huffman {
         (
@@ -233,7 +234,7 @@ fn replace_scheme(value: &mut [u8], is_huffman: bool) {
     } else {
         (b"http://", b"httpx--")
     };
-    // Of the code of the second `/` one bit is left over, a zero, as in that of `-`.
+    // The last bit of the second `/` falls into the sixth byte. It is zero, as in the code of `-`.
     let is_url =
         value.starts_with(from) && (!is_huffman || value.get(5).is_some_and(|b| b >> 7 == 0));
     if is_url {
@@ -241,7 +242,7 @@ fn replace_scheme(value: &mut [u8], is_huffman: bool) {
     }
 }
 
-/// Passes over a string; where its bytes are.
+/// Skips a string literal and returns the range of its bytes.
 fn skip_string(payload: &[u8], at: &mut usize) -> Option<std::ops::Range<usize>> {
     let length = integer(payload, at, 7)?;
     let bytes = *at..at.checked_add(length)?;
@@ -249,7 +250,7 @@ fn skip_string(payload: &[u8], at: &mut usize) -> Option<std::ops::Range<usize>>
     Some(bytes)
 }
 
-/// An integer that begins in the low `bits` of a byte (RFC 7541, 5.1).
+/// Decodes an integer with a prefix of `bits` bits (RFC 7541, 5.1).
 fn integer(payload: &[u8], at: &mut usize, bits: u32) -> Option<usize> {
     let low = (1_usize << bits) - 1;
     let mut value = usize::from(*payload.get(*at)?) & low;
@@ -265,7 +266,7 @@ fn integer(payload: &[u8], at: &mut usize, bits: u32) -> Option<usize> {
             return Some(value);
         }
     }
-    // Longer than any frame that is held.
+    // Larger than any buffered frame.
     None
 }
 
@@ -303,7 +304,7 @@ mod tests {
         [PREFACE, &frame(4, 0, &[]), &frame(8, 0, &[0; 4]), request].concat()
     }
 
-    /// What comes out when bytes go in by pieces of this size.
+    /// The output when `bytes` are fed in chunks of the given size.
     fn through(bytes: &[u8], chunk: usize) -> Vec<u8> {
         let (mut preamble, mut all) = (Preamble::default(), Vec::new());
         for chunk in bytes.chunks(chunk).chain([&[][..]]) {
@@ -323,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_as_authority_becomes_a_host_however_it_is_cut() {
+    fn rewrites_a_url_authority_at_any_chunk_size() {
         let later = frame(1, 4, &headers(false, b"http://later:1"));
         let cases = [
             (true, CODED, FIXED),
@@ -342,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn padding_and_priority_are_passed_over() {
+    fn skips_padding_and_priority() {
         let with = |authority: &[u8]| {
             let head = headers(false, authority);
             let payload = [&[2, 0, 0, 0, 0, 9], &head[..], &[0, 0]].concat();
@@ -352,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_for_the_server_is_passed_on_before_the_first_request() {
+    fn passes_on_the_preface_without_waiting_for_the_first_request() {
         let mut preamble = Preamble::default();
         let greeting = opened(&[]);
         preamble.feed(&greeting);
@@ -364,14 +365,14 @@ mod tests {
     }
 
     #[test]
-    fn strangers_are_told_from_whoever_speaks_http2() {
+    fn distinguishes_http2_from_other_protocols() {
         let without_settings = [PREFACE, &frame(HEADERS, 4, &headers(false, b"a:1"))].concat();
         let cases: [(&[u8], bool); 9] = [
             (b"", false),
             (PREFACE, false),
             (&opened(&[]), false),
             (&opened(&frame(HEADERS, 4, &headers(false, b"a:1"))), false),
-            // HTTP/2 began; what is wrong later is for HTTP/2 to say.
+            // Errors after a valid preface are left to HTTP/2.
             (&opened(&[0xff; 30]), false),
             (b"PR", true),
             (b"GET / HTTP/1.1\r\n\r\n", true),
@@ -392,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn where_json_is_spoken_http1_is_no_stranger() {
+    fn http1_is_not_a_mismatch_on_a_gateway_port() {
         let cases: [(&[u8], bool); 8] = [
             (b"", false),
             (PREFACE, false),
@@ -421,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_goes_through_as_it_is() {
+    fn passes_garbage_on_unchanged() {
         let garbage: [&[u8]; 6] = [
             b"GET / HTTP/1.1\r\n\r\n",
             b"PRI * HTTP/2.0\r\n\r\nXX",

@@ -1,4 +1,4 @@
-//! Pings that detect a client which has vanished.
+//! Keep-alive pings that detect a dead client.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

@@ -1,8 +1,8 @@
-//! Request bodies, taken from h2 as they arrive.
+//! Request bodies, moved out of h2 as they arrive.
 //!
-//! h2 keeps some 300 bytes for each unread DATA frame, however short it is. So frames are joined in
-//! one buffer per call at once, and the window is reopened only when the call reads that buffer. A
-//! client that sends faster than its call reads is thus held back by flow control alone.
+//! h2 keeps about 300 bytes for each unread DATA frame, however short. Frames are therefore copied
+//! into one buffer per call immediately, and the window is reopened only when the call reads that
+//! buffer. Flow control alone then slows a client that sends faster than its call reads.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -65,7 +65,7 @@ impl Receivers {
         while self.running.poll_next_unpin(context) == Poll::Ready(Some(())) {}
     }
 
-    /// Whether a body made progress since this was last asked.
+    /// Whether any body made progress since the last call of this method.
     pub(super) fn take_activity(&self) -> bool {
         self.has_received.swap(false, Ordering::Relaxed)
     }
@@ -105,7 +105,7 @@ impl Inbox {
     fn poll_receive(&mut self, stream: &mut RecvStream, context: &mut Context<'_>) -> Poll<()> {
         while self.outcome.is_none() {
             let Poll::Ready(received) = stream.poll_data(context) else {
-                // A member of `FuturesUnordered` keeps its waker for life.
+                // A future in `FuturesUnordered` always gets the same waker.
                 self.receiver.get_or_insert_with(|| context.waker().clone());
                 return Poll::Pending;
             };
@@ -118,7 +118,7 @@ impl Inbox {
 fn status_of(error: &h2::Error) -> Status {
     match error.reason() {
         Some(Reason::CANCEL) => Status::cancelled("the client cancelled the call"),
-        _ => Status::internal(format!("the request was cut off: {error}")),
+        _ => Status::internal(format!("the request was interrupted: {error}")),
     }
 }
 
@@ -131,7 +131,7 @@ impl SharedInbox {
     }
 }
 
-/// The call's end of the buffer. Request trailers are ignored: gRPC has none.
+/// The reading side of the buffer. Request trailers are ignored, because gRPC has none.
 struct RequestBody {
     inbox: SharedInbox,
     window: FlowControl,
@@ -150,7 +150,7 @@ impl http_body::Body for RequestBody {
         if !inbox.unread.is_empty() {
             let data = std::mem::take(&mut inbox.unread);
             inbox.counted = None;
-            // It fails only for more than was received.
+            // This fails only when more is released than was received.
             let _ = this.window.release_capacity(data.len());
             return Poll::Ready(Some(Ok(Frame::data(data.into()))));
         }

@@ -5,7 +5,8 @@
 
 use tokio::time::Instant;
 
-/// The least refill per second; a port that allows many calls refills a tenth of that limit.
+/// The minimum refill rate. A port with a high stream limit refills a tenth of that limit per
+/// second.
 const PER_SECOND_MIN: f64 = 1_000.0;
 
 pub(super) struct ResetRate {
@@ -32,7 +33,7 @@ impl ResetRate {
         self.refill(1.0);
     }
 
-    /// Counts a cancelled call; false if it is one too many.
+    /// Counts a cancelled call. Returns false if it exceeds the allowed rate.
     pub(super) fn allow(&mut self, now: Instant) -> bool {
         let elapsed = now - std::mem::replace(&mut self.refilled, now);
         self.refill(elapsed.as_secs_f64() * self.per_second);

@@ -1,6 +1,6 @@
-//! One call, from its request to the last frame of its response.
+//! Runs one call, from its request to the last frame of its response.
 //!
-//! Owns back-pressure: a body is not read much further than its client reads.
+//! Applies back-pressure: the response body is not polled far ahead of what the client has read.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -20,7 +20,7 @@ use crate::service::{Call, Handler};
 /// What a stream may queue before it checks that its client keeps up. Not checking for each frame
 /// matters: h2 wakes a stream that reserves capacity, even if it is granted at once.
 const UNCHECKED_BYTES_MAX: usize = 32 << 10;
-/// What h2 keeps for a queued frame, and a header map for a field, besides their bytes.
+/// The overhead of a frame queued in h2, or of a field in a header map.
 const ENTRY_BYTES: usize = 256;
 /// Larger metadata counts towards the port's memory limit while its call lasts.
 const COUNTED_METADATA_BYTES: usize = 16 << 10;
@@ -28,9 +28,9 @@ const COUNTED_METADATA_BYTES: usize = 16 << 10;
 /// How a call ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// Its response began.
+    /// The response was started.
     Responded,
-    /// The client reset the stream before that.
+    /// The client reset the stream before the response started.
     Cancelled,
 }
 
@@ -72,7 +72,7 @@ fn count_metadata(headers: &HeaderMap) -> Option<BacklogGuard> {
     (bytes > COUNTED_METADATA_BYTES).then(|| BacklogGuard::charge(bytes))?
 }
 
-/// A response body on its way.
+/// Writes a response body to its stream.
 struct ResponseSender {
     body: Body,
     stream: SendStream<Bytes>,
@@ -83,7 +83,7 @@ struct ResponseSender {
 }
 
 impl ResponseSender {
-    /// Sends the head; `None` if that is the whole response.
+    /// Sends the response headers. Returns `None` if the response has no body.
     fn start(
         response: http::Response<Body>,
         reply: &mut SendResponse<Bytes>,

@@ -1,4 +1,4 @@
-//! Connections as real clients use them, and as they must not.
+//! HTTP/2 connections with well-behaved and abusive clients.
 
 use std::io;
 use std::pin::Pin;
@@ -72,7 +72,7 @@ impl Handler for Methods {
     }
 }
 
-/// The server's end of a pipe, which counts its writes.
+/// The server side of a pipe, which counts writes.
 struct CountedWrites(DuplexStream, Arc<AtomicUsize>);
 
 impl AsyncRead for CountedWrites {
@@ -185,7 +185,7 @@ fn cancelled_call(stream: u32) -> Vec<u8> {
     [headers(stream, 0, "/count"), cancel].concat()
 }
 
-/// Reads up to the next DATA frame; the error is the code of a GOAWAY that came before.
+/// Reads up to the next DATA frame. If a GOAWAY comes first, returns its error code.
 async fn next_data(client: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>, Reason> {
     loop {
         let mut head = [0; 9];
@@ -201,7 +201,7 @@ async fn next_data(client: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>, Rea
 }
 
 #[tokio::test]
-async fn short_frames_that_a_call_does_not_read_yet_cost_only_their_bytes() {
+async fn unread_short_frames_cost_only_their_payload() {
     const FRAMES: usize = 60_000;
     let (served, mut client) = served(200);
     let sent = [
@@ -221,7 +221,7 @@ async fn short_frames_that_a_call_does_not_read_yet_cost_only_their_bytes() {
 }
 
 #[tokio::test]
-async fn a_call_that_does_not_read_holds_back_its_own_stream_only() {
+async fn a_call_that_does_not_read_blocks_only_its_own_stream() {
     let (served, stream) = served(200);
     let mut client = connect(stream).await;
     let (counted, mut body) = client.send_request(request("/count"), false).unwrap();
@@ -239,7 +239,7 @@ async fn a_call_that_does_not_read_holds_back_its_own_stream_only() {
 }
 
 #[tokio::test]
-async fn cancelled_calls_give_back_the_window_and_the_memory_of_their_bodies() {
+async fn cancelled_calls_release_their_window_and_memory() {
     let (served, stream) = served(200);
     let mut client = connect(stream).await;
     let window = STREAM_WINDOW as usize;
@@ -253,7 +253,7 @@ async fn cancelled_calls_give_back_the_window_and_the_memory_of_their_bodies() {
 }
 
 #[tokio::test]
-async fn late_frames_of_calls_that_were_refused_never_end_the_connection() {
+async fn late_frames_of_finished_calls_never_close_the_connection() {
     let (_served, mut client) = served(200);
     client.write_all(&preface()).await.unwrap();
     for stream in (1..200).step_by(2) {
@@ -265,7 +265,7 @@ async fn late_frames_of_calls_that_were_refused_never_end_the_connection() {
 }
 
 #[tokio::test]
-async fn calls_that_are_cancelled_before_they_are_accepted_cost_no_other_call() {
+async fn calls_cancelled_before_accept_do_not_affect_other_calls() {
     const LIMIT: u32 = 200;
     let (served, mut client) = served(LIMIT);
     client.write_all(&preface()).await.unwrap();
@@ -281,7 +281,7 @@ async fn calls_that_are_cancelled_before_they_are_accepted_cost_no_other_call() 
 }
 
 #[tokio::test]
-async fn floods_end_the_connection_and_are_counted() {
+async fn floods_close_the_connection_and_are_counted() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (_stop, shutdown) = ShutdownTrigger::new();
@@ -318,7 +318,7 @@ async fn large_metadata_is_accepted() {
 }
 
 #[tokio::test]
-async fn a_panic_ends_one_call_and_no_other() {
+async fn a_panic_fails_only_its_own_call() {
     let (_served, stream) = served(200);
     let mut client = connect(stream).await;
     assert!(call(&mut client, "/panic").await.unwrap_err().is_reset());
@@ -326,7 +326,7 @@ async fn a_panic_ends_one_call_and_no_other() {
 }
 
 #[tokio::test]
-async fn the_calls_of_a_connection_end_with_it() {
+async fn closing_a_connection_drops_its_calls() {
     let (served, mut client) = served(200);
     let sent = [preface(), headers(1, 0, "/count")].concat();
     client.write_all(&sent).await.unwrap();

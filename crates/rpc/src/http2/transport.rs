@@ -1,7 +1,8 @@
-//! The socket below h2, with paced reads and gathered writes.
+//! The socket below h2, with paced reads and coalesced writes.
 //!
-//! h2 reads for as long as bytes arrive and queues every frame, and it flushes after each DATA frame
-//! of a kilobyte or more. Here it reads a limited amount per poll, and its writes leave together.
+//! h2 reads for as long as bytes arrive and queues every frame, and it flushes after each DATA
+//! frame of a kilobyte or more. This wrapper limits the bytes read per poll and buffers writes so
+//! that they leave together.
 
 use std::io;
 use std::pin::Pin;
@@ -10,20 +11,20 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Bytes that are read before the calls, and other connections, get to run.
+/// Bytes to read before the calls, and other connections, get to run.
 const READ_BYTES_MAX: usize = 64 << 10;
-/// Bytes that are gathered for one write. At the limit h2 waits for the socket.
+/// Bytes to buffer for one write. At the limit h2 waits for the socket.
 const WRITE_BYTES_MAX: usize = 64 << 10;
 
-/// A clone is the same socket: h2 has one, and the connection's task the other.
+/// A shared handle to the socket: h2 has one clone, and the connection's task the other.
 pub(super) struct Transport<S>(Arc<Mutex<State<S>>>);
 
 struct State<S> {
     stream: S,
-    /// What may still be read in this poll.
+    /// Bytes that may still be read in this poll.
     read_allowance: usize,
     buffer: Vec<u8>,
-    /// How much of `gathered` the stream has taken.
+    /// The length of the prefix of `buffer` that was written.
     written: usize,
 }
 
@@ -55,7 +56,7 @@ impl<S> Transport<S> {
 }
 
 impl<S: AsyncWrite + Unpin> Transport<S> {
-    /// Writes what was gathered. Must follow every poll of h2, whose own flushes do nothing.
+    /// Writes the buffered output. Must follow every poll of h2, whose own flushes do nothing.
     pub(super) fn poll_send(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.state();
         if state.buffer.capacity() > 0 {

@@ -1,8 +1,8 @@
-//! What a port keeps for clients that nothing holds back.
+//! Accounting for memory that back-pressure does not bound.
 //!
-//! Owns what counts as that: requests whose end does not come, answers of streams, and small answers. None of them
-//! waits for room, so nobody notices how much others keep waiting. When all of it is too much, clients that do not go
-//! on are ended; how that is found out is a matter of `unread`, where large answers have their own rule, too.
+//! The backlog consists of incomplete requests, streamed responses and small responses. None of
+//! these waits for capacity, so they are only counted. When the port's total is too high,
+//! [`super::budget`] evicts the clients that have stalled.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -14,17 +14,17 @@ use tonic::body::Body;
 use crate::memory::budget::{CONNECTION, ConnectionBudget};
 use crate::methods::PREFIX_BYTES;
 
-/// What a call takes before its first message: 5 KiB, and up to 30 more for its headers.
+/// The cost of a call before its first message: 5 KiB, plus up to 30 KiB for its headers.
 const CALL_OVERHEAD_BYTES: usize = 16 << 10;
 
-/// What an answer takes besides its own bytes.
+/// The cost of a response beyond its own bytes.
 const RESPONSE_OVERHEAD_BYTES: usize = 1 << 10;
 
-/// A smaller answer is counted by chance, as one of this size: that is right for many, and costs most of
-/// them nothing.
+/// A smaller response is sampled: with a probability proportional to its size it counts as this
+/// many bytes. The total is right on average, and most responses need no accounting.
 const SAMPLE_BYTES: usize = 64 << 10;
 
-/// So many bytes wait for their client until this is dropped.
+/// Counts bytes towards a connection's backlog until it is dropped.
 #[derive(Debug)]
 pub(crate) struct BacklogGuard {
     bytes: usize,
@@ -32,7 +32,7 @@ pub(crate) struct BacklogGuard {
 }
 
 impl BacklogGuard {
-    /// For the client whose call is polled. `None`: what this process asks of itself has no client.
+    /// Charges the connection whose call is being polled. `None` for an in-process call.
     pub(crate) fn charge(bytes: usize) -> Option<Self> {
         let connection = CONNECTION.try_with(ConnectionBudget::clone).ok()?;
         connection.add_backlog(bytes);
@@ -46,7 +46,6 @@ impl Drop for BacklogGuard {
     }
 }
 
-/// Bytes that wait for their client.
 struct TrackedBytes {
     bytes: Bytes,
     _guard: BacklogGuard,
@@ -58,7 +57,7 @@ impl AsRef<[u8]> for TrackedBytes {
     }
 }
 
-/// The same bytes of an answer, which are counted until they are written or nobody wants them.
+/// Counts response bytes towards the connection's backlog until they are written or dropped.
 pub fn tracked(bytes: Bytes) -> Bytes {
     let cost = bytes.len() + RESPONSE_OVERHEAD_BYTES;
     if cost < SAMPLE_BYTES && !rand::random_ratio(cost as u32, SAMPLE_BYTES as u32) {
@@ -70,7 +69,7 @@ pub fn tracked(bytes: Bytes) -> Bytes {
     }
 }
 
-/// The answers of a stream, counted.
+/// A streaming response body whose data counts towards the connection's backlog.
 pub struct TrackedResponseBody(pub Body);
 
 impl http_body::Body for TrackedResponseBody {
@@ -94,7 +93,7 @@ impl http_body::Body for TrackedResponseBody {
     }
 }
 
-/// The body of a request, counted while its client owes the rest of a message.
+/// A request body that counts towards the connection's backlog while a message is incomplete.
 pub(crate) struct TrackedRequestBody<B> {
     body: B,
     message: MessageScanner,
@@ -124,7 +123,8 @@ impl<B: http_body::Body<Data = Bytes> + Unpin> http_body::Body for TrackedReques
             let cost = CALL_OVERHEAD_BYTES + this.message.received;
             let is_counted = this.guard.as_ref().is_some_and(|it| it.bytes >= cost);
             if !is_counted && !this.message.is_complete() {
-                // The old one goes after the new one has come: a byte now and then is no new beginning.
+                // The new guard is created before the old one is dropped. Otherwise the backlog
+                // would reach zero, and a trickle of bytes would reset the stall count.
                 this.guard = BacklogGuard::charge(cost);
             }
             return Poll::Pending;
@@ -152,20 +152,20 @@ impl<B: http_body::Body<Data = Bytes> + Unpin> http_body::Body for TrackedReques
     }
 }
 
-/// How much of a message of gRPC has arrived. JSON looks like the beginning of an endless one, so a call with
-/// JSON counts until its end.
+/// Tracks gRPC message boundaries in a byte stream. JSON looks like the start of a huge message, so
+/// a JSON request counts as incomplete until its body ends.
 #[derive(Debug, Default)]
 pub(crate) struct MessageScanner {
     prefix: [u8; PREFIX_BYTES],
-    /// Of the head and what follows it.
+    /// Bytes received of the current message, including its prefix.
     received: usize,
 }
 
-/// The messages that some data completed.
+/// The messages that a chunk of data completed.
 #[derive(Debug, Default)]
 pub(crate) struct Completed {
     pub(crate) messages: u64,
-    /// Without their heads.
+    /// Excludes the prefixes.
     pub(crate) bytes: u64,
 }
 
@@ -194,7 +194,7 @@ impl MessageScanner {
         completed
     }
 
-    /// With the head, once that has arrived.
+    /// The length including the prefix. Valid once the prefix is complete.
     fn length(&self) -> usize {
         let [_, length @ ..] = self.prefix;
         PREFIX_BYTES + u32::from_be_bytes(length) as usize
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_counts_until_it_is_dropped() {
+    fn counts_response_bytes_until_they_are_dropped() {
         let connection = connection();
         let large = connection.polling(|| tracked(vec![0; SAMPLE_BYTES].into()));
         assert_eq!(connection.backlog(), SAMPLE_BYTES + RESPONSE_OVERHEAD_BYTES);
@@ -231,7 +231,7 @@ mod tests {
         let many: Vec<Bytes> = (0..100_000)
             .map(|_| connection.polling(|| tracked(small.clone())))
             .collect();
-        // Off by chance by a hundredth or two.
+        // Sampling is off by one or two percent.
         let each = connection.backlog() / many.len();
         assert!((1800..2300).contains(&each), "{each}");
         drop(many);
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_owed_from_its_first_byte_to_its_last() {
+    fn a_message_is_incomplete_until_its_last_byte() {
         let sent = [
             &[0, 0, 0, 0, 3][..],
             b"abc",
@@ -251,7 +251,10 @@ mod tests {
         let ends = [8, 13, sent.len()];
         for chunk in 1..=sent.len() {
             let mut message = MessageScanner::default();
-            assert!(!message.is_complete(), "the first one is awaited");
+            assert!(
+                !message.is_complete(),
+                "the first message is still expected"
+            );
             let mut taken = 0;
             for data in sent.chunks(chunk) {
                 message.feed(data);
@@ -265,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_does_not_go_on_counts_and_an_idle_stream_does_not() {
+    fn counts_an_incomplete_request_but_not_an_idle_stream() {
         let connection = connection();
         for (said, counted) in [
             (&[][..], CALL_OVERHEAD_BYTES),
@@ -287,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn who_sends_a_message_byte_by_byte_does_not_go_on() {
+    fn a_client_that_trickles_a_message_counts_as_stalled() {
         for (chunk, ends) in [(1, true), (1 << 14, false)] {
             let connection = connection();
             let (client, mut sent) = mpsc::channel(1);

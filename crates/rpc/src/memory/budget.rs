@@ -1,11 +1,15 @@
-//! What clients were answered and did not read yet.
+//! Memory budgets for responses that clients have not read yet, per connection and per port.
 //!
-//! Owns how much of that one connection may have, and how much all of a port together. An answer is encoded
-//! when there is room for it: until then it is rows that the store has anyway. So clients that ask for much
-//! and never read fill no memory. One alone holds up nobody but itself; where several take all the room,
-//! those that do not read on are ended. So are they where too much waits for clients that nothing holds back
-//! (`backlog`), those with the most first. Owns the number of calls that a port has open, too: past the limit the
-//! client with the most is ended.
+//! A large response is encoded only once capacity is reserved for it. Until then it consists of
+//! key-values that the store holds anyway, so a client that requests much and never reads cannot
+//! exhaust memory, and on its own blocks only itself.
+//!
+//! Clients are evicted in three cases:
+//!
+//! - Other clients are waiting for the port's capacity: stalled clients that hold some are evicted.
+//! - The port's backlog ([`super::backlog`]) is too large: clients are evicted, largest backlog
+//!   first.
+//! - The port has too many open calls: the client with the most is evicted.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,40 +22,41 @@ use bytes::Bytes;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
-/// Bytes of answers that may wait for the client of one connection. At the limit further ones wait until
-/// it has read; one that is larger than this goes alone.
+/// Unread response bytes per connection. At the limit, further responses wait for the client to
+/// read. A response larger than this is sent on its own.
 const UNREAD_BYTES_MAX: u32 = 64 << 20;
 
-/// The same for all clients of a port together.
+/// Unread response bytes of all connections of a port.
 const PORT_UNREAD_BYTES_MAX: u32 = 8 * UNREAD_BYTES_MAX;
 
-/// Smaller answers than this do not count here.
+/// Smaller responses need no reservation; they count towards the backlog instead.
 const RESERVED_BYTES_MIN: usize = 16 << 10;
 
-/// Bytes that may wait for all clients of a port where nothing holds them back. From then on those that do not go on
-/// are ended, …
+/// Above this backlog on a port, stalled clients are evicted.
 const BACKLOG_SOFT_LIMIT: usize = 256 << 20;
-/// … and from here on the client with the most, at once: one value may be on its way to many hundreds that watch it.
+/// Above this backlog, the client with the largest share is evicted immediately. The gap to the
+/// soft limit allows for one value on its way to many hundreds of watchers.
 const BACKLOG_HARD_LIMIT: usize = 3 * BACKLOG_SOFT_LIMIT;
 
-/// Calls that all clients of a port may have open together. An idle watch takes 9 KiB.
+/// Open calls of all connections of a port. An idle watch takes 9 KiB.
 const PORT_CALLS_MAX: usize = 1 << 17;
 
-/// Between two looks at who goes on, while others need room.
+/// The interval between sweeps for stalled clients while the port is short of memory.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// Who has read or sent less than this since the last look did not go on, …
+/// A client is stalled if it read or sent fewer bytes than this since the last sweep.
 const PROGRESS_BYTES_MIN: u64 = 16 << 10;
-/// … nor who has read less than such a part of what waits for it.
+/// A client is also stalled if it read less than its pending bytes divided by this.
 const PROGRESS_DIVISOR: u64 = 256;
-/// After so many looks at which it did not, it is ended.
+/// A client can be evicted once it was stalled in this many consecutive sweeps.
 const STALLED_SWEEPS_MAX: u32 = 3;
 
 tokio::task_local! {
-    /// Of the connection whose call is polled: a connection and its calls are one task.
+    /// The budget of the connection whose call is being polled. A connection and its calls share
+    /// one task.
     pub(crate) static CONNECTION: ConnectionBudget;
 }
 
-/// The room of one connection. A clone is the same.
+/// The memory budget of one connection. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct ConnectionBudget(Arc<ConnectionState>);
 
@@ -60,50 +65,50 @@ struct ConnectionState {
     id: u64,
     capacity: Arc<Semaphore>,
     port: Arc<PortBudget>,
-    /// Bytes of answers that were made for the client and are not read, or wait for the room of all.
+    /// Bytes of responses that are unread, or waiting for the port's capacity.
     claimed: AtomicUsize,
-    /// Some of them were read.
+    /// Notified when `claimed` decreases.
     freed: Notify,
-    /// Bytes of answers that were made for the client and are not read, without those that wait.
+    /// Bytes of responses that are encoded and unread.
     unread: AtomicUsize,
-    /// Bytes that wait for it where nothing holds them back.
+    /// Bytes that count towards the backlog.
     backlog: AtomicUsize,
-    /// Bytes that the client took, or sent though it was late, since the last look.
+    /// Bytes that the client read, or sent of an incomplete request, since the last sweep.
     progress: AtomicU64,
-    /// How many looks ago it went on.
+    /// Consecutive sweeps without progress.
     stalled_sweeps: AtomicU32,
-    /// Calls that it has open.
+    /// Open calls.
     calls: AtomicUsize,
-    /// It is to end, and what waits for it is as good as free.
+    /// The connection is about to close, so its memory is treated as free.
     is_evicted: AtomicBool,
     eviction: Notify,
 }
 
-/// The room of all connections of a port.
+/// The memory budget that all connections of a port share.
 #[derive(Debug)]
 pub(crate) struct PortBudget {
     capacity: Arc<Semaphore>,
     registry: Mutex<Registry>,
     calls: AtomicUsize,
     backlog: AtomicUsize,
-    /// One client is ended at a time: that may be enough.
+    /// Evicts one client at a time, because one may be enough.
     eviction_lock: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
 struct Registry {
     last_sweep: Option<Instant>,
-    /// Somebody waits for the room of all.
+    /// A response has waited for the port's capacity since the last sweep.
     is_contended: bool,
-    /// When the log was told of a client that was ended.
+    /// When an eviction was last logged.
     last_logged: Option<Instant>,
-    /// How many connections there were.
     last_id: u64,
     connections: BTreeMap<u64, Weak<ConnectionState>>,
 }
 
-/// Room that an answer takes until it was read. It is given back with the last clone, and is among the
-/// extensions of the response for whoever gives the answer another form.
+/// The capacity that a response holds until it has been read; released when the last clone is
+/// dropped. It is in the response's extensions, so that the JSON gateway can keep it while it
+/// transcodes.
 #[derive(Debug, Clone)]
 pub struct Reservation(Arc<Permits>);
 
@@ -113,7 +118,7 @@ struct Permits {
     claim: Claim,
 }
 
-/// What a client has of the room of all, or waits for.
+/// The part of the port's capacity that a response holds or waits for.
 #[derive(Debug)]
 struct Claim {
     bytes: usize,
@@ -136,7 +141,7 @@ impl Drop for Claim {
     }
 }
 
-/// Bytes with the room that they take, which wait for their client.
+/// Response bytes together with their reservation.
 struct ReservedBytes<T> {
     bytes: T,
     reservation: Reservation,
@@ -157,8 +162,8 @@ impl<T: AsRef<[u8]>> AsRef<[u8]> for ReservedBytes<T> {
 }
 
 impl Reservation {
-    /// The same bytes, which take this room while they exist: HTTP/2 has them in its buffers, long after
-    /// it asked a body for them, until they are written or nobody wants them.
+    /// Ties the reservation to `bytes`. HTTP/2 buffers them long after it has polled the body, so
+    /// the capacity is released only when they are written or dropped.
     pub fn attach(self, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
         let claim = &self.0.claim;
         claim
@@ -189,7 +194,7 @@ impl PortBudget {
         self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes room, and meanwhile ends those who keep it from others.
+    /// Acquires capacity, and evicts stalled clients while it has to wait.
     async fn acquire(&self, bytes: u32) -> Option<OwnedSemaphorePermit> {
         if let Ok(permit) = Arc::clone(&self.capacity).try_acquire_many_owned(bytes) {
             return Some(permit);
@@ -204,8 +209,8 @@ impl PortBudget {
         }
     }
 
-    /// Ends those who did not go on for several looks, and keep from others what these need. However many do, one
-    /// of them looks at a time.
+    /// Evicts clients that have been stalled for several sweeps and hold memory that others need.
+    /// Runs at most about once per interval, however many tasks call it.
     fn sweep(&self, is_contended: bool) {
         let mut registry = self.registry();
         registry.is_contended |= is_contended;
@@ -236,7 +241,8 @@ impl PortBudget {
         }
     }
 
-    /// All connections that go on. The last handle of one takes the lock, so none is dropped under it.
+    /// The connections that are not evicted. Dropping a connection's last handle takes the registry
+    /// lock, so no handle may be dropped while that lock is held.
     fn live_connections(&self) -> Vec<Arc<ConnectionState>> {
         let upgraded = |registry: &Registry| {
             let connections = registry.connections.values();
@@ -247,7 +253,8 @@ impl PortBudget {
         live
     }
 
-    /// Ends the client that ranks highest, if all together have more than that: of equals the one that came first.
+    /// If the sum of `count` exceeds `limit`, evicts the connection with the highest `rank`; the
+    /// oldest wins a tie.
     fn evict_largest(
         &self,
         limit: usize,
@@ -268,8 +275,9 @@ impl PortBudget {
 }
 
 impl ConnectionState {
-    /// Waits while this client has more than is left for all. So those who read slowly, and ask for ever more, leave
-    /// room to others; who has read everything never waits here.
+    /// Waits while this connection has claimed more than the port has left. A slow reader that
+    /// keeps requesting thus leaves capacity to others. A client that has read everything never
+    /// waits here.
     async fn wait_for_fair_share(&self) {
         while self.claimed.load(Ordering::Relaxed) > self.port.capacity.available_permits() {
             tokio::select! {
@@ -279,7 +287,7 @@ impl ConnectionState {
         }
     }
 
-    /// So many bytes more are there for it.
+    /// Adds `bytes` to one of the counters of pending bytes.
     fn add_pending(&self, counter: impl Fn(&Self) -> &AtomicUsize, bytes: usize) {
         let pending = self.unread.load(Ordering::Relaxed) + self.backlog.load(Ordering::Relaxed);
         if pending == 0 {
@@ -288,7 +296,8 @@ impl ConnectionState {
         counter(self).fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Whether something waits for it, and it did not go on for several looks.
+    /// Records one sweep. Returns whether the client has pending bytes and has been stalled for
+    /// [`STALLED_SWEEPS_MAX`] sweeps.
     fn check_stalled(&self) -> bool {
         let pending = self.unread.load(Ordering::Relaxed) + self.backlog.load(Ordering::Relaxed);
         let progress = self.progress.swap(0, Ordering::Relaxed);
@@ -304,7 +313,7 @@ impl ConnectionState {
         self.eviction.notify_one();
     }
 
-    /// Answers with how many calls there are now on the whole port.
+    /// Returns the new number of open calls on the whole port.
     fn set_open_calls(&self, count: usize) -> usize {
         let before = self.calls.swap(count, Ordering::Relaxed);
         let change = count.wrapping_sub(before);
@@ -321,7 +330,7 @@ impl Drop for ConnectionState {
 }
 
 impl ConnectionBudget {
-    /// Of a new connection.
+    /// Registers a new connection with its port.
     pub(crate) fn new(port: &Arc<PortBudget>) -> Self {
         let mut registry = port.registry();
         registry.last_id += 1;
@@ -345,18 +354,18 @@ impl ConnectionBudget {
         Self(state)
     }
 
-    /// Polls calls of this connection.
+    /// Runs `poll` as if it were a call of this connection.
     #[cfg(test)]
     pub(crate) fn polling<T>(&self, poll: impl FnOnce() -> T) -> T {
         CONNECTION.sync_scope(self.clone(), poll)
     }
 
-    /// The client took so many bytes, or sent them though it was late.
+    /// Records bytes that the client read, or sent of an incomplete request.
     pub(crate) fn record_progress(&self, bytes: usize) {
         self.0.progress.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// So many bytes more wait for the client, whatever becomes of them.
+    /// Adds to the backlog, and evicts clients if the port is over a limit.
     pub(crate) fn add_backlog(&self, bytes: usize) {
         self.0.add_pending(|state| &state.backlog, bytes);
         let port = &self.0.port;
@@ -374,7 +383,6 @@ impl ConnectionBudget {
         }
     }
 
-    /// They do not wait any more.
     pub(crate) fn remove_backlog(&self, bytes: usize) {
         self.0.backlog.fetch_sub(bytes, Ordering::Relaxed);
         self.0.port.backlog.fetch_sub(bytes, Ordering::Relaxed);
@@ -385,13 +393,12 @@ impl ConnectionBudget {
         self.0.backlog.load(Ordering::Relaxed)
     }
 
-    /// Looks whether the client goes on.
     #[cfg(test)]
     pub(crate) fn check_stalled(&self) -> bool {
         self.0.check_stalled()
     }
 
-    /// So many calls are open.
+    /// Updates the number of open calls, and evicts a client if the port has too many.
     pub(crate) fn set_open_calls(&self, count: usize) {
         let before = self.0.calls.load(Ordering::Relaxed);
         if count != before && self.0.set_open_calls(count) > PORT_CALLS_MAX && count > before {
@@ -400,8 +407,8 @@ impl ConnectionBudget {
         }
     }
 
-    /// Whether the end of this connection may be logged. The port logs one a second: thousands of
-    /// clients may come back at once.
+    /// Whether this disconnect may be logged. A port logs at most one per second, because thousands
+    /// of clients may reconnect at once.
     pub(crate) fn may_log(&self) -> bool {
         let now = Instant::now();
         let mut registry = self.0.port.registry();
@@ -414,18 +421,18 @@ impl ConnectionBudget {
         is_due
     }
 
-    /// Returns when this connection is to end, for the sake of others.
+    /// Completes when this connection is evicted.
     pub(crate) async fn evicted(&self) {
         self.0.eviction.notified().await;
     }
 }
 
-/// Waits until there is room for an answer of so many bytes. `None`: it needs none.
+/// Waits for capacity for a response of `bytes`. Returns `None` if it needs no reservation.
 pub(crate) async fn reserve(bytes: usize) -> Option<Reservation> {
     if bytes < RESERVED_BYTES_MIN {
         return None;
     }
-    // What this process asks of itself has no connection.
+    // In-process calls have no connection.
     let connection = CONNECTION.try_with(ConnectionBudget::clone).ok()?;
     let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
     let bytes = bytes.min(UNREAD_BYTES_MAX);

@@ -1,4 +1,4 @@
-//! Messages as clients frame them, well and badly.
+//! Unary calls with well-formed and malformed message framing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,7 +30,7 @@ fn framed_bytes(flag: u8, message: &Text) -> Vec<u8> {
     bytes
 }
 
-/// A call whose body arrives in these pieces.
+/// A call whose body arrives in these chunks.
 fn call(chunks: Vec<Vec<u8>>) -> Call {
     let frames = chunks.into_iter().map(|chunk| {
         let frame = Frame::data(Bytes::from(chunk));
@@ -39,7 +39,7 @@ fn call(chunks: Vec<Vec<u8>>) -> Call {
     http::Request::new(Body::new(StreamBody::new(stream::iter(frames))))
 }
 
-/// Says back what it is told, and what came of that.
+/// Sends `call` to an echo method and returns the result.
 async fn echo(call: Call, limits: MessageLimits) -> Result<Text, Status> {
     let echo = |request: Request<Text>| async { Ok(Response::new(request.into_inner())) };
     decode_response(unary(call, limits, echo)).await
@@ -60,7 +60,7 @@ async fn decode_response(responding: Answering) -> Result<Text, Status> {
 }
 
 #[tokio::test]
-async fn a_message_is_read_in_whatever_pieces_it_comes() {
+async fn reads_a_message_split_at_any_offset() {
     let message = text("0123456789");
     let bytes = framed_bytes(0, &message);
     for at in 0..=bytes.len() {
@@ -71,17 +71,13 @@ async fn a_message_is_read_in_whatever_pieces_it_comes() {
                 bytes[then..].to_vec(),
             ];
             let response = echo(call(chunks), MessageLimits::default()).await;
-            assert_eq!(
-                response.unwrap(),
-                message,
-                "in pieces up to {at} and {then}"
-            );
+            assert_eq!(response.unwrap(), message, "split at {at} and {then}");
         }
     }
 }
 
 #[tokio::test]
-async fn what_is_no_message_is_refused_and_the_reason_told() {
+async fn rejects_malformed_messages_with_a_reason() {
     let complete = framed_bytes(0, &text("abc"));
     let truncated = complete[..complete.len() - 1].to_vec();
     let twice = [complete.clone(), complete.clone()];
@@ -101,7 +97,7 @@ async fn what_is_no_message_is_refused_and_the_reason_told() {
             "compressed",
         ),
         (
-            // Field 1, a string, of more bytes than there are.
+            // Field 1 is a string that is longer than the message.
             vec![vec![0, 0, 0, 0, 2, 0x0a, 0x7f]],
             Code::Internal,
             "failed to decode",
@@ -117,7 +113,7 @@ async fn what_is_no_message_is_refused_and_the_reason_told() {
 }
 
 #[tokio::test]
-async fn messages_above_the_limits_are_refused_a_request_by_its_head() {
+async fn rejects_oversized_messages_and_requests_by_their_prefix() {
     let message = text(&"x".repeat(100));
     let limits = |request, response| MessageLimits {
         request,
@@ -128,7 +124,7 @@ async fn messages_above_the_limits_are_refused_a_request_by_its_head() {
     let response = echo(call(vec![bytes.clone()]), limits(length, length)).await;
     assert_eq!(response.unwrap(), message);
     for (chunks, limits) in [
-        // Nothing but the head has arrived yet.
+        // Only the prefix has arrived.
         (vec![bytes[..5].to_vec()], limits(length - 1, length)),
         (vec![bytes], limits(length, length - 1)),
     ] {
@@ -140,7 +136,7 @@ async fn messages_above_the_limits_are_refused_a_request_by_its_head() {
 }
 
 #[tokio::test]
-async fn a_call_ends_at_its_callers_deadline() {
+async fn cancels_the_handler_at_the_client_deadline() {
     struct Dropped(Arc<AtomicBool>);
     impl Drop for Dropped {
         fn drop(&mut self) {
@@ -158,23 +154,25 @@ async fn a_call_ends_at_its_callers_deadline() {
     });
     let late = decode_response(responding).await.unwrap_err();
     assert_eq!(late.code(), Code::DeadlineExceeded);
-    assert!(ended.load(Ordering::Relaxed), "the work goes on");
+    assert!(
+        ended.load(Ordering::Relaxed),
+        "the handler is still running"
+    );
 }
 
 #[tokio::test]
-async fn an_answer_takes_room_until_its_bytes_are_gone_and_waits_for_it_no_longer_than_the_caller()
-{
+async fn a_response_holds_its_reservation_until_dropped_and_waits_only_until_the_deadline() {
     let connection = ConnectionBudget::new(&Arc::default());
     let all = || connection.polling(|| reserve(usize::MAX).now_or_never());
     let large = framed_bytes(0, &text(&"x".repeat(100_000)));
     let echo = |request: Request<Text>| async { Ok(Response::new(request.into_inner())) };
     let mut responding = unary(call(vec![large.clone()]), MessageLimits::default(), echo);
     let response = connection.polling(|| responding.as_mut().now_or_never());
-    let (head, mut body) = response.expect("there is room").into_parts();
+    let (head, mut body) = response.expect("capacity is available").into_parts();
     let data = body.frame().await.unwrap().unwrap().into_data().unwrap();
-    // hyper has let go of the answer, and HTTP/2 has not written it.
+    // The response is dropped, but HTTP/2 has not written its data yet.
     drop((head, body));
-    assert!(all().is_none(), "nobody has read it");
+    assert!(all().is_none(), "the data is still unread");
     drop(data);
     let taken = all().expect("it was read");
 
@@ -191,7 +189,7 @@ async fn an_answer_takes_room_until_its_bytes_are_gone_and_waits_for_it_no_longe
 }
 
 #[tokio::test]
-async fn metadata_goes_both_ways_and_a_refusal_keeps_its_own() {
+async fn passes_metadata_in_requests_responses_and_errors() {
     let mut call = call(vec![framed_bytes(0, &text("hi"))]);
     let name = HeaderValue::from_static("ann");
     call.headers_mut().insert("name", name);
@@ -211,7 +209,7 @@ async fn metadata_goes_both_ways_and_a_refusal_keeps_its_own() {
         self::call(vec![framed_bytes(0, &text("hi"))]),
         MessageLimits::default(),
         |_: Request<Text>| async {
-            let mut refused = Status::not_found("nobody: \u{e4}");
+            let mut refused = Status::not_found("not found: \u{e4}");
             refused
                 .metadata_mut()
                 .insert("why", "gone".parse().unwrap());
@@ -220,12 +218,12 @@ async fn metadata_goes_both_ways_and_a_refusal_keeps_its_own() {
     );
     let refused = decode_response(refusing).await.unwrap_err();
     assert_eq!(refused.code(), Code::NotFound);
-    assert_eq!(refused.message(), "nobody: \u{e4}");
+    assert_eq!(refused.message(), "not found: \u{e4}");
     assert_eq!(refused.metadata().get("why").unwrap(), "gone");
 }
 
 #[test]
-fn deadlines_are_read_as_grpc_writes_them() {
+fn parses_grpc_timeouts() {
     let parse = parse_timeout;
     assert_eq!(parse("5S"), Some(Duration::from_secs(5)));
     assert_eq!(parse("4999977u"), Some(Duration::from_micros(4_999_977)));

@@ -1,4 +1,4 @@
-//! Bodies that count their messages, and the status with which a call ends.
+//! Body wrappers that count messages and record the final status of a call.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ impl Handling {
         Self {
             method,
             started: Instant::now(),
-            // Unless a status is sent, the client has gone.
+            // If no status is ever sent, the client cancelled the call.
             code: Code::Cancelled,
         }
     }

@@ -63,7 +63,7 @@ fn response(mod_revision: i64) -> WatchResponse {
 }
 
 #[tokio::test]
-async fn a_stalled_watcher_loses_neither_its_connection_nor_other_calls_on_it() {
+async fn a_stalled_watcher_keeps_its_connection_and_blocks_no_other_call() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let store = Arc::<Chatty>::default();
@@ -87,5 +87,9 @@ async fn a_stalled_watcher_loses_neither_its_connection_nor_other_calls_on_it() 
     for revision in 2..=EVENTS {
         assert_eq!(stalled.next().await.unwrap().revision, revision);
     }
-    assert_eq!(store.calls.load(Ordering::Relaxed), 2, "none was resumed");
+    assert_eq!(
+        store.calls.load(Ordering::Relaxed),
+        2,
+        "no watch had to reconnect"
+    );
 }

@@ -1,4 +1,4 @@
-//! Which failures let a call go on to the next endpoint.
+//! Which failures make a call fail over to the next endpoint.
 
 use std::time::Duration;
 
@@ -29,48 +29,48 @@ fn put() -> PutRequest {
 }
 
 #[tokio::test]
-async fn a_write_goes_past_a_closed_port_and_remembers_who_answered() {
+async fn a_write_skips_a_closed_port_and_remembers_the_endpoint() {
     let good = Fake::store(Behaviour::Respond);
     let client = client(&[closed_port(), good.address], DEADLINE);
     client
         .put(put())
         .await
-        .expect("the second endpoint answers");
+        .expect("the second endpoint responds");
     client.put(put()).await.expect("again");
     assert_eq!(good.calls(), 2);
 }
 
 #[tokio::test]
-async fn a_write_goes_on_when_surely_not_proposed() {
+async fn a_write_fails_over_if_it_was_not_proposed() {
     let behind = Fake::store(Behaviour::Fail(Proposed::No.mark(errors::no_leader())));
     let good = Fake::store(Behaviour::Respond);
     let client = client(&[behind.address, good.address], DEADLINE);
     client
         .put(put())
         .await
-        .expect("the second endpoint answers");
+        .expect("the second endpoint responds");
     assert_eq!((behind.calls(), good.calls()), (1, 1));
 }
 
 #[tokio::test]
-async fn a_write_goes_on_where_a_server_says_that_it_did_not_process_it() {
-    // As a node does that stops: the last stream that it processed is the probe.
+async fn a_write_fails_over_if_the_server_refused_the_stream() {
+    // Like a node that shuts down: the last stream that it processed is the probe.
     const GO_AWAY: &[u8] = &[0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0];
     const REFUSED_STREAM: &[u8] = &[0, 0, 4, 3, 0, 0, 0, 0, 3, 0, 0, 0, 7];
     for frame in [GO_AWAY, REFUSED_STREAM] {
         let stops = Fake::frame(frame);
         let good = Fake::store(Behaviour::Respond);
         let client = client(&[stops.address, good.address], DEADLINE);
-        client.put(put()).await.expect("nobody processed it yet");
+        client.put(put()).await.expect("the write is safe to retry");
         assert_eq!((stops.calls(), good.calls()), (1, 1));
     }
 }
 
 #[tokio::test]
-async fn a_write_whose_fate_is_unknown_is_never_sent_twice() {
+async fn a_write_with_an_unknown_outcome_is_never_sent_twice() {
     let errors = [
         Proposed::Unknown.mark(errors::timeout()),
-        // A store that says nothing about it, as etcd itself.
+        // A store that sends no `skein-proposed`, like etcd.
         errors::timeout(),
         Status::internal("broken"),
         Status::deadline_exceeded("late"),
@@ -93,7 +93,7 @@ async fn a_write_whose_fate_is_unknown_is_never_sent_twice() {
 }
 
 #[tokio::test]
-async fn a_write_cut_off_after_sending_is_unknown_and_the_next_one_fails_over() {
+async fn an_interrupted_write_is_unknown_and_the_next_one_fails_over() {
     let mut first = Fake::store(Behaviour::Hang);
     let second = Fake::store(Behaviour::Respond);
     let client = client(&[first.address, second.address], DEADLINE);
@@ -125,18 +125,21 @@ async fn a_write_that_hangs_is_unknown_at_the_deadline() {
     let hangs = Fake::store(Behaviour::Hang);
     let other = Fake::store(Behaviour::Respond);
     let client = client(&[hangs.address, other.address], Duration::from_secs(1));
-    let error = client.put(put()).await.expect_err("no answer");
+    let error = client.put(put()).await.expect_err("no response");
     assert!(
         matches!(error, ClientError::OutcomeUnknown { .. }),
         "{error}"
     );
     assert_eq!(other.calls(), 0);
-    // The next one does not wait there again.
-    client.put(put()).await.expect("the other one answers");
+    // The next write does not wait for that endpoint again.
+    client
+        .put(put())
+        .await
+        .expect("the other endpoint responds");
 }
 
 #[tokio::test]
-async fn a_refusal_is_final_and_keeps_its_words() {
+async fn an_admission_error_is_final_and_keeps_its_message() {
     let message = format!("{CONFIG_REFUSED}: Cluster/web: endpoints: empty; add one");
     let refuses = Fake::store(Behaviour::Fail(Status::invalid_argument(message.clone())));
     let other = Fake::store(Behaviour::Respond);
@@ -147,7 +150,7 @@ async fn a_refusal_is_final_and_keeps_its_words() {
 }
 
 #[tokio::test]
-async fn answers_of_the_store_are_not_taken_for_failures_of_the_endpoint() {
+async fn server_errors_are_not_treated_as_endpoint_failures() {
     let compacted = Fake::store(Behaviour::Fail(errors::compacted()));
     let client1 = client(&[compacted.address], DEADLINE);
     let error = client1.range(range()).await.expect_err("compacted");
@@ -167,7 +170,7 @@ async fn answers_of_the_store_are_not_taken_for_failures_of_the_endpoint() {
 }
 
 #[tokio::test]
-async fn a_read_goes_past_every_kind_of_dead_endpoint() {
+async fn a_read_skips_every_kind_of_dead_endpoint() {
     let silent = Fake::silent();
     let garbage = Fake::garbage();
     let hangs = Fake::store(Behaviour::Hang);
@@ -185,13 +188,13 @@ async fn a_read_goes_past_every_kind_of_dead_endpoint() {
     client
         .range(range())
         .await
-        .expect("the last endpoint answers");
+        .expect("the last endpoint responds");
     assert_eq!(good.calls(), 1);
     assert_eq!(leaderless.calls(), 1);
 }
 
 #[tokio::test]
-async fn when_nobody_answers_every_endpoint_and_its_reason_is_named() {
+async fn the_unavailable_error_lists_every_endpoint_with_its_reason() {
     let (closed, silent, garbage) = (closed_port(), Fake::silent(), Fake::garbage());
     let endpoints = [closed, silent.address, garbage.address];
     let client = client(&endpoints, Duration::from_secs(2));
@@ -199,24 +202,24 @@ async fn when_nobody_answers_every_endpoint_and_its_reason_is_named() {
     let error = ranging
         .await
         .expect("the deadline holds")
-        .expect_err("nobody");
+        .expect_err("no endpoint works");
     let ClientError::Unavailable { tried } = &error else {
         panic!("{error}")
     };
     let named: Vec<&str> = tried.iter().map(|tried| tried.endpoint.as_str()).collect();
     assert_eq!(named, endpoints.map(|endpoint| endpoint.to_string()));
     assert!(tried[0].reason.contains("refused"), "{error}");
-    assert!(tried[1].reason.contains("no answer within"), "{error}");
+    assert!(tried[1].reason.contains("no response within"), "{error}");
     assert!(error.to_string().contains("--endpoints"), "{error}");
 }
 
 #[tokio::test]
-async fn a_write_to_closed_ports_only_is_surely_not_done() {
+async fn a_write_to_closed_ports_is_reported_as_unavailable() {
     let endpoints = [closed_port(), closed_port()];
     let error = client(&endpoints, DEADLINE)
         .put(put())
         .await
-        .expect_err("nobody");
+        .expect_err("no endpoint works");
     let ClientError::Unavailable { tried } = &error else {
         panic!("{error}")
     };
@@ -224,7 +227,7 @@ async fn a_write_to_closed_ports_only_is_surely_not_done() {
 }
 
 #[tokio::test]
-async fn endpoints_must_be_named() {
+async fn at_least_one_endpoint_is_required() {
     let none: [&str; 0] = [];
     let error = Client::new(none, ClientOptions::default()).expect_err("none");
     assert_eq!(error, ClientError::NoEndpoint);

@@ -1,4 +1,4 @@
-//! Servers that behave as a test wants: scripted stores, closed ports, ports that say nothing.
+//! Fake servers: scripted stores, closed ports and unresponsive ports.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -32,7 +32,7 @@ pub(crate) enum Behaviour {
     Hang,
 }
 
-/// What a fake store does with each watch: whom it tells of the create request, and what it says.
+/// Handles each create request of a fake store, and sends its responses.
 pub(crate) type WatchScript =
     Box<dyn FnMut(WatchCreateRequest, mpsc::Sender<Result<WatchResponse, Status>>) + Send>;
 
@@ -57,7 +57,7 @@ impl Service for Health {
     }
 }
 
-/// A server in a runtime of its own, so that ending it cuts every connection.
+/// A server on its own runtime, so that killing it closes every connection.
 pub(crate) struct Fake {
     pub(crate) address: SocketAddr,
     calls: Arc<AtomicUsize>,
@@ -73,7 +73,7 @@ impl Fake {
         Self::start(Behaviour::Respond, Some(script))
     }
 
-    /// Refuses watches that want a leader.
+    /// Rejects watches that require a leader.
     pub(crate) fn leaderless(script: WatchScript) -> Self {
         Self::start(Behaviour::Fail(errors::no_leader()), Some(script))
     }
@@ -101,7 +101,7 @@ impl Fake {
             .with(KvServer::from_arc(store.clone()))
             .with(WatchServer::from_arc(store));
         runtime.spawn(async move {
-            // Nobody asks it to stop: it goes with the runtime.
+            // Shutdown is never requested: the server stops with its runtime.
             let (_stop, shutdown) = ShutdownTrigger::new();
             let port = Port::plain(Protocols::Http2);
             rpc::serve(listener, port, Arc::new(services), shutdown).await;
@@ -113,7 +113,7 @@ impl Fake {
         }
     }
 
-    /// Accepts connections and never says a word.
+    /// Accepts connections and never sends anything.
     pub(crate) fn silent() -> Self {
         let (runtime, listener, address) = listen();
         runtime.spawn(async move {
@@ -129,7 +129,7 @@ impl Fake {
         }
     }
 
-    /// Answers every connection with bytes that are not HTTP/2.
+    /// Responds to every connection with bytes that are not HTTP/2.
     pub(crate) fn garbage() -> Self {
         let (runtime, listener, address) = listen();
         runtime.spawn(async move {
@@ -168,12 +168,12 @@ impl Fake {
         }
     }
 
-    /// Requests that arrived.
+    /// The number of requests received.
     pub(crate) fn calls(&self) -> usize {
         self.calls.load(Ordering::SeqCst)
     }
 
-    /// Ends the server and cuts its connections.
+    /// Stops the server and closes its connections.
     pub(crate) fn kill(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             let ending = std::thread::spawn(|| runtime.shutdown_timeout(Duration::from_secs(5)));
@@ -213,12 +213,13 @@ fn listen() -> (Runtime, TcpListener, SocketAddr) {
     (runtime, listener, address)
 }
 
-/// Greets an HTTP/2 client, responds to its probe, and reads until its next request has begun.
+/// Sends the HTTP/2 settings, responds to the client's probe, and reads until its next request
+/// starts.
 async fn until_headers(stream: &mut TcpStream) -> std::io::Result<()> {
     const PREFACE: usize = 24;
     const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     const HEADERS: u8 = 1;
-    // `:status: 200` on stream 1, which it ends.
+    // `:status: 200` on stream 1, with END_STREAM.
     const PROBE_RESPONSE: [u8; 10] = [0, 0, 1, HEADERS, 5, 0, 0, 0, 1, 0x88];
     stream.write_all(&SETTINGS).await?;
     stream.read_exact(&mut [0; PREFACE]).await?;

@@ -1,4 +1,4 @@
-//! The client against real servers on loopback: some answer, some refuse, some are not there.
+//! The client against servers on loopback that respond, fail or are unreachable.
 
 mod failover;
 mod fake;

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::fake::{Behaviour, Fake, client};
 
-/// A timeout that no test can wait for: what succeeds under it did not depend on one.
+/// A timeout that no test can wait for, so a call that succeeds did not depend on it.
 const NEVER: Duration = Duration::from_secs(3600);
 const TEST_LIMIT: Duration = Duration::from_secs(60);
 
@@ -104,7 +104,7 @@ fn delay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
 }
 
 #[tokio::test]
-async fn calls_pass_silent_endpoints_without_waiting_for_a_timeout() {
+async fn calls_skip_unresponsive_endpoints_without_waiting_for_a_timeout() {
     let (hole, silent) = (BlackHole::new().await, Fake::silent());
     let live = Fake::store(Behaviour::Respond);
     // No SYN-ACK, and no HTTP/2 handshake.
@@ -198,7 +198,7 @@ async fn a_long_lived_reader_leaves_a_node_that_loses_quorum() {
 }
 
 #[tokio::test]
-async fn a_slow_link_is_not_taken_for_a_dead_one() {
+async fn a_slow_link_is_not_mistaken_for_a_dead_one() {
     let (hole, (isolated, _), (remote, _)) = (BlackHole::new().await, node(false), node(true));
     let slow = slow_link(remote.address).await;
     for endpoints in [&[slow][..], &[hole.address, isolated.address, slow]] {

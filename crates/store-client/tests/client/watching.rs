@@ -1,4 +1,4 @@
-//! A watch goes on elsewhere without loss, duplicate or torn revision.
+//! A watch resumes on another endpoint without losing, repeating or splitting revisions.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tonic::Status;
 
 use crate::fake::{Fake, WatchScript, client, closed_port, created, events, header};
 
-/// Answers each watch with what `say` gives for it, then ends that stream or keeps it open.
+/// Sends each watch the responses from `respond`, then fails the stream or keeps it open.
 fn script(
     respond: impl Fn(&WatchCreateRequest) -> (Vec<WatchResponse>, After) + Send + 'static,
 ) -> WatchScript {
@@ -17,13 +17,15 @@ fn script(
     Box::new(move |create, answers| {
         let (responses, after) = respond(&create);
         for response in responses {
-            answers.try_send(Ok(response)).expect("room");
+            answers
+                .try_send(Ok(response))
+                .expect("the queue has capacity");
         }
         match after {
             After::Keep => kept.push(answers),
             After::Fail => answers
                 .try_send(Err(Status::unavailable("going away")))
-                .expect("room"),
+                .expect("the queue has capacity"),
         }
     })
 }
@@ -62,8 +64,9 @@ async fn a_watch_resumes_on_the_next_endpoint_after_the_last_revision() {
     }));
     let (seen, mut requested) = mpsc::channel(4);
     let second = Fake::watch(script(move |create| {
-        seen.try_send(create.start_revision).expect("room");
-        // A server that sends more than it was asked for does not bring duplicates.
+        seen.try_send(create.start_revision)
+            .expect("the queue has capacity");
+        // The client drops events that the server repeats.
         (
             vec![created(20), events(&[7, 8]), events(&[9])],
             After::Keep,
@@ -81,11 +84,12 @@ async fn a_watch_resumes_on_the_next_endpoint_after_the_last_revision() {
 }
 
 #[tokio::test]
-async fn a_watch_from_now_keeps_the_now_of_its_first_endpoint() {
+async fn a_watch_from_now_resumes_from_its_original_start() {
     let first = Fake::watch(script(|_| (vec![created(41)], After::Fail)));
     let (seen, mut requested) = mpsc::channel(4);
     let second = Fake::watch(script(move |create| {
-        seen.try_send(create.start_revision).expect("room");
+        seen.try_send(create.start_revision)
+            .expect("the queue has capacity");
         (vec![created(50), events(&[42, 50])], After::Keep)
     }));
     let client = client(&[first.address, second.address], Duration::from_secs(10));
@@ -95,12 +99,12 @@ async fn a_watch_from_now_keeps_the_now_of_its_first_endpoint() {
     assert_eq!(
         requested.recv().await,
         Some(42),
-        "events of the gap are asked for"
+        "the missed events are requested"
     );
 }
 
 #[tokio::test]
-async fn who_hears_of_no_leader_is_watched_only_where_nobody_does() {
+async fn a_leaderless_endpoint_is_used_only_if_no_endpoint_has_a_leader() {
     let silent = || Fake::leaderless(script(|_| (vec![created(1)], After::Keep)));
     let (one, two) = (silent(), silent());
     let with_leader = Fake::watch(script(|_| (vec![created(1), events(&[7])], After::Keep)));
@@ -117,7 +121,7 @@ async fn who_hears_of_no_leader_is_watched_only_where_nobody_does() {
 }
 
 #[tokio::test]
-async fn fragments_are_one_batch_and_a_broken_one_is_fetched_again() {
+async fn fragments_form_one_batch_and_an_incomplete_one_is_fetched_again() {
     let fragment = |revisions: &[i64], fragment| WatchResponse {
         fragment,
         ..events(revisions)
@@ -161,7 +165,7 @@ async fn progress_moves_the_position_and_old_progress_does_not() {
 }
 
 #[tokio::test]
-async fn compaction_and_refusal_end_the_watch_with_their_reason() {
+async fn compaction_and_cancellation_end_the_watch_with_their_reason() {
     let compacted = WatchResponse {
         canceled: true,
         compact_revision: 77,
@@ -195,11 +199,11 @@ async fn compaction_and_refusal_end_the_watch_with_their_reason() {
 }
 
 #[tokio::test]
-async fn a_watch_that_nobody_takes_says_so_and_can_go_on() {
+async fn a_watch_without_an_available_endpoint_fails_and_keeps_its_position() {
     let silent = Fake::silent();
     let client = client(&[closed_port(), silent.address], Duration::from_millis(900));
     let mut watcher = client.watch(from(3));
-    let error = next(&mut watcher).await.expect_err("nobody");
+    let error = next(&mut watcher).await.expect_err("no endpoint works");
     let text = error.to_string();
     assert!(
         text.contains("refused") && text.contains(&silent.address.to_string()),

@@ -1,12 +1,13 @@
-//! Who calls, and whether they may: asked of every call on the client port.
+//! Authenticates and authorizes every call on the client port.
 //!
-//! Owns the rule of each path; a path without one needs a user. The rights by key are judged where
-//! the keys are: on the image that a read is answered from, and in apply. All others are judged here, and
-//! again when the message is there. Never turns a caller away for what this node has not heard yet: a
-//! refusal is looked at again on a linearizable image.
+//! Each method has a [`Requirement`]; the default is an authenticated user. Key permissions are
+//! checked where the keys are: on the image that serves a read, and in apply for a write.
+//! Everything else is checked here, when the call starts and again when its message has arrived.
+//! Before a call is denied, the check is repeated on a linearizable image, so a lagging node does
+//! not deny a valid call.
 //!
-//! A call is made by the user of its token or, if it has none, by the user that the Common Name of
-//! its verified client certificate names. An invalid token is an error whatever the certificate.
+//! The caller is the user of the token or, without a token, the user named by the Common Name of
+//! the verified client certificate. An invalid token is an error regardless of the certificate.
 
 use std::sync::Arc;
 
@@ -30,24 +31,24 @@ use crate::request::response::auth_error;
 /// The metadata that carries a token.
 const TOKEN: &str = "token";
 
-/// What a path asks of its caller.
+/// What a method requires of its caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Requirement {
     /// Nothing.
     Open,
-    /// To be a user. What else it asks is judged behind the guard, with the message.
+    /// An authenticated user. The service authorizes each message itself.
     PerMessage,
-    /// To be a user.
+    /// An authenticated user.
     User,
-    /// To have the role root, by this node's image.
+    /// The role root, according to this node's image.
     Root,
-    /// The same, by a linearizable image: nothing asks again behind it.
+    /// The role root, according to a linearizable image, because no later check follows.
     RootLinearizable,
-    /// To be able to read all config.
+    /// Permission to read all config.
     ReadConfig,
 }
 
-/// What judges its caller itself when it has the message, or each message of a stream.
+/// Path prefixes of the methods that authorize each message themselves.
 const AUTHORIZED_PER_MESSAGE: [&str; 8] = [
     "/etcdserverpb.KV/",
     "/etcdserverpb.Watch/",
@@ -59,7 +60,6 @@ const AUTHORIZED_PER_MESSAGE: [&str; 8] = [
     "/v3lockpb.Lock/",
 ];
 
-/// The rule of a path.
 fn requirement_for(path: &str) -> Requirement {
     match path {
         _ if AUTHORIZED_PER_MESSAGE
@@ -71,7 +71,7 @@ fn requirement_for(path: &str) -> Requirement {
         "/etcdserverpb.Auth/Authenticate"
         | "/grpc.health.v1.Health/Check"
         | "/grpc.health.v1.Health/Watch" => Requirement::Open,
-        // The services ask on.
+        // These services make further checks themselves.
         "/etcdserverpb.Auth/UserGet"
         | "/etcdserverpb.Auth/RoleGet"
         | "/etcdserverpb.Cluster/MemberList"
@@ -83,7 +83,7 @@ fn requirement_for(path: &str) -> Requirement {
         | "/etcdserverpb.Maintenance/Snapshot" => Requirement::Root,
         "/skein.v1.Config/RotateDataKey" => Requirement::RootLinearizable,
         "/skein.v1.Mesh/Explain" | "/skein.v1.Mesh/Graph" => Requirement::ReadConfig,
-        // Changes of users are judged by apply, too, but not before a password is hashed.
+        // Apply also checks changes of users, but only after the password has been hashed.
         _ if path.starts_with("/etcdserverpb.Auth/") => Requirement::Root,
         _ if path.starts_with("/etcdserverpb.Cluster/")
             || path.starts_with("/etcdserverpb.Maintenance/") =>
@@ -105,7 +105,7 @@ impl Requirement {
     }
 }
 
-/// Judges calls. A clone is another handle.
+/// Authenticates callers and checks their permissions. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Authorizer {
     store: Store,
@@ -125,15 +125,14 @@ impl Authorizer {
         }
     }
 
-    /// The store that is asked.
     pub(crate) fn store(&self) -> &Store {
         &self.store
     }
 
-    /// Refuses, before it is proposed, what its caller may not.
+    /// Checks that `caller` may execute `command`, before it is proposed.
     ///
     /// # Errors
-    /// etcd's.
+    /// etcd's auth errors.
     pub(crate) async fn authorize(
         &self,
         caller: &Caller,
@@ -148,10 +147,10 @@ impl Authorizer {
             .await
     }
 
-    /// Whether the caller has the role root, by now.
+    /// Checks on a linearizable image that the caller has the role root.
     ///
     /// # Errors
-    /// etcd's, and `Unavailable` when no leader answered in time.
+    /// etcd's auth errors, or `Unavailable` if no leader responded in time.
     pub(crate) async fn check_root(
         &self,
         caller: &Caller,
@@ -161,7 +160,7 @@ impl Authorizer {
         image.auth().check_root(caller).map_err(auth_error)
     }
 
-    /// Whether whoever calls may, as nobody, so that [`Authorizer::authorize_caller`] need not be asked.
+    /// Whether the call may proceed anonymously, without [`Authorizer::authorize_caller`].
     fn allows_anonymous(&self, requirement: Requirement, call: &Call) -> bool {
         match requirement {
             Requirement::Open => true,
@@ -178,7 +177,7 @@ impl Authorizer {
         }
     }
 
-    /// The call with who makes it, if they may.
+    /// Authorizes the call and adds its [`Caller`] to the extensions.
     async fn authorize_call(
         &self,
         requirement: Requirement,
@@ -190,7 +189,8 @@ impl Authorizer {
             .authorize_caller(requirement, call.headers(), common_name)
             .await?;
         if requirement != Requirement::PerMessage {
-            // The message may come when auth has been enabled, or the caller has lost its rights.
+            // By the time the message arrives, auth may be enabled or the caller's permissions
+            // revoked.
             call = rpc::buffer_request(call, MessageLimits::default().request).await?;
             caller = self
                 .authorize_caller(requirement, call.headers(), common_name)
@@ -200,7 +200,7 @@ impl Authorizer {
         Ok(call)
     }
 
-    /// Who calls, if they may.
+    /// Returns the caller if it meets `requirement`.
     async fn authorize_caller(
         &self,
         requirement: Requirement,
@@ -225,7 +225,8 @@ impl Authorizer {
             let result = read.and_then(|image| check(&image));
             return result.map_err(|status| Proposed::No.mark(status));
         }
-        // Whoever has a token got it where auth is on: that is news here, if there is somebody to ask.
+        // A token implies that auth is enabled, so this node may be lagging. Catch up if there is a
+        // leader.
         if token.is_some() && !local.auth().is_enabled() && has_leader(&self.store.status()) {
             let read = self.reader.linearizable(leader_deadline).await;
             let result = check(&read.unwrap_or(local));
@@ -250,13 +251,15 @@ impl Authorizer {
             (Some(_), None) => {
                 certificate_user(auth, common_name).ok_or_else(errors::permission_denied)
             }
-            // Named while auth is disabled, too, so that its streams go on when auth is enabled.
+            // Identify the user even while auth is disabled, so that its streams survive enabling
+            // auth.
             (None, None) => Ok(certificate_user(auth, common_name).unwrap_or_default()),
             (None, Some(_)) => Ok(Caller::Anonymous),
         }
     }
 
-    /// Judges on this node's own image, and before it refuses, on a linearizable one, if there is one.
+    /// Runs `check` on the local image. If it fails, runs it again on a linearizable image, if
+    /// available.
     async fn check_with_recheck<T>(
         &self,
         local: &Image,
@@ -281,7 +284,7 @@ fn certificate_user(auth: &Auth, common_name: Option<&CommonName>) -> Option<Cal
     auth.user(name).map(|_| Caller::certified(name))
 }
 
-/// The token that a call brings; the second name is the one of etcd's gateway.
+/// The token of a call. etcd's gateway sends it as `authorization`.
 fn token(headers: &HeaderMap) -> Option<&[u8]> {
     let token = headers
         .get(TOKEN)
@@ -296,18 +299,17 @@ fn token(headers: &HeaderMap) -> Option<&[u8]> {
     })
 }
 
-/// Who makes a call that came through the client port.
+/// The caller of a request that came through the client port.
 pub fn caller_of<T>(request: &Request<T>) -> Caller {
-    // A call that was not asked comes as nobody's.
+    // A call that skipped authentication is anonymous.
     let caller = request.extensions().get::<Caller>();
     caller.cloned().unwrap_or_default()
 }
 
-/// Services that ask every call who makes it. A clone is the same.
+/// Services behind the checks for a leader, for corruption and for authorization. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct GuardedServices(Arc<Inner>);
 
-/// What is behind the guard, and whom the guard asks.
 struct Inner {
     services: Services,
     authorizer: Authorizer,
@@ -327,7 +329,7 @@ impl GuardedServices {
         }))
     }
 
-    /// Whether gRPC has the service that `call` names.
+    /// Whether there is a gRPC service for `call`.
     pub(crate) fn contains(&self, call: &Call) -> bool {
         self.0.services.contains(call)
     }
@@ -344,7 +346,7 @@ impl Handler for GuardedServices {
             return rpc::reject(status);
         }
         let requirement = requirement_for(path);
-        // Nearly always nobody need be asked.
+        // The common case with auth disabled needs no asynchronous check.
         if inner.authorizer.allows_anonymous(requirement, &call) {
             return inner.services.handle(call);
         }
@@ -363,7 +365,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_no_rule_names_needs_a_user() {
+    fn unlisted_methods_require_a_user() {
         assert_eq!(
             requirement_for("/etcdserverpb.KV/Range"),
             Requirement::PerMessage
@@ -391,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_come_by_two_names_bare_or_not() {
+    fn reads_the_token_from_either_header_with_optional_bearer_prefix() {
         let token_from = |name: &'static str, value: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(name, value.parse().unwrap());

@@ -1,4 +1,4 @@
-//! Refuses changes after which no client could authenticate with the role `root`.
+//! Rejects changes after which no client could authenticate with the role `root`.
 //!
 //! A user with that role counts if it has a password, or if the request came with its client
 //! certificate: the store cannot know which other certificates exist. The check runs before the
@@ -11,16 +11,16 @@ use store_api::verdict::Proposed;
 use store_mvcc::{Auth, AuthOp};
 use tonic::Status;
 
-/// The role that may do everything, whatever permissions it has.
+/// The role that has every permission implicitly.
 pub(crate) const ROOT: &str = "root";
 
-/// Whether `op` is of a kind that [`check`] may refuse.
+/// Whether [`check`] can reject an operation of this kind.
 pub(crate) fn is_possible(op: &AuthOp) -> bool {
     matches!(op, AuthOp::Enable { .. }) || demoted_user(op).is_some()
 }
 
-/// Checks `op`, requested with a client certificate of `common_name`. What apply refuses anyway
-/// passes, so that the client gets etcd's error for it.
+/// Checks `op`, requested with a client certificate for `common_name`. An operation that apply will
+/// reject anyway passes, so that the client gets etcd's error for it.
 pub(crate) fn check(auth: &Auth, op: &AuthOp, common_name: Option<&str>) -> Result<(), Status> {
     let demoted = demoted_user(op);
     if has_administrator(auth, common_name, demoted) {
@@ -32,21 +32,22 @@ pub(crate) fn check(auth: &Auth, op: &AuthOp, common_name: Option<&str>) -> Resu
     };
     match (op, demoted) {
         (AuthOp::Enable { .. }, _) if !auth.is_enabled() && has_role(ROOT) => Err(refused(
-            "enabling auth would lock everyone out: no user with the role root has a password, and \
-             this request has no client certificate of one; delete the user root and add it with a \
-             password, or send the request with a certificate whose Common Name is root (the node \
-             needs --client-trusted-ca-file)",
+            "enabling auth would lock everyone out: no user with the role root has a password, \
+             and this request has no client certificate for such a user; delete the user root and \
+             add it with a password, or send the request with a certificate whose Common Name is \
+             root (the node needs --client-trusted-ca-file)",
         )),
         (_, Some(name)) if auth.is_enabled() && name != ROOT && has_role(name) => Err(refused(
             "this would lock everyone out: no other user with the role root has a password, and \
-             this request has no client certificate of one; grant the role to a user with a \
-             password first, or send the request with a certificate whose Common Name is root",
+             this request has no client certificate for such a user; grant the role to a user \
+             with a password first, or send the request with a certificate whose Common Name is \
+             root",
         )),
         _ => Ok(()),
     }
 }
 
-/// Refuses a downgrade to 0.1, which authenticates by password only, while root depends on a
+/// Rejects a downgrade to 0.1, which authenticates by password only, while root depends on a
 /// certificate.
 pub(crate) fn check_downgrade(auth: &Auth, request: &DowngradeRequest) -> Result<(), Status> {
     let to_first = request.action != i32::from(DowngradeAction::Cancel)

@@ -1,8 +1,8 @@
-//! Passwords: hashed where they arrive, and compared there.
+//! Hashes and verifies passwords with bcrypt, on the node that receives them.
 //!
-//! Owns the cost of both. Hashing is slow on purpose, so it is done off the runtime, a few at a
-//! time, and who comes while too many wait is sent away: whoever tries passwords slows down others
-//! who sign in, and nobody else. Never lets a password into the log.
+//! Hashing is slow by design, so it runs off the runtime with limited concurrency and a bounded
+//! queue. A brute-force attack therefore slows only other logins. Passwords never reach the Raft
+//! log.
 
 use std::sync::Arc;
 
@@ -13,28 +13,28 @@ use store_mvcc::PasswordHash;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-/// The work for one hash, as in etcd: some 50 ms.
+/// The bcrypt cost, as in etcd: about 50 ms per hash.
 const COST: u32 = 10;
-/// bcrypt looks at no more of a password.
+/// bcrypt ignores the rest of a longer password.
 const PASSWORD_BYTES_MAX: usize = 72;
-/// So many are hashed at a time.
 const CONCURRENT_HASHES_MAX: usize = 2;
-/// So many may wait or be under way.
+/// Hashes that may be queued or running. Further requests get "too many requests".
 const PENDING_HASHES_MAX: usize = 64;
-/// Compared with where there is no user, so that the time tells nothing: a salt and a hash of zeros.
+/// Verified for an unknown user, so that timing does not reveal which users exist. Its salt and
+/// hash are all zeros.
 const DUMMY_HASH: &str = "$2b$10$.....................................................";
 
 /// Why a password cannot be set.
 #[derive(Debug, thiserror::Error)]
 pub enum PasswordError {
-    /// It is empty.
-    #[error("the password is empty; give one, or add the user with no_password")]
+    /// The password is empty.
+    #[error("the password is empty; specify one, or add the user with no_password")]
     Empty,
-    /// bcrypt would ignore its end.
+    /// bcrypt would truncate the password.
     #[error("the password is longer than {PASSWORD_BYTES_MAX} bytes; shorten it")]
     TooLong,
     /// bcrypt failed.
-    #[error("the password cannot be hashed: {0}")]
+    #[error("failed to hash the password: {0}")]
     Hashing(String),
 }
 
@@ -60,7 +60,7 @@ fn salted_hash(password: &str) -> Result<PasswordHash, BcryptError> {
     Ok(PasswordHash(hashed.to_string()))
 }
 
-/// Hashes and compares. A clone shares the places.
+/// The bounded pool for bcrypt work. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct Passwords {
     pending: Arc<Semaphore>,
@@ -77,10 +77,10 @@ impl Default for Passwords {
 }
 
 impl Passwords {
-    /// The hash of a new password.
+    /// Hashes a new password.
     ///
     /// # Errors
-    /// The password is empty or too long, or too many wait.
+    /// The password is empty or too long, or the queue is full.
     pub(crate) async fn hash(&self, password: String) -> Result<PasswordHash, Status> {
         let refuse = |error: PasswordError| {
             Proposed::No.mark(Status::invalid_argument(format!("skein: {error}")))
@@ -90,10 +90,10 @@ impl Passwords {
         hashed.await?.map_err(|fault| failed(&fault))
     }
 
-    /// Whether the password is that of the hash; it is of none.
+    /// Whether `password` matches `hash`. Without a hash, no password matches.
     ///
     /// # Errors
-    /// Too many wait.
+    /// The queue is full.
     pub(crate) async fn verify(
         &self,
         password: String,
@@ -107,7 +107,7 @@ impl Passwords {
         let matches = self
             .run_blocking(move || bcrypt::verify(password, &hash))
             .await?;
-        // A hash that cannot be read is nobody's.
+        // A malformed hash matches nothing.
         Ok(matches.unwrap_or(false) && known)
     }
 
@@ -117,7 +117,7 @@ impl Passwords {
     ) -> Result<Result<T, BcryptError>, Status> {
         let busy = || Proposed::No.mark(errors::too_many_requests());
         let _slot = self.pending.try_acquire().map_err(|_| busy())?;
-        // Given back when the work is done, even if nobody waits for it any more.
+        // Released when the work finishes, even if the caller was dropped.
         let permit = self.running.clone().acquire_owned();
         let permit = permit.await.map_err(|_| busy())?;
         let done = tokio::task::spawn_blocking(move || {
@@ -130,7 +130,7 @@ impl Passwords {
 }
 
 fn failed(error: &dyn std::fmt::Display) -> Status {
-    let text = format!("skein: the password cannot be hashed: {error}");
+    let text = format!("skein: failed to hash the password: {error}");
     Proposed::No.mark(Status::internal(text))
 }
 
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_the_password_itself_is_right() {
+    async fn only_the_exact_password_verifies() {
         let passwords = Passwords::default();
         let right = "correct horse".to_owned();
         let hash = passwords.hash(right.clone()).await.unwrap();
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_bcrypt_would_cut_off_is_refused() {
+    async fn rejects_passwords_that_bcrypt_would_truncate() {
         let passwords = Passwords::default();
         let longest = "x".repeat(PASSWORD_BYTES_MAX);
         let hash = passwords.hash(longest.clone()).await.unwrap();
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_comes_when_too_many_wait_is_sent_away() {
+    async fn rejects_requests_when_the_queue_is_full() {
         let passwords = Passwords::default();
         let held = passwords
             .pending

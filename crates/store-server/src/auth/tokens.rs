@@ -1,9 +1,8 @@
-//! Tokens: the proof that a client was seen with a password.
+//! Auth tokens, issued in exchange for a password.
 //!
-//! Owns their form and their time. A token is sealed under a key that every member has, so that
-//! each can tell whose it is; it counts for a while from when it was issued, and on a node that it is
-//! used at, for a while from its last use. Never asks whether the user is still who it was: that is
-//! in the store.
+//! A token is sealed under a replicated key, so every member can verify it. It is valid for the TTL
+//! after it was issued and, on a node where it is used, for the TTL after its last use. Whether the
+//! user has changed since is checked by the state machine.
 //!
 //! ```text
 //! base64url(nonce (24)  sealed(issued at, Unix ms (8)  auth revision (8)  user name)  tag (16))
@@ -19,25 +18,25 @@ use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
 use store_mvcc::{Caller, TokenKey};
 
-/// What the key is used for, should it ever be used for something else.
+/// Associated data for domain separation, in case the key is ever used for something else.
 const PURPOSE: &[u8] = b"skein auth token 1";
 const NONCE: usize = 24;
-/// Longer ones are not looked into: no name that a request could bring is.
+/// Longer tokens are rejected without decoding; no valid user name produces one.
 const TOKEN_BYTES_MAX: usize = 8 * 1024;
-/// Tokens whose last use is remembered. Those beyond count from when they were issued only.
+/// The most tokens whose last use is tracked. Further tokens are valid only from their issue time.
 const REMEMBERED_MAX: usize = 65_536;
 
 type Nonce = [u8; NONCE];
 
-/// The tokens of one node.
+/// Verifies tokens and tracks their use on this node.
 #[derive(Debug)]
 pub(crate) struct Tokens {
     ttl_ms: u64,
-    /// When each was last used here.
+    /// When each token was last used on this node.
     used: Mutex<HashMap<Nonce, u64>>,
 }
 
-/// Now, as tokens tell time. Members' clocks need not agree by more than a part of a token's life.
+/// The Unix time in milliseconds. The members' clocks must agree only within a fraction of the TTL.
 pub(crate) fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(0, |since| {
@@ -53,7 +52,7 @@ impl Tokens {
         }
     }
 
-    /// A token for the user `name`, whose password was right at this auth revision.
+    /// Issues a token for the user `name`, whose password was verified at this auth revision.
     pub(crate) fn issue(key: TokenKey, name: &str, revision: u64, now_ms: u64) -> String {
         let nonce: Nonce = rand::random();
         let text = [
@@ -67,11 +66,11 @@ impl Tokens {
             aad: PURPOSE,
         };
         let sealed = cipher(key).encrypt(XNonce::from_slice(&nonce), payload);
-        let sealed = sealed.expect("a name is far shorter than what the cipher takes");
+        let sealed = sealed.expect("a user name is far below the cipher's size limit");
         URL_SAFE_NO_PAD.encode([&nonce[..], &sealed].concat())
     }
 
-    /// Whose token it is, if it is one and its time is not over; using it prolongs it.
+    /// Returns the user of a valid, unexpired token, and extends the token's lifetime.
     pub(crate) fn open(&self, key: TokenKey, token: &[u8], now_ms: u64) -> Option<Caller> {
         if token.len() > TOKEN_BYTES_MAX {
             return None;
@@ -132,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_tells_whose_it_is_at_every_node_that_has_the_key() {
+    fn every_node_with_the_key_accepts_a_token() {
         let token = Tokens::issue(KEY, "ann", 9, START);
         for node in [tokens(), tokens()] {
             let opened = node.open(KEY, token.as_bytes(), START);
@@ -144,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_was_changed_anywhere_is_none() {
+    fn rejects_a_modified_or_truncated_token() {
         let token = Tokens::issue(KEY, "ann", 9, START).into_bytes();
         let node = tokens();
         for at in 0..token.len() {
@@ -159,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_lives_on_where_it_is_used_and_ends_where_it_is_not() {
+    fn use_extends_a_token_only_on_that_node() {
         let token = Tokens::issue(KEY, "ann", 9, START);
         let (used, idle) = (tokens(), tokens());
         let open = |node: &Tokens, after: u64| node.open(KEY, token.as_bytes(), START + after);
@@ -170,12 +169,12 @@ mod tests {
         assert!(open(&used, 1_099_999).is_none());
         assert!(
             open(&used, 1_099_999).is_none(),
-            "asking did not prolong it"
+            "a rejected use does not extend it"
         );
     }
 
     #[test]
-    fn what_is_remembered_is_bounded() {
+    fn the_number_of_tracked_tokens_is_bounded() {
         let node = tokens();
         for n in 0..REMEMBERED_MAX as u64 + 10 {
             let mut nonce = Nonce::default();
@@ -185,6 +184,10 @@ mod tests {
         assert_eq!(node.used.lock().unwrap().len(), REMEMBERED_MAX);
         let later = START + 400_000;
         assert!(node.touch([9; NONCE], later, later));
-        assert_eq!(node.used.lock().unwrap().len(), 1, "the old ones made room");
+        assert_eq!(
+            node.used.lock().unwrap().len(),
+            1,
+            "expired entries were dropped"
+        );
     }
 }

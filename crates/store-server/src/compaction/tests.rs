@@ -1,4 +1,4 @@
-//! What is due, over a simulated life of a store.
+//! The compaction policy, on a simulated store.
 
 use std::cell::RefCell;
 
@@ -10,7 +10,7 @@ use super::*;
 
 const MIB: u64 = 1 << 20;
 
-/// A store whose revisions have one size; history is what lies between the two revisions.
+/// A store whose revisions all have the same size.
 #[derive(Debug, Clone, Copy)]
 struct Sim {
     revision: i64,
@@ -30,7 +30,7 @@ impl Sim {
         }
     }
 
-    /// Does all that is due; every step is small and goes forward.
+    /// Compacts until nothing is due, checking that every step is small and makes progress.
     fn settle(&mut self, policy: &CompactionPolicy, now: Duration) {
         while let Some(to) = policy.next_target(now, self.stats()) {
             let start = self.compact_revision.max(1);
@@ -53,7 +53,7 @@ fn seconds(n: u64) -> Duration {
 }
 
 #[test]
-fn an_hour_is_kept_and_what_is_older_goes() {
+fn keeps_the_retention_period_and_compacts_older_revisions() {
     let mut policy = CompactionPolicy::new(limits(3_600, 10, u64::MAX), u64::MAX);
     let mut sim = Sim {
         revision: 1,
@@ -76,7 +76,7 @@ fn an_hour_is_kept_and_what_is_older_goes() {
 }
 
 #[test]
-fn the_least_number_is_kept_however_old() {
+fn keeps_the_minimum_number_of_revisions_regardless_of_age() {
     let mut policy = CompactionPolicy::new(limits(1, 50, u64::MAX), u64::MAX);
     let mut sim = Sim {
         revision: 200,
@@ -93,7 +93,7 @@ fn the_least_number_is_kept_however_old() {
 }
 
 #[test]
-fn bytes_win_over_age_and_number_and_take_no_more_than_needed() {
+fn the_byte_limit_wins_and_compacts_no_more_than_needed() {
     let policy = CompactionPolicy::new(limits(3_600, 10_000, 256 * MIB), u64::MAX);
     let mut sim = Sim {
         revision: 300,
@@ -107,7 +107,7 @@ fn bytes_win_over_age_and_number_and_take_no_more_than_needed() {
 }
 
 #[test]
-fn history_makes_way_for_current_rows() {
+fn history_shrinks_as_live_data_fills_the_quota() {
     let quota = 160 * MIB;
     let policy = CompactionPolicy::new(limits(3_600, 10_000, 256 * MIB), quota);
     let mut sim = Sim {
@@ -117,7 +117,7 @@ fn history_makes_way_for_current_rows() {
         live_bytes: 40 * MIB,
     };
     sim.settle(&policy, seconds(0));
-    assert_eq!(sim.compact_revision, -1, "there is room for both");
+    assert_eq!(sim.compact_revision, -1, "both fit the quota");
     sim.live_bytes = 100 * MIB;
     sim.settle(&policy, seconds(0));
     let history = sim.stats().history_bytes;
@@ -130,8 +130,8 @@ fn history_makes_way_for_current_rows() {
     );
 }
 
-/// What a client hears that compacts 5,000 revisions when the proposal `fails_at` meets this error, and up to where
-/// history is gone then.
+/// Compacts 5,000 revisions, with proposal number `fails_at` failing with `error`. Returns the
+/// client's result and the compact revision.
 fn compacted(fails_at: usize, error: ProposeError) -> (Result<Outcome, ProposeError>, i64) {
     let mut machine = Machine::new();
     for _ in 0..5_000 {
@@ -156,7 +156,7 @@ fn compacted(fails_at: usize, error: ProposeError) -> (Result<Outcome, ProposeEr
 }
 
 #[test]
-fn a_compaction_that_was_done_in_part_is_never_told_as_not_done() {
+fn a_partial_compaction_is_never_reported_as_not_proposed() {
     for error in [
         ProposeError::Overloaded,
         ProposeError::NotProposed("the disk is full".to_owned()),
@@ -182,10 +182,10 @@ fn a_compaction_that_was_done_in_part_is_never_told_as_not_done() {
 }
 
 proptest! {
-    /// Whatever happens when: what is younger than the time to keep stays, unless bytes forbid it;
-    /// the bounds of bytes hold; the clock remembers little.
+    /// For any sequence of writes and pauses: revisions within the retention period stay unless the
+    /// byte limit is exceeded, the byte limit holds, and the number of samples is bounded.
     #[test]
-    fn the_bounds_hold(
+    fn retention_and_size_limits_hold(
         keep in 0_u64..5_000,
         min_revisions in 0_u64..500,
         max_bytes in 0_u64..2_000_000,
@@ -195,7 +195,7 @@ proptest! {
         let mut policy = CompactionPolicy::new(limits(keep, min_revisions, max_bytes), u64::MAX);
         let mut sim = Sim { revision: 1, compact_revision: -1, bytes_each, live_bytes: 0 };
         let mut now = 0;
-        // When each revision was the newest for the last time.
+        // The last time at which each revision was the newest.
         let mut newest_at: Vec<(u64, i64)> = Vec::new();
         for (pause, writes) in steps {
             now += pause;
@@ -208,11 +208,11 @@ proptest! {
             prop_assert!(policy.samples.len() <= SAMPLES_PER_RETENTION as usize + 2);
             prop_assert!(sim.stats().history_bytes <= max_bytes.max(bytes_each));
             if !over && sim.compact_revision > before {
-                // What could be read then can be read still.
+                // Everything within the retention period is still readable.
                 let old_enough = newest_at
                     .iter()
                     .any(|(at, revision)| now - at >= keep && *revision >= sim.compact_revision);
-                prop_assert!(old_enough, "{} went too early", sim.compact_revision);
+                prop_assert!(old_enough, "{} was compacted too early", sim.compact_revision);
                 let left = u64::try_from(sim.revision - sim.compact_revision).unwrap();
                 prop_assert!(left >= min_revisions);
             }

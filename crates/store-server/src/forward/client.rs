@@ -1,7 +1,7 @@
-//! Calls of this node to the leader's `Forward` service.
+//! The client of the leader's `Forward` service.
 //!
-//! Owns the connections and the certainty about what was sent: a call that never left may be tried
-//! elsewhere, one that may have arrived has an unknown outcome. Never retries by itself.
+//! It keeps the connections and classifies failures: a call that was never sent can be retried,
+//! while one that may have arrived has an unknown outcome. Retrying is left to the caller.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -28,20 +28,19 @@ use crate::limits::FORWARD_RESPONSE_BYTES_MAX;
 use crate::request::response::{CommandResponse, WriteOutcome};
 use crate::write::WriteError;
 
-/// The metadata that names the caller's mesh, 16 hex digits, as on every call between nodes.
+/// The metadata key for the caller's mesh id (16 hex digits), sent with every call between nodes.
 pub(crate) const MESH_KEY: &str = "skein-mesh-id";
-/// How long a node may take to accept a connection, DNS and TLS included, also across a slow link.
+/// The connect timeout, including DNS and TLS. It allows for a slow link.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The largest that HTTP/2 allows. h2 closes a connection once short DATA frames have cost half of
 /// this, and never refunds those of a cancelled call. Memory is bounded by each stream's window.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
-/// A silent connection is probed this often, and given up after as long without an answer, so a
-/// vanished host costs a caller seconds, not minutes.
+/// The interval and timeout of keep-alive pings, so that a dead host is noticed in seconds.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// Connections that are kept. One more, and all are dropped: members are few, so these are stale.
+/// The limit of cached connections. Beyond it all are dropped: members are few, so most are stale.
 const CHANNELS_MAX: usize = 64;
 
-/// Connections to whoever leads, by peer address.
+/// Connections to current and former leaders, by peer address.
 pub(crate) struct LeaderClient {
     channels: Mutex<HashMap<String, Channel>>,
     senders: Mutex<HashMap<String, ProposalSender>>,
@@ -59,7 +58,7 @@ impl LeaderClient {
         }
     }
 
-    /// Has the leader admit and propose a command, in its caller's name.
+    /// Forwards a proposal to the leader, which admits and proposes it on behalf of its caller.
     pub(crate) async fn propose(
         &self,
         leader: &Leader,
@@ -75,7 +74,7 @@ impl LeaderClient {
         )
     }
 
-    /// Has the leader change the members.
+    /// Forwards a membership change to the leader.
     pub(crate) async fn change_members(
         &self,
         leader: &Leader,
@@ -102,7 +101,7 @@ impl LeaderClient {
         }
     }
 
-    /// Asks the leader up to where a reader must have applied.
+    /// Requests the index that this node must have applied to serve a linearizable read.
     pub(crate) async fn read_index(
         &self,
         leader: &Leader,
@@ -114,7 +113,7 @@ impl LeaderClient {
             .await
             .map_err(|_| errors::timeout())?;
         let reply = reply.map_err(|status| {
-            tracing::debug!(%status, leader = %leader.id, "lost the leader's answer to a read");
+            tracing::debug!(%status, leader = %leader.id, "failed to get the read index from the leader");
             errors::timeout_due_to_connection_lost()
         })?;
         match reply.into_inner().result {
@@ -137,7 +136,7 @@ impl LeaderClient {
         Ok(client(channel))
     }
 
-    /// The stream of proposals to that node.
+    /// The proposal stream to that node, opened if needed.
     fn sender(&self, peer_addr: &str) -> Result<ProposalSender, Status> {
         let mut senders = self.senders.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(relay) = senders.get(peer_addr).filter(|relay| !relay.has_ended()) {
@@ -158,7 +157,7 @@ impl LeaderClient {
     }
 }
 
-/// A call from a node of this mesh.
+/// Builds a request that carries the mesh id.
 pub(crate) fn request_of<T>(mesh_id: MeshId, message: T) -> Request<T> {
     let mut request = Request::new(message);
     let text = mesh_id.to_string().parse().expect("hex digits are ASCII");
@@ -166,7 +165,7 @@ pub(crate) fn request_of<T>(mesh_id: MeshId, message: T) -> Request<T> {
     request
 }
 
-/// The mesh that a call names.
+/// The mesh id in a request's metadata.
 pub(crate) fn mesh_of<T>(request: &Request<T>) -> Option<MeshId> {
     request
         .metadata()
@@ -181,7 +180,7 @@ pub(crate) fn mesh_of<T>(request: &Request<T>) -> Option<MeshId> {
 pub(crate) fn connect(peer_addr: &str, tls: Option<&Dialer>) -> Result<Channel, Status> {
     let endpoint = Endpoint::from_shared(format!("http://{peer_addr}")).map_err(|_| {
         Status::unavailable(format!(
-            "skein: the peer address `{peer_addr}` is not HOST:PORT"
+            "skein: invalid peer address `{peer_addr}`: expected HOST:PORT"
         ))
     })?;
     let endpoint = endpoint
@@ -200,13 +199,13 @@ pub(crate) fn client(channel: Channel) -> ForwardClient<Channel> {
 }
 
 fn not_forwarded(status: Status) -> WriteError {
-    tracing::debug!(%status, "a write was not forwarded");
+    tracing::debug!(%status, "failed to forward a write");
     WriteError::NotLeader(None)
 }
 
-/// What is known about a proposal without an answer.
+/// Classifies a forwarded proposal that got no reply.
 fn write_error_from_send(error: &SendError, leader: &Leader) -> WriteError {
-    tracing::debug!(?error, leader = %leader.id, "no answer to a proposal");
+    tracing::debug!(?error, leader = %leader.id, "no reply to a forwarded proposal");
     WriteError::Final(match error {
         SendError::NotSent => return WriteError::NotLeader(None),
         SendError::Full => Proposed::No.mark(errors::too_many_requests()),
@@ -249,13 +248,12 @@ fn write_error(failure: &pb::Failure) -> WriteError {
     }
 }
 
-/// The status that a failure tells.
 pub(crate) fn status_of(failure: &pb::Failure) -> Status {
     let code = i32::try_from(failure.code).map_or(Code::Unknown, Code::from_i32);
     Status::new(code, failure.message.clone())
 }
 
-/// Who leads, as a failure tells it.
+/// The leader that a failure redirects to, if any.
 pub(crate) fn leader_of(failure: &pb::Failure) -> Option<Leader> {
     let known = failure.leader_id != 0 && !failure.leader_peer_addr.is_empty();
     let leader = Leader {
@@ -267,6 +265,6 @@ pub(crate) fn leader_of(failure: &pb::Failure) -> Option<Leader> {
 
 fn unknown_reply() -> Status {
     Status::unknown(
-        "skein: the leader's answer is of an unknown kind; run the same version everywhere",
+        "skein: unknown kind of response from the leader; run the same version on all nodes",
     )
 }

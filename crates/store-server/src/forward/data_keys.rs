@@ -1,6 +1,5 @@
-//! How a node shares its data keys with another one.
-//!
-//! Owns the call. Never sees a key: they travel sealed, and the node keeps them.
+//! The call that exchanges data keys with another node. The keys are sealed and opaque to the
+//! store.
 
 use store_api::errors;
 use store_api::skeinpb as pb;
@@ -11,11 +10,12 @@ use tonic::Status;
 use crate::forward::client::{client, connect, request_of};
 use crate::membership::join_client::RESPONSE_TIMEOUT;
 
-/// Tells the member at `peer_addr` the data keys of this node; answers with all that it has on its
-/// disk then.
+/// Sends this node's data keys to the member at `peer_addr`, and returns all keys that the member
+/// then has on disk.
 ///
 /// # Errors
-/// It did not answer, or keeps none; whoever is too old to know of data keys is `Unimplemented`.
+/// The member did not respond or could not store the keys. `Unimplemented` if its version has no
+/// data keys.
 pub async fn share_keys(
     store: &Store,
     peer_addr: &str,

@@ -1,7 +1,6 @@
-//! The leader's end of a stream of proposals from another node ([`crate::forward::sender`]).
+//! The leader's side of a follower's proposal stream ([`super::sender`]).
 //!
-//! Owns the gathering of answers: what is applied together is answered in one message. Never
-//! decides anything about a proposal.
+//! Proposals that are applied together get their replies in one message.
 
 use std::future::Future;
 
@@ -15,8 +14,8 @@ use tonic::Status;
 
 use crate::limits::FORWARD_BATCH_BYTES;
 
-/// Answers each proposal of `messages` by `answer`. Reads on only while fewer than the store's
-/// queue holds are under way; ends when the messages have ended and all are answered.
+/// Runs `propose` for each proposal in `messages` and streams the replies. Stops reading while
+/// [`PROPOSALS_MAX`] are in flight. Ends when the input has ended and all replies are sent.
 pub(crate) fn answers<M, F>(
     messages: M,
     propose: impl Fn(pb::Proposal) -> F + Send + 'static,
@@ -37,7 +36,7 @@ where
 }
 
 struct ProposalReceiver<M, A> {
-    /// `None` once they have ended.
+    /// `None` once the input has ended.
     messages: Option<M>,
     in_flight: FuturesUnordered<BoxFuture<'static, pb::NumberedReply>>,
     propose: A,
@@ -49,7 +48,7 @@ where
     A: Fn(pb::Proposal) -> F,
     F: Future<Output = pb::ProposeReply> + Send + 'static,
 {
-    /// The answers of the next message; `None` at the end.
+    /// The next batch of replies; `None` at the end.
     async fn next(&mut self) -> Option<Vec<pb::NumberedReply>> {
         loop {
             let has_capacity = self.in_flight.len() < PROPOSALS_MAX;
@@ -81,7 +80,7 @@ where
         }
     }
 
-    /// `first`, and whatever else is ready.
+    /// Batches `first` with the other replies that are ready.
     fn batch(&mut self, first: pb::NumberedReply) -> Vec<pb::NumberedReply> {
         let mut bytes = first.encoded_len();
         let mut replies = vec![first];
@@ -95,7 +94,7 @@ where
     }
 }
 
-/// The next message; `None` when there is none any more, however that came.
+/// The next message; `None` if the stream has ended or failed.
 async fn read<M>(messages: &mut Option<M>) -> Option<pb::ProposeManyRequest>
 where
     M: Stream<Item = Result<pb::ProposeManyRequest, Status>> + Unpin,
@@ -128,7 +127,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_ready_together_is_answered_together_and_the_rest_later() {
+    async fn batches_the_replies_that_are_ready_together() {
         let (sender, messages) = mpsc::channel(4);
         let (open, gate) = watch::channel(false);
         let calls = std::sync::atomic::AtomicU64::new(0);
@@ -153,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_more_is_read_while_too_many_are_under_way() {
+    async fn stops_reading_while_too_many_proposals_are_in_flight() {
         let (sender, messages) = mpsc::channel(4);
         let (open, gate) = watch::channel(false);
         let propose = move |_| {
@@ -178,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_broken_stream_ends_after_what_was_read_is_answered() {
+    async fn a_failed_stream_ends_after_the_pending_replies() {
         let messages = stream::iter([message([7]), Err(Status::cancelled("gone")), message([8])]);
         let propose = |_| std::future::ready(pb::ProposeReply::default());
         let mut replies = Box::pin(answers(messages, propose));

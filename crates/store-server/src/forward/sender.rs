@@ -1,10 +1,9 @@
-//! Proposals of this node on their way to the leader, many in one message.
+//! The follower's side of the proposal stream to the leader.
 //!
-//! Owns the stream to each leader, what waits for its next message, and the certainty about what
-//! was sent: what still waits when its caller gives up, or when the stream ends, was surely never
-//! proposed; what was sent may have been. Never retries by itself.
-//!
-//! One call of its own for each proposal would cost both ends more than the proposal does.
+//! Proposals are sent in batches, because a call per proposal would cost both nodes more than the
+//! proposal itself. A proposal that is still queued when its caller gives up, or when the stream
+//! ends, was certainly not proposed; one that was sent may have been. Retrying is left to the
+//! caller.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,16 +22,16 @@ use tonic::{Request, Status};
 
 use crate::limits::{FORWARD_BATCH_BYTES, FORWARD_BATCH_PROPOSALS};
 
-/// Why a relayed proposal has no answer.
+/// Why a forwarded proposal got no reply.
 #[derive(Debug, Clone)]
 pub(crate) enum SendError {
-    /// Surely never sent, or refused unread.
+    /// It was never sent, or the leader rejected the stream without reading it.
     NotSent,
-    /// More wait already than the leader takes. Surely never sent.
+    /// The queue is full, so it was never sent.
     Full,
-    /// Sent, and then the connection was lost: perhaps proposed.
+    /// It was sent and the connection was lost; it may have been proposed.
     Lost,
-    /// Sent, and not answered in time: perhaps proposed.
+    /// It was sent and timed out; it may have been proposed.
     TimedOut,
 }
 
@@ -42,21 +41,21 @@ pub(crate) struct ProposalSender {
     queue: mpsc::Sender<QueuedProposal>,
 }
 
-/// A proposal that is not sent yet.
 struct QueuedProposal {
     proposal: pb::Proposal,
-    /// Set by whoever comes first: the sender, or the caller who gives up.
+    /// Set by the sender when it sends the proposal, or by the caller when it gives up. The first
+    /// wins.
     claimed: Arc<AtomicBool>,
     reply: oneshot::Sender<Option<pb::ProposeReply>>,
 }
 
-/// Those that were sent and wait for their answers, by their numbers. An answer of `None` means
-/// that the other side surely did nothing.
+/// The reply channels of sent proposals, by number. `None` on one means that the leader never read
+/// it.
 type InFlight = Arc<Mutex<HashMap<u64, oneshot::Sender<Option<pb::ProposeReply>>>>>;
 
 impl ProposalSender {
-    /// Opens a stream to `peer_addr`, which lives while that node leads, as far as `status` tells.
-    /// `call` brings the metadata.
+    /// Opens a stream to `peer_addr`, which stays open while `status` shows that node as the
+    /// leader. `call` supplies the metadata.
     pub(crate) fn open(
         peer_addr: String,
         mut client: ForwardClient<Channel>,
@@ -77,25 +76,25 @@ impl ProposalSender {
             let messages = Box::pin(stream::unfold(outgoing, Outgoing::next));
             let request = Request::from_parts(metadata, extensions, messages);
             if let Err(status) = dispatch_replies(&mut client, request, &in_flight).await {
-                tracing::debug!(%status, "a stream of proposals to the leader ended");
+                tracing::debug!(%status, "the proposal stream to the leader failed");
                 if was_never_read(&status) {
                     for (_, response) in lock(&in_flight).drain() {
                         let _ = response.send(None);
                     }
                 }
             }
-            // The others learn that they are lost as their senders go.
+            // Dropping the remaining channels reports their proposals as lost.
             lock(&in_flight).clear();
         });
         Self { queue }
     }
 
-    /// Whether the stream has ended: then another must be opened.
+    /// Whether the stream has ended, so that a new one is needed.
     pub(crate) fn has_ended(&self) -> bool {
         self.queue.is_closed()
     }
 
-    /// Sends a proposal and waits for its answer.
+    /// Sends a proposal and waits for its reply.
     pub(crate) async fn propose(
         &self,
         proposal: pb::Proposal,
@@ -112,7 +111,7 @@ impl ProposalSender {
             mpsc::error::TrySendError::Full(_) => SendError::Full,
             mpsc::error::TrySendError::Closed(_) => SendError::NotSent,
         })?;
-        // Also takes the proposal back when the caller drops this future.
+        // Also withdraws the proposal if the caller drops this future.
         let withdraw = Withdraw(claimed);
         match timeout_at(deadline, replied).await {
             Ok(Ok(Some(reply))) => Ok(reply),
@@ -124,11 +123,11 @@ impl ProposalSender {
     }
 }
 
-/// Takes a proposal back, if it was not sent yet.
+/// Withdraws a proposal that has not been sent yet.
 struct Withdraw(Arc<AtomicBool>);
 
 impl Withdraw {
-    /// Whether the proposal is now certain never to be sent.
+    /// Returns whether the proposal is now certain never to be sent.
     fn try_withdraw(&self) -> bool {
         !self.0.swap(true, Ordering::AcqRel)
     }
@@ -140,7 +139,7 @@ impl Drop for Withdraw {
     }
 }
 
-/// What makes a stream's messages.
+/// Produces the request messages of a stream.
 struct Outgoing {
     peer_addr: String,
     status: watch::Receiver<RaftStatus>,
@@ -150,8 +149,8 @@ struct Outgoing {
 }
 
 impl Outgoing {
-    /// The next message: all that waits, and fits. `None` when the node leads no longer, or when
-    /// nobody can ask any more; what waits then goes back unsent.
+    /// The next batch. Returns `None` when the peer is no longer the leader or all senders are
+    /// dropped; queued proposals then fail as not sent.
     async fn next(mut self) -> Option<(pb::ProposeManyRequest, Self)> {
         loop {
             let Self {
@@ -165,7 +164,7 @@ impl Outgoing {
                 first = waiting.recv() => first?,
                 _ = status.wait_for(|now| !is_leader(now, peer_addr)) => return None,
             };
-            // Whoever is about to propose gets into the same message.
+            // Let tasks that are about to propose join this batch.
             tokio::task::yield_now().await;
             let message = self.batch(first);
             if !message.proposals.is_empty() {
@@ -179,7 +178,7 @@ impl Outgoing {
         let mut bytes = 0;
         let mut candidate = Some(first);
         while let Some(queued) = candidate {
-            // Claimed already: its caller gave up.
+            // Skip a proposal that its caller has withdrawn.
             if !queued.claimed.swap(true, Ordering::AcqRel) {
                 bytes += queued.proposal.encoded_len();
                 self.last_number += 1;
@@ -206,7 +205,7 @@ fn is_leader(status: &RaftStatus, peer_addr: &str) -> bool {
     leader.is_some_and(|leader| leader.peer_addr == peer_addr)
 }
 
-/// Runs the call, handing out the answers, until one side ends it.
+/// Runs the call and passes each reply to its caller, until either side closes the stream.
 async fn dispatch_replies<S>(
     client: &mut ForwardClient<Channel>,
     request: Request<S>,
@@ -219,7 +218,7 @@ where
     while let Some(message) = replies.message().await? {
         let mut sent = lock(in_flight);
         for numbered in message.replies {
-            // Nobody waits for what was answered late.
+            // The caller is gone if it has timed out.
             if let Some(response) = sent.remove(&numbered.number) {
                 let _ = response.send(Some(numbered.reply.unwrap_or_default()));
             }
@@ -228,7 +227,7 @@ where
     Ok(())
 }
 
-/// Whether the whole call came to nothing, so that none of its proposals was read.
+/// Whether the call failed as a whole, before the leader read any proposal.
 fn was_never_read(status: &Status) -> bool {
     never_processed(status) || Proposed::of(status) == Some(Proposed::No)
 }

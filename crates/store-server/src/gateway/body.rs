@@ -1,7 +1,5 @@
-//! The JSON objects in the body of a request.
-//!
-//! Owns the limits on size and time, and where one object of a stream ends and the next begins.
-//! Never looks into an object.
+//! Reads JSON request bodies within the size and time limits, and splits a streamed body into
+//! objects without parsing them.
 
 use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -13,10 +11,10 @@ use tonic::codegen::http::{HeaderMap, header};
 
 use crate::limits::{JSON_BODY_TIMEOUT, JSON_BYTES_MAX};
 
-/// The whole body, which is one object or nothing.
+/// Reads the whole body, which is one object or empty.
 ///
 /// # Errors
-/// When it is too large, late, or breaks off.
+/// The body is too large, times out or is interrupted.
 pub(super) async fn read_all(headers: &HeaderMap, body: Body) -> Result<Bytes, Status> {
     let declared = headers.get(header::CONTENT_LENGTH);
     let declared = declared.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
@@ -40,10 +38,10 @@ pub(super) async fn read_all(headers: &HeaderMap, body: Body) -> Result<Bytes, S
 }
 
 fn interrupted(error: &(dyn std::error::Error + Send + Sync)) -> Status {
-    Status::cancelled(format!("skein: the body broke off: {error}"))
+    Status::cancelled(format!("skein: the request body was interrupted: {error}"))
 }
 
-/// The objects of a body, one after the other, as they arrive.
+/// The JSON objects of a streamed body.
 pub(super) struct ObjectStream {
     body: Body,
     buffer: BytesMut,
@@ -59,10 +57,10 @@ impl ObjectStream {
         }
     }
 
-    /// Waits for the next object; `None` once the client has sent its last.
+    /// Waits for the next object; `None` at the end of the body.
     ///
     /// # Errors
-    /// When what arrives is no object, is too large, or breaks off.
+    /// The input is not a JSON object, is too large or is interrupted.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             let object = self.splitter.next(&mut self.buffer)?;
@@ -76,7 +74,7 @@ impl ObjectStream {
                 return match self.buffer.is_empty() {
                     true => Ok(None),
                     false => Err(Status::invalid_argument(
-                        "skein: the body ends within a JSON object",
+                        "skein: the body ends inside a JSON object",
                     )),
                 };
             };
@@ -88,7 +86,7 @@ impl ObjectStream {
     }
 }
 
-/// How far an object was looked at.
+/// Finds the end of a JSON object incrementally.
 #[derive(Debug, Default)]
 pub(super) struct ObjectSplitter {
     scanned: usize,
@@ -98,7 +96,7 @@ pub(super) struct ObjectSplitter {
 }
 
 impl ObjectSplitter {
-    /// Cuts off the first object, if all of it has arrived.
+    /// Splits off the first object, once it is complete.
     pub(super) fn next(&mut self, buffer: &mut BytesMut) -> Result<Option<Bytes>, Status> {
         if self.scanned == 0 {
             let space = buffer.iter().take_while(|byte| byte.is_ascii_whitespace());
@@ -106,7 +104,7 @@ impl ObjectSplitter {
             drop(buffer.split_to(space));
             if let Some(&first) = buffer.first().filter(|&&first| first != b'{') {
                 return Err(Status::invalid_argument(format!(
-                    "skein: a JSON object begins with `{{`, not with `{}`",
+                    "skein: expected `{{` at the start of a JSON object, found `{}`",
                     first.escape_ascii()
                 )));
             }
@@ -122,7 +120,7 @@ impl ObjectSplitter {
         Ok(None)
     }
 
-    /// Whether the object ends with this byte.
+    /// Scans one byte and returns whether it ends the object.
     fn scan(&mut self, byte: u8) -> bool {
         if self.in_string {
             match byte {
@@ -169,7 +167,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn objects_are_found_however_they_are_cut() {
+    async fn splits_objects_at_any_chunk_size() {
         let text = br#" {"a":{"b":"}\"{"}}{}
             {"c":["\\"]} "#;
         for chunk in [1, 2, 7, 1000] {
@@ -181,25 +179,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_object_is_named_after_those_before_it() {
+    async fn reports_invalid_input_after_the_valid_objects() {
         let cases: [(&[u8], &str); 4] = [
-            (b"{} x", "a JSON object begins with `{`, not with `x`"),
-            (b"{}\n\x16\x03", "not with `\\x16`"),
-            (b"{}[{}]", "not with `[`"),
-            (b"{} {\"a\":", "the body ends within a JSON object"),
+            (
+                b"{} x",
+                "expected `{` at the start of a JSON object, found `x`",
+            ),
+            (b"{}\n\x16\x03", "found `\\x16`"),
+            (b"{}[{}]", "found `[`"),
+            (b"{} {\"a\":", "the body ends inside a JSON object"),
         ];
         for (text, expected) in cases {
             for chunk in [1, 1000] {
                 let (found, error) = all(text, chunk).await;
                 assert_eq!(found, ["{}"]);
-                let error = error.expect("a fault");
+                let error = error.expect("an error");
                 assert!(error.message().contains(expected), "{error}");
             }
         }
     }
 
     #[tokio::test]
-    async fn an_endless_object_ends_at_the_limit() {
+    async fn an_endless_object_fails_at_the_size_limit() {
         let endless = futures_util::stream::repeat_with(|| {
             Ok::<_, std::convert::Infallible>(Frame::data(Bytes::from_static(&[b'{'; 65_536])))
         });

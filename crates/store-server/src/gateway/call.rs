@@ -1,8 +1,8 @@
-//! One JSON call: read, made into a gRPC call, answered in JSON.
+//! Handles one JSON request: transcodes it, makes the gRPC call in process, and transcodes the
+//! response.
 //!
-//! Owns what travels with a call (token, metadata, deadline) and the streams. The gRPC call stays
-//! inside the process: it goes to the services directly, through no socket. Never runs ahead of the
-//! client: the next message of a stream is made when the last one was taken.
+//! The token, metadata and deadline are passed on. Streams apply back-pressure: the next message is
+//! produced only when the client has taken the previous one.
 
 use std::sync::Arc;
 
@@ -26,18 +26,18 @@ use super::body::{self, ObjectStream};
 use super::error;
 use super::routes::{Method, Shape};
 
-/// What grpc-gateway puts before the name of metadata in a header.
+/// The prefix with which grpc-gateway maps an HTTP header to gRPC metadata.
 const METADATA_PREFIX: &str = "grpc-metadata-";
 const TOKEN: HeaderName = HeaderName::from_static("token");
 
-/// Answers one JSON call.
+/// Handles one JSON request.
 pub(super) async fn call(
     services: InProcess,
     method: Arc<Method>,
     request: http::Request<Body>,
 ) -> http::Response<Body> {
     let (head, body) = request.into_parts();
-    // The method ends a call at the caller's deadline, in gRPC's form: be ahead of it.
+    // Time out before the gRPC method does, so that the error is in JSON form.
     let deadline = rpc::response_timeout(&head.headers);
     let work = async {
         match method.shape {
@@ -72,8 +72,8 @@ async fn unary(
     let (_, message, mut extensions) = response.into_parts();
     let mut json = method.response.to_json(message)?;
     json.push(b'\n');
-    // It goes on taking the room that the same answer took as protobuf. Waiting for more, as JSON is
-    // larger, could wait for others that do the same.
+    // Reuse the reservation of the protobuf response although JSON is larger. Waiting for more
+    // while holding it could deadlock with other calls.
     let json = match extensions.remove::<Reservation>() {
         None => rpc::tracked(Bytes::from(json)),
         Some(reservation) => reservation.attach(json),
@@ -116,7 +116,7 @@ async fn streaming(
         responses,
         request_error: request_error.fuse(),
     };
-    // An error before the first message still has the status of the answer to itself.
+    // An error before the first message can still set the HTTP status.
     let first = responses.next().await.transpose()?;
     let rest = stream::unfold(Some(responses), async |responses| {
         let mut responses = responses?;
@@ -135,8 +135,8 @@ async fn streaming(
     Ok(response)
 }
 
-/// The messages after the first. What is wrong with one is told to the answering side, and ends
-/// them.
+/// The request messages after the first. An invalid one ends the stream, and its error goes to the
+/// response side.
 fn rest(
     objects: ObjectStream,
     method: Arc<Method>,
@@ -153,7 +153,7 @@ fn rest(
             match message {
                 Ok(message) => Some((message, (objects, method, error_sender))),
                 Err(status) => {
-                    // Nobody listens if the call is over.
+                    // The receiver is gone if the call has finished.
                     let _ = error_sender.send(status);
                     None
                 }
@@ -162,7 +162,7 @@ fn rest(
     )
 }
 
-/// The answers of a stream, as lines.
+/// The responses of a stream, one JSON line each.
 struct ResponseLines {
     method: Arc<Method>,
     responses: Streaming<Bytes>,
@@ -184,20 +184,20 @@ impl ResponseLines {
     }
 }
 
-/// A client of the services in this process. Their answers may be of any size, as in etcd.
+/// An in-process client. As in etcd, responses may have any size.
 fn client(services: InProcess) -> Grpc<InProcess> {
     Grpc::new(services).max_decoding_message_size(usize::MAX)
 }
 
-/// The gRPC request with what the HTTP request says beside its body.
+/// Builds the gRPC request with the metadata and extensions of the HTTP request.
 fn grpc_request<T>(mut head: Parts, message: T) -> Request<T> {
     let metadata = MetadataMap::from_headers(metadata(&head.headers));
-    // Who calls, and over which connection, is known by them.
+    // The extensions identify the caller and its connection.
     let extensions = std::mem::take(&mut head.extensions);
     Request::from_parts(metadata, extensions, message)
 }
 
-/// Metadata as etcd's gateway takes it from headers.
+/// Maps HTTP headers to gRPC metadata as etcd's gateway does.
 fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
@@ -210,7 +210,7 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
         metadata.insert(rpc::TIMEOUT_HEADER, deadline.clone());
     }
     if let Some(token) = headers.get(header::AUTHORIZATION) {
-        // etcd takes the bare token; some clients cannot help saying what it is.
+        // etcd expects the bare token, but some clients always add `Bearer`.
         let bare = token.to_str().ok().and_then(|token| {
             let (kind, bare) = token.split_once(' ')?;
             kind.eq_ignore_ascii_case("bearer")
@@ -221,7 +221,7 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
     metadata
 }
 
-/// The codec of messages that are encoded already.
+/// A codec that passes encoded messages through.
 #[derive(Debug, Clone, Copy)]
 struct Encoded;
 
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_become_the_metadata_that_etcds_gateway_makes_of_them() {
+    fn maps_headers_to_metadata_like_etcds_gateway() {
         let one = |name: &str, value: &str| vec![(name.to_owned(), value.to_owned())];
         assert_eq!(
             converted(&[("authorization", "abc.7")]),

@@ -1,7 +1,7 @@
-//! Errors as grpc-gateway tells them.
+//! Error responses in the format of grpc-gateway.
 //!
-//! Owns the HTTP status of each gRPC code and the two forms of the body: `error` as a text beside
-//! `code` and `message` for old clients and new, and `error` as an object inside a stream.
+//! A unary error has `error` as a string next to `code` and `message`, which suits old and new
+//! clients. Inside a stream, `error` is an object.
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -11,14 +11,14 @@ use tonic::body::Body;
 use tonic::codegen::http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use tonic::{Code, Status};
 
-/// Where a JSON client finds whether its write was proposed.
+/// The header that tells a JSON client whether its write was proposed.
 const PROPOSED: HeaderName = HeaderName::from_static("grpc-metadata-skein-proposed");
 
 /// The HTTP status that grpc-gateway gives a gRPC code.
 pub(super) fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
-        Code::Cancelled => StatusCode::from_u16(499).expect("499 is a status"),
+        Code::Cancelled => StatusCode::from_u16(499).expect("499 is a valid status code"),
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
             StatusCode::BAD_REQUEST
         }
@@ -34,7 +34,7 @@ pub(super) fn http_status(code: Code) -> StatusCode {
     }
 }
 
-/// The answer to a call that failed.
+/// The response to a failed call.
 pub(super) fn from_status(status: &Status) -> Response<Body> {
     let http = http_status(status.code());
     let mut response = json_response(http, error_body(status.code(), status.message()));
@@ -65,16 +65,16 @@ pub(super) fn stream_line(status: &Status) -> Vec<u8> {
     format!("{}\n", json!({ "error": error })).into_bytes()
 }
 
-/// Nothing is at this path.
+/// The response for an unknown path.
 pub(super) fn not_found(path: &str) -> Response<Body> {
     let message = format!(
-        "Not Found: nothing is at {path}; there are POST /v3/kv/range and etcd's other JSON calls, \
-         GET /version, /health, /livez, /readyz and /metrics, and gRPC"
+        "Not Found: unknown path {path}; this port serves gRPC, POST /v3/kv/range and etcd's \
+         other JSON calls, and GET /version, /health, /livez, /readyz and /metrics"
     );
     json_response(StatusCode::NOT_FOUND, error_body(Code::NotFound, &message))
 }
 
-/// The path is asked with another method.
+/// The response for a known path with the wrong method.
 pub(super) fn method_not_allowed(allow: &'static str) -> Response<Body> {
     let body = error_body(
         Code::Unimplemented,
@@ -86,19 +86,17 @@ pub(super) fn method_not_allowed(allow: &'static str) -> Response<Body> {
     response
 }
 
-/// A browser asks for a page of some site.
+/// The response to a request from a web page.
 pub(super) fn cross_origin() -> Response<Body> {
     from_status(&Status::permission_denied(
-        "skein: calls from web pages (with the header `origin`) are not taken",
+        "skein: requests from web pages (with an `Origin` header) are not allowed",
     ))
 }
 
-/// An answer with a JSON body.
 pub(super) fn json_response(status: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
     full_response(status, "application/json", body.into())
 }
 
-/// An answer with this body.
 pub(super) fn full_response(
     status: StatusCode,
     content_type: &'static str,

@@ -1,6 +1,4 @@
-//! JSON calls of any text, for `fuzz/`.
-//!
-//! Owns the claims about the cutting of a body and the transcoding of a message. Not part of the product.
+//! The fuzz target for JSON requests: body splitting and transcoding.
 
 use std::sync::{Arc, LazyLock};
 
@@ -9,8 +7,8 @@ use bytes::{Bytes, BytesMut};
 use super::body::ObjectSplitter;
 use super::routes::{Method, Methods};
 
-/// The objects of a body are the same however it arrives, and a message that is understood says the same
-/// when it is told in JSON. The first byte says which method is called.
+/// Splitting a body does not depend on the chunk size, and a valid message survives a round trip
+/// through JSON. The first byte selects the method.
 pub(crate) fn calls(bytes: &[u8]) {
     static METHODS: LazyLock<Vec<Arc<Method>>> = LazyLock::new(|| {
         let methods = Methods::all();
@@ -18,7 +16,12 @@ pub(crate) fn calls(bytes: &[u8]) {
         paths.sort_unstable();
         let found = paths.iter().map(|path| format!("/v3/{path}"));
         found
-            .map(|path| methods.find(&path).expect("a path of the table").clone())
+            .map(|path| {
+                methods
+                    .find(&path)
+                    .expect("the path is in the route table")
+                    .clone()
+            })
             .collect()
     });
     let Some((&method, body)) = bytes.split_first() else {
@@ -31,14 +34,23 @@ pub(crate) fn calls(bytes: &[u8]) {
         let Ok(message) = method.request.to_protobuf(&object) else {
             continue;
         };
-        let json = method.request.to_json(message).expect("it was written so");
-        let message = method.request.to_protobuf(&json).expect("it was told so");
-        let again = method.request.to_json(message).expect("it was written so");
+        let json = method
+            .request
+            .to_json(message)
+            .expect("the message was just encoded");
+        let message = method
+            .request
+            .to_protobuf(&json)
+            .expect("the JSON was just generated");
+        let again = method
+            .request
+            .to_json(message)
+            .expect("the message was just encoded");
         assert_eq!(json, again);
     }
 }
 
-/// Those in front of the first fault.
+/// The objects before the first error.
 fn objects(body: &[u8], chunk: usize) -> Vec<Bytes> {
     let (mut splitter, mut buffer, mut found) =
         (ObjectSplitter::default(), BytesMut::new(), Vec::new());

@@ -1,7 +1,6 @@
-//! etcd's HTTP pages: its version, its health in three forms, the metrics.
+//! etcd's HTTP pages: `/version`, `/metrics`, `/health`, `/livez` and `/readyz`.
 //!
-//! Owns their paths, parameters and texts. A check asks the same parts that answer clients. Never
-//! changes anything.
+//! The health checks are read-only and use the same code paths as client requests.
 
 use std::sync::Arc;
 
@@ -22,23 +21,22 @@ use crate::read::Reader;
 use crate::request::deadline::LeaderDeadline;
 use crate::services::maintenance::{API_VERSION, MaintenanceService};
 
-/// Writes all metrics of the node in OpenMetrics' text. Called where blocking is allowed.
+/// Renders all metrics of the node as OpenMetrics text. Called on a thread that may block.
 pub type MetricsText = Arc<dyn Fn() -> String + Send + Sync>;
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// A page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Page {
     Version,
     Metrics,
     Health,
-    /// The checks of `/livez`, `/readyz`, or one of them.
+    /// `/livez`, `/readyz`, or a single check below them.
     Checks(&'static [Check]),
 }
 
-/// What `/livez` and `/readyz` look at.
+/// A check of `/livez` or `/readyz`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Check {
     DataCorruption,
@@ -127,7 +125,6 @@ impl Pages {
         }
     }
 
-    /// Answers a request for `page`.
     pub(super) async fn serve(&self, page: Page, request: http::Request<Body>) -> Response<Body> {
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             return error::method_not_allowed("GET, HEAD");
@@ -156,7 +153,7 @@ impl Pages {
             return text(StatusCode::SERVICE_UNAVAILABLE, TEXT, String::new());
         };
         let metrics = self.metrics.clone();
-        // The turn lasts as long as the work, also when nobody waits for it any more.
+        // The permit is held until the work finishes, even if the client has disconnected.
         let work = move || {
             let _permit = permit;
             exposition.body(metrics())
@@ -173,7 +170,7 @@ impl Pages {
             Err(error) => text(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 TEXT,
-                format!("the metrics cannot be written: {error}\n"),
+                format!("failed to render the metrics: {error}\n"),
             ),
         }
     }
@@ -187,7 +184,7 @@ impl Pages {
         text(status, JSON, format!("{body}\n"))
     }
 
-    /// Why this node, or with it the mesh, is not healthy.
+    /// Why this node or the cluster is unhealthy; `None` if it is healthy.
     async fn unhealthy_reason(&self, query: Query<'_>) -> Option<String> {
         let serializable = query.values("serializable").next() == Some("true");
         for alarm in self.alarms().await {
@@ -254,7 +251,7 @@ impl Pages {
     }
 
     async fn alarms(&self) -> Vec<AlarmType> {
-        // The zero request lists all.
+        // The default request lists all alarms.
         let listed = self
             .maintenance
             .alarm(Request::new(AlarmRequest::default()))
@@ -268,12 +265,12 @@ impl Pages {
     }
 }
 
-/// The parameters of a page.
+/// The query string of a request.
 #[derive(Debug, Clone, Copy)]
 struct Query<'a>(&'a str);
 
 impl<'a> Query<'a> {
-    /// All values of a parameter; one without a value has an empty one.
+    /// All values of a parameter. A parameter without `=` has an empty value.
     fn values(self, name: &str) -> impl Iterator<Item = &'a str> {
         let pairs = self.0.split('&');
         let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));

@@ -1,6 +1,6 @@
-//! Which JSON path stands for which gRPC method, as in etcd.
+//! The route table from JSON paths to gRPC methods, as in etcd.
 //!
-//! Owns the table. What a method takes and gives is read from the descriptors.
+//! The request and response types come from the protobuf descriptors.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use tonic::codegen::http::uri::PathAndQuery;
 
 use super::transcode::Transcoder;
 
-/// What a path of the table begins with: now, and in etcd up to 3.4.
+/// The path prefixes: the current one, and the one of etcd 3.4 and older.
 const PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];
 
-/// Service, method, and its paths below a prefix. `KV.RangeStream` has none in etcd either.
+/// Service, method, and paths after the prefix. `KV.RangeStream` has no path in etcd either.
 const TABLE: &[(&str, &str, &[&str])] = &[
     ("etcdserverpb.KV", "Range", &["kv/range"]),
     ("etcdserverpb.KV", "Put", &["kv/put"]),
@@ -138,14 +138,11 @@ pub(super) struct Method {
     pub(super) shape: Shape,
 }
 
-/// How many messages go each way.
+/// Which sides of a method stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Shape {
-    /// One, and one back.
     Unary,
-    /// One, and any number back.
     ServerStreaming,
-    /// Any number both ways.
     BidiStreaming,
 }
 
@@ -155,20 +152,20 @@ pub(super) struct Methods(HashMap<&'static str, Arc<Method>>);
 impl Methods {
     pub(super) fn all() -> Self {
         let pool = DescriptorPool::decode(store_api::DESCRIPTORS)
-            .expect("descriptors that the build wrote can be read");
+            .expect("the generated descriptors are valid");
         let mut methods = HashMap::new();
         for &(service, name, paths) in TABLE {
             let descriptor = pool
                 .get_service_by_name(service)
                 .and_then(|service| service.methods().find(|method| method.name() == name))
-                .expect("the table names methods of the .proto files, as a test shows");
+                .expect("every route names a method of the .proto files");
             let method = Arc::new(Method::new(service, &descriptor));
             methods.extend(paths.iter().map(|&path| (path, method.clone())));
         }
         Self(methods)
     }
 
-    /// The method that `path` stands for.
+    /// The method for `path`.
     pub(super) fn find(&self, path: &str) -> Option<&Arc<Method>> {
         let mut prefixes = PREFIXES.iter();
         let below = prefixes.find_map(|prefix| path.strip_prefix(prefix))?;
@@ -189,7 +186,7 @@ impl Method {
             descriptor.is_server_streaming(),
         );
         Self {
-            grpc_path: path.parse().expect("names of methods are good paths"),
+            grpc_path: path.parse().expect("a method name is a valid path"),
             request: Transcoder::new(descriptor.input()),
             response: Transcoder::new(descriptor.output()),
             shape: match streams {

@@ -1,6 +1,6 @@
-//! Every route of the gateway: what JSON becomes which message, and back.
+//! Transcoding on every route of the gateway.
 //!
-//! The messages are made by the generated types, which the gateway does not use.
+//! The expected messages are built from the generated types, which the gateway does not use.
 
 mod cases;
 
@@ -24,7 +24,7 @@ use super::call::call;
 use super::error;
 use super::routes::Methods;
 
-/// Stands for all services: takes note of what arrives, and says what it was told to.
+/// Stands in for all services: records the requests and returns scripted responses.
 #[derive(Clone, Default)]
 struct Fake {
     received: Arc<Mutex<Vec<Bytes>>>,
@@ -59,7 +59,7 @@ impl Handler for Fake {
     }
 }
 
-/// What came back.
+/// An HTTP response.
 struct Reply {
     status: u16,
     headers: http::HeaderMap,
@@ -89,7 +89,7 @@ async fn post(fake: &Fake, path: &str, body: &str) -> Reply {
 }
 
 #[tokio::test]
-async fn every_route_takes_and_gives_what_its_messages_say() {
+async fn every_route_transcodes_its_request_and_response() {
     let mut covered = Vec::new();
     for case in cases::all() {
         for prefix in ["/v3/", "/v3beta/"] {
@@ -119,11 +119,11 @@ async fn every_route_takes_and_gives_what_its_messages_say() {
     all.sort_unstable();
     covered.sort_unstable();
     covered.dedup();
-    assert_eq!(covered, all, "each route has a pair");
+    assert_eq!(covered, all, "every route has a test case");
 }
 
 #[tokio::test]
-async fn either_spelling_strings_numbers_and_any_base64_are_taken() {
+async fn accepts_both_field_spellings_number_forms_and_base64_alphabets() {
     let expected = pb::RangeRequest {
         key: Bytes::from_static(b"\xff\xef\xbe"),
         range_end: Bytes::from_static(b"\xff"),
@@ -154,7 +154,7 @@ async fn either_spelling_strings_numbers_and_any_base64_are_taken() {
 }
 
 #[tokio::test]
-async fn no_body_and_an_empty_one_are_an_empty_message() {
+async fn an_empty_body_is_an_empty_message() {
     for body in ["", " \n", "{}"] {
         let fake = Fake {
             responses: vec![Bytes::new()],
@@ -166,7 +166,7 @@ async fn no_body_and_an_empty_one_are_an_empty_message() {
     }
 }
 
-/// A path, a body that is no message of it, and a part of what is said about it.
+/// A path, an invalid body for it, and a part of the expected error.
 const MALFORMED: &[(&str, &str, &str)] = &[
     (
         "/v3/kv/range",
@@ -213,18 +213,22 @@ const MALFORMED: &[(&str, &str, &str)] = &[
         "oneof 'target_union'",
     ),
     ("/v3/watch", "", "the body is empty"),
-    ("/v3/watch", "xx", "begins with `{`, not with `x`"),
+    (
+        "/v3/watch",
+        "xx",
+        "at the start of a JSON object, found `x`",
+    ),
     (
         "/v3/watch",
         "{\"create_request\":",
-        "ends within a JSON object",
+        "ends inside a JSON object",
     ),
     ("/v3/watch", "{\"create_request\":1}", "expected a map"),
     ("/v3/lease/keepalive", "{\"ID\":\"x\"}", "invalid digit"),
 ];
 
 #[tokio::test]
-async fn what_is_no_such_message_is_said_and_goes_nowhere() {
+async fn rejects_malformed_json_without_calling_the_service() {
     let deep = format!(
         "{}1{}",
         r#"{"success":[{"requestTxn":"#.repeat(80),
@@ -247,7 +251,7 @@ async fn what_is_no_such_message_is_said_and_goes_nowhere() {
 }
 
 #[tokio::test]
-async fn errors_have_grpc_gateways_form_and_status() {
+async fn errors_have_the_format_and_status_of_grpc_gateway() {
     let fake = Fake {
         fails: Some(Proposed::No.mark(errors::compacted())),
         ..Fake::default()
@@ -285,7 +289,7 @@ async fn errors_have_grpc_gateways_form_and_status() {
 }
 
 #[tokio::test]
-async fn an_error_in_a_stream_is_its_last_line_and_before_it_the_status() {
+async fn a_stream_error_is_the_last_line_or_else_the_http_status() {
     let created = prost::Message::encode_to_vec(&pb::WatchResponse {
         created: true,
         ..Default::default()
@@ -318,7 +322,7 @@ async fn an_error_in_a_stream_is_its_last_line_and_before_it_the_status() {
 }
 
 #[tokio::test]
-async fn a_large_message_goes_both_ways() {
+async fn transcodes_large_messages_in_both_directions() {
     let value = Bytes::from(vec![7; 1 << 20]);
     let kvs = (0..4).map(|_| mvccpb::KeyValue {
         value: value.clone(),

@@ -1,8 +1,7 @@
-//! A message from JSON to protobuf's bytes and back.
+//! Transcodes messages between JSON and protobuf, driven by their descriptors.
 //!
-//! Owns etcd's choices in protobuf's JSON mapping: names as in the `.proto` files (either spelling
-//! is taken), zeros left out, unknown fields ignored. Never knows a message by name: the descriptor
-//! says what it is.
+//! It uses etcd's options for the JSON mapping: field names as in the `.proto` files (either
+//! spelling is accepted), default values omitted, and unknown fields ignored.
 
 use bytes::Bytes;
 use lifecycle::block_in_place;
@@ -15,7 +14,7 @@ use crate::limits::JSON_OFFLOAD_BYTES;
 const READ: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
 const WRITE: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
 
-/// Transcodes one kind of message.
+/// Transcodes one message type.
 #[derive(Debug, Clone)]
 pub(super) struct Transcoder(MessageDescriptor);
 
@@ -24,18 +23,18 @@ impl Transcoder {
         Self(descriptor)
     }
 
-    /// The message that the JSON text stands for, encoded.
+    /// Encodes the message that `json` describes.
     ///
     /// # Errors
-    /// `InvalidArgument` that says where the text is wrong.
+    /// `InvalidArgument`, with the position of the error.
     pub(super) fn to_protobuf(&self, json: &[u8]) -> Result<Bytes, Status> {
         offload_if_large(json.len(), || self.encode(json))
     }
 
-    /// The JSON text of an encoded message.
+    /// Renders an encoded message as JSON.
     ///
     /// # Errors
-    /// `Internal` if the bytes are not such a message.
+    /// `Internal` if the bytes are not a message of this type.
     pub(super) fn to_json(&self, message: Bytes) -> Result<Vec<u8>, Status> {
         offload_if_large(message.len(), || self.decode(message))
     }
@@ -50,13 +49,13 @@ impl Transcoder {
             .and_then(|message| reader.end().map(|()| message))
             .map_err(|error| {
                 let name = self.0.name();
-                // The usual mistake: what a person writes is seldom base64.
+                // The most common mistake is a key or value that is not base64.
                 let hint = if error.is_data() {
                     "; bytes, such as keys, are base64"
                 } else {
                     ""
                 };
-                Status::invalid_argument(format!("skein: no {name} in JSON: {error}{hint}"))
+                Status::invalid_argument(format!("skein: invalid JSON for {name}: {error}{hint}"))
             })?;
         Ok(message.encode_to_vec().into())
     }
@@ -64,11 +63,10 @@ impl Transcoder {
     fn decode(&self, message: Bytes) -> Result<Vec<u8>, Status> {
         let failed = |error: String| {
             let name = self.0.name();
-            Status::internal(format!(
-                "skein: this {name} cannot be told in JSON: {error}"
-            ))
+            Status::internal(format!("skein: failed to encode {name} as JSON: {error}"))
         };
-        // Base64 is a third longer. To grow a large text would take its memory several times over.
+        // Base64 is a third longer. Growing a large buffer would briefly need several times its
+        // size.
         let mut json = Vec::with_capacity(message.len() / 2 * 3);
         let message = DynamicMessage::decode(self.0.clone(), message)
             .map_err(|error| failed(error.to_string()))?;
@@ -80,7 +78,7 @@ impl Transcoder {
     }
 }
 
-/// Does work whose length goes with `bytes` so that it keeps no other request waiting.
+/// Runs `work` off the runtime thread if `bytes` is large, so that other requests are not delayed.
 fn offload_if_large<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     if bytes < JSON_OFFLOAD_BYTES {
         work()

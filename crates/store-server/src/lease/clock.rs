@@ -1,7 +1,7 @@
-//! The leader's share in lease time: what it adds to lease commands, and the task that ticks.
+//! The leader's task that advances the lease clock, and the stamping of lease commands.
 //!
-//! Owns the stopwatch of this node. A tick is a proposal like others: one of a leader that was
-//! deposed or hears no quorum is not committed, so it ends no lease.
+//! A tick is an ordinary proposal. That of a deposed leader, or of one without quorum, is never
+//! committed and so cannot expire a lease.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -13,20 +13,20 @@ use store_raft::{RaftStatus, Role, Store};
 use super::stopwatch::{Step, Stopwatch};
 use crate::limits::Limits;
 
-/// How often it is looked whether there is something to count.
+/// How often to check for new leases while there is nothing to measure.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a tick that was not committed.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// This node's share in lease time. A clone shares it.
+/// Drives the lease clock while this node is the leader. Clones share the stopwatch.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LeaseClock {
     stopwatch: Arc<Mutex<Stopwatch>>,
 }
 
 impl LeaseClock {
-    /// Fills in what a lease command needs from the leader: the time of its arrival, and of a new
-    /// lease the id, if none was asked for, and the least time to live.
+    /// Fills in the leader's part of a lease command: its arrival time and, for a grant, the
+    /// minimum TTL and an id if the client chose none.
     pub(crate) fn stamp(&self, command: Command, image: &Image, limits: &Limits) -> Command {
         let age_ms = self.lock().age_ms(Instant::now());
         match command {
@@ -40,7 +40,7 @@ impl LeaseClock {
         }
     }
 
-    /// Ticks while this node leads and there are leases; runs until this node stops.
+    /// Proposes ticks while this node is the leader and leases exist. Runs until shutdown.
     pub(crate) async fn run(self, store: Store, mut shutdown: Shutdown) {
         let mut status = store.status_watch();
         loop {
@@ -63,7 +63,7 @@ impl LeaseClock {
         }
     }
 
-    /// What to do now, if this node leads in `term`.
+    /// Decides what to do now. `term` is `None` unless this node is the leader.
     fn next_action(&self, term: Option<u64>, image: &Image, now: Instant) -> Action {
         let mut stopwatch = self.lock();
         let Some((term, first)) = term.zip(image.first_lease_to_expire()) else {
@@ -77,7 +77,7 @@ impl LeaseClock {
         }
     }
 
-    /// Proposes a tick; returns how long to wait then.
+    /// Proposes a tick and returns how long to wait before the next.
     async fn tick(&self, store: &Store, step: Step) -> Duration {
         let outcome = store
             .propose(&Proposal::internal(Command::Tick(step.op)))
@@ -86,13 +86,18 @@ impl LeaseClock {
             Ok(Ok(Response::Tick(result))) => {
                 self.lock().on_applied(step, result, Instant::now());
                 if result.expired > 0 {
-                    tracing::debug!(leases = result.expired, more = result.more, "leases ended");
+                    tracing::debug!(
+                        leases = result.expired,
+                        more = result.more,
+                        "leases expired"
+                    );
                 }
                 Duration::ZERO
             }
-            // If it is committed after all, the clock is no longer where the next one begins.
+            // If the tick commits after all, the clock no longer matches the next one, so no time
+            // counts twice.
             outcome => {
-                tracing::debug!(?outcome, "lease time stands still");
+                tracing::debug!(?outcome, "failed to advance the lease clock");
                 RETRY_AFTER
             }
         }

@@ -1,20 +1,20 @@
-//! How much time went by since the lease clock stood where it stands.
+//! Measures how long the lease clock has been at its current value.
 //!
-//! Owns the measuring on the leader, by its own monotonic clock, which comes as an argument. Only
-//! time since this node saw a reading of the lease clock in its term counts, so a new leader begins
-//! at zero, and a tick moves the clock only in that term, and if it is still at that reading.
+//! The leader uses its monotonic clock, which is passed in as an argument. Only time since it
+//! observed the value in its own term counts, so a new leader starts from zero. A tick advances the
+//! lease clock only in that term, and only if the clock still has that value.
 
 use std::time::{Duration, Instant};
 
 use planted::Bug;
 use store_mvcc::{TickOp, TickResult};
 
-/// While there are leases, the clock is moved this often.
+/// While leases exist, the clock advances at least this often.
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
-/// And not more often than this, however many leases end one after the other.
+/// The minimum interval between ticks, however closely leases expire.
 const TICK_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
-/// A reading of the lease clock, and when this node saw it first.
+/// A value of the lease clock, and when this node first saw it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Observation {
     term: u64,
@@ -22,7 +22,7 @@ struct Observation {
     at: Instant,
 }
 
-/// Runs while this node leads and there are leases.
+/// Runs while this node is the leader and leases exist.
 #[derive(Debug, Default)]
 pub(crate) struct Stopwatch {
     observed: Option<Observation>,
@@ -32,13 +32,13 @@ pub(crate) struct Stopwatch {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Step {
     pub(crate) op: TickOp,
-    /// Up to when it counts.
+    /// The instant up to which this tick accounts.
     until: Instant,
 }
 
 impl Stopwatch {
-    /// This node leads in `term`, and the lease clock is at `clock_ms` now. If that was so already,
-    /// the time since then goes on.
+    /// Records that the lease clock is at `clock_ms` while this node leads in `term`. If neither
+    /// has changed, the measurement continues.
     pub(crate) fn observe(&mut self, term: u64, clock_ms: u64, now: Instant) {
         let same = |seen: Observation| (seen.term, seen.clock_ms) == (term, clock_ms);
         if !self.observed.is_some_and(same) {
@@ -52,32 +52,32 @@ impl Stopwatch {
         }
     }
 
-    /// Somebody else leads, or no time needs to be counted.
+    /// Stops measuring, because this node is not the leader or there are no leases.
     pub(crate) fn stop(&mut self) {
         self.observed = None;
     }
 
-    /// The milliseconds since the reading that is known, for grants and keep-alives: they begin
-    /// now, not then.
+    /// Milliseconds since the current observation. Grants and keep-alives add this, so that their
+    /// TTL starts now rather than at the last tick.
     pub(crate) fn age_ms(&self, now: Instant) -> u64 {
         self.observed.map_or(0, |seen| millis(now - seen.at))
     }
 
-    /// When to propose the next tick, if the first lease ends at `first_end_ms`.
+    /// When to propose the next tick, if the first lease expires at `first_expiry_ms`.
     pub(crate) fn due(&self, first_expiry_ms: u64) -> Option<Instant> {
         let seen = self.observed?;
         let Some(left) = first_expiry_ms
             .checked_sub(seen.clock_ms)
             .filter(|ms| *ms > 0)
         else {
-            // A tick left some behind.
+            // The last tick did not remove all expired leases.
             return Some(seen.at);
         };
         let left = Duration::from_millis(left).clamp(TICK_INTERVAL_MIN, TICK_INTERVAL);
         Some(seen.at + left)
     }
 
-    /// The tick that counts all time up to `now`.
+    /// The tick that accounts for all time up to `now`.
     pub(crate) fn step(&self, now: Instant) -> Option<Step> {
         let seen = self.observed?;
         let advance_ms = millis(now - seen.at);
@@ -87,12 +87,12 @@ impl Stopwatch {
                 advance_ms,
                 term: seen.term,
             },
-            // Not `now`: what is less than a millisecond counts in the next tick.
+            // Not `now`: the fraction of a millisecond carries over to the next tick.
             until: seen.at + Duration::from_millis(advance_ms),
         })
     }
 
-    /// A step was applied. What it left out, because it was longer than one step may be, is lost.
+    /// Records an applied tick. Time beyond the maximum advance of one tick is discarded.
     pub(crate) fn on_applied(&mut self, step: Step, result: TickResult, now: Instant) {
         self.observed = Some(Observation {
             term: step.op.term,

@@ -1,4 +1,4 @@
-//! Lease time over changing leaders, pauses and ticks that get lost.
+//! The lease clock under leader changes, pauses and lost ticks.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -13,29 +13,29 @@ use super::stopwatch::{Step, Stopwatch};
 
 const NODES: usize = 3;
 
-/// What happens in a mesh.
+/// An event in the simulated cluster.
 #[derive(Debug, Clone)]
 enum Event {
-    /// Time goes by, for all.
+    /// Time passes on all nodes.
     Pass(u64),
-    /// A node is elected, perhaps the same one again, and notices, or believes that it still leads
+    /// A node is elected, possibly the same one again. Unless it has `noticed`, it still believes
     /// in an earlier term.
     Lead { node: usize, noticed: bool },
-    /// The leader looks at the clock and ticks if it wants to; what becomes of the tick.
+    /// The leader proposes a tick if one is due.
     Tick(TickOutcome),
-    /// A client asks for a lease.
+    /// A client requests a lease.
     Grant { id: i64, ttl: i64 },
-    /// A client keeps one alive.
+    /// A client sends a keep-alive.
     KeepAlive { id: i64 },
 }
 
 #[derive(Debug, Clone, Copy)]
 enum TickOutcome {
-    /// It is applied, and the leader hears of it.
+    /// The tick is applied and the leader gets the result.
     Applied,
-    /// Nobody ever hears of it.
+    /// The tick is never committed.
     Lost,
-    /// It is applied later, and the leader never knows.
+    /// The tick is applied later, and the leader gets no result.
     Late,
 }
 
@@ -55,14 +55,14 @@ struct Mesh {
     start: Instant,
     now_ms: u64,
     machine: Machine,
-    /// In the log, not yet applied, each with the term of its entry.
+    /// Ticks that are in the log but not applied yet, each with the term of its entry.
     late: Vec<(Step, u64)>,
     term: u64,
     /// The term that each node believes it leads in.
     believed: [u64; NODES],
     stopwatches: [Stopwatch; NODES],
     leader: usize,
-    /// Until when each lease was promised to its owner.
+    /// The time until which each lease is guaranteed to its owner.
     promised: HashMap<i64, u64>,
 }
 
@@ -85,7 +85,7 @@ impl Mesh {
         self.start + Duration::from_millis(self.now_ms)
     }
 
-    /// Applies a command, after all that is before it in the log.
+    /// Applies a command, after all earlier entries of the log.
     fn apply(&mut self, command: Command) -> Option<Response> {
         for (step, term) in std::mem::take(&mut self.late) {
             let tick = Command::Tick(step.op.in_term(term));
@@ -122,7 +122,7 @@ impl Mesh {
         }
     }
 
-    /// As the task does it.
+    /// Does what `LeaseClock::run` does in one iteration.
     fn tick(&mut self, outcome: TickOutcome) -> Option<TickResult> {
         let (now, image) = (self.now(), self.machine.image());
         let stopwatch = &mut self.stopwatches[self.leader];
@@ -172,7 +172,7 @@ impl Mesh {
         }
     }
 
-    /// A lease that is gone before its time.
+    /// A lease that expired early, if any.
     fn broken_promise(&mut self) -> Option<(i64, u64)> {
         let image = self.machine.image();
         self.promised
@@ -184,7 +184,7 @@ impl Mesh {
 
 proptest! {
     #[test]
-    fn no_lease_ends_early_whoever_leads_and_whatever_gets_lost(events in vec(event(), 1..120)) {
+    fn no_lease_expires_early_despite_leader_changes_and_lost_ticks(events in vec(event(), 1..120)) {
         let mut mesh = Mesh::new();
         for event in &events {
             mesh.handle(event);
@@ -202,7 +202,7 @@ proptest! {
     }
 
     #[test]
-    fn where_nothing_goes_wrong_leases_end_on_time(
+    fn leases_expire_on_time_without_failures(
         before in 0..3_000_u64,
         ttl in 1..20_i64,
         interval in 1..50_u64,
@@ -225,7 +225,7 @@ proptest! {
 }
 
 #[test]
-fn a_new_leader_goes_on_where_the_log_stands() {
+fn a_new_leader_continues_from_the_replicated_clock() {
     let mut mesh = Mesh::new();
     mesh.grant(1, 10);
     let run = |mesh: &mut Mesh, millis: u64| {
@@ -238,7 +238,7 @@ fn a_new_leader_goes_on_where_the_log_stands() {
     run(&mut mesh, 6_000);
     let clock_ms = mesh.machine.image().meta().lease_clock_ms;
     assert!(clock_ms >= 5_500, "{clock_ms}");
-    // Nobody leads for long.
+    // A long time without a leader.
     mesh.now_ms += 60_000;
     mesh.handle(&Event::Lead {
         node: 1,
@@ -252,7 +252,7 @@ fn a_new_leader_goes_on_where_the_log_stands() {
         "that time does not count"
     );
     let left = image.lease(1).unwrap().remaining_ms(clock_ms);
-    assert!(left <= 4_500, "it does not begin anew: {left}");
+    assert!(left <= 4_500, "the TTL is not reset: {left}");
     run(&mut mesh, 3_900);
     assert_eq!(mesh.machine.image().lease_count(), 1);
     run(&mut mesh, 1_000);
@@ -260,21 +260,21 @@ fn a_new_leader_goes_on_where_the_log_stands() {
 }
 
 #[test]
-fn a_leader_that_was_paused_does_not_jump() {
+fn a_paused_leader_does_not_jump_the_clock() {
     let mut mesh = Mesh::new();
     mesh.grant(1, 5);
     mesh.tick(TickOutcome::Applied);
     mesh.now_ms += 3_600_000;
     let result = mesh.tick(TickOutcome::Applied).expect("it is due");
     assert_eq!((result.clock_ms, result.expired), (LEASE_STEP_MAX_MS, 0));
-    // What was left out is lost, not put off.
+    // The excess time is discarded, not deferred.
     mesh.now_ms += 500;
     let result = mesh.tick(TickOutcome::Applied).expect("it is due");
     assert_eq!(result.clock_ms, LEASE_STEP_MAX_MS + 500);
 }
 
 #[test]
-fn a_tick_that_comes_late_counts_once() {
+fn a_late_tick_counts_once() {
     let mut mesh = Mesh::new();
     mesh.grant(1, 60);
     mesh.tick(TickOutcome::Applied);
@@ -288,7 +288,7 @@ fn a_tick_that_comes_late_counts_once() {
 }
 
 #[test]
-fn what_one_tick_left_behind_is_due_at_once() {
+fn leases_left_over_by_a_tick_are_due_immediately() {
     let mut mesh = Mesh::new();
     let now = mesh.now();
     mesh.stopwatches[0].observe(1, 5_000, now);

@@ -1,8 +1,8 @@
-//! The care of the membership, by whoever leads: learners that caught up get a vote, the successor
-//! of a dead voter gets the dead one's, and who has been dead for long is removed.
+//! Automatic membership changes on the leader: it promotes learners that have caught up, replaces a
+//! dead voter with its successor, and removes members that have been dead for a long time.
 //!
-//! Owns the decisions, one change at a time, each of which leaves as many working voters as there
-//! were. Never judges who is dead: that is the node's [`Liveness`], which hears the gossip.
+//! It makes one change at a time, and no change reduces the number of working voters. Whether a
+//! member is dead comes from gossip, through [`Liveness`].
 
 mod dead_members;
 
@@ -17,56 +17,56 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use self::dead_members::DeadMembers;
 
-/// How often the leader looks after the members.
+/// How often the leader checks the membership.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// A learner has caught up when it lacks no more than so many entries.
+/// A learner has caught up when it lags by at most this many entries.
 const LAG_MAX: u64 = 64;
-/// The most voters. Further nodes stay learners, which serve and forward alike: more votes make
-/// every write wait for more disks.
+/// The maximum number of voters. Further nodes stay learners, which serve and forward requests just
+/// the same. More voters would make every write wait for more disks.
 pub const VOTERS_MAX: usize = 7;
 
-/// The autopilot never leaves fewer voters than this: of two, neither may fail, so nothing is gained
-/// by removing the third, and it may come back.
+/// The autopilot never reduces the voters below this. Two voters tolerate no failure, so removing a
+/// dead third gains nothing, and it may come back.
 pub const VOTERS_MIN: usize = 3;
 
-/// What the node knows about who lives.
+/// The node's view of the other members, from gossip.
 pub trait Liveness: Send + Sync + 'static {
-    /// The judgement on one member. It may be asked about nodes it never heard of.
+    /// The state of a member. Must accept ids that it has never seen.
     fn state(&self, id: NodeId) -> MemberState;
 
-    /// The version that another member runs, or ran when it was last heard of. `None`: nobody
-    /// heard of it.
+    /// The version that another member runs, or ran when it was last seen. `None` if it was never
+    /// seen.
     fn version(&self, id: NodeId) -> Option<Version>;
 }
 
-/// Whether a member lives, as far as this node can tell.
+/// Whether a member is alive, as far as this node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberState {
-    /// It does.
+    /// The member is alive.
     Alive,
-    /// It does not, or it left for good.
+    /// The member is dead, or has left permanently.
     Dead,
-    /// There is no evidence either way: nothing is done by it.
+    /// There is no evidence either way, so no action is taken.
     Unknown,
 }
 
-/// A change of the membership that is due.
+/// A membership change that the autopilot can make.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Change {
-    /// Somebody's change, whose caller or leader went away after the first of its two steps.
+    /// Finishes a joint configuration whose caller or leader failed after the first step.
     Finish,
-    /// The learner gets a vote.
+    /// Promotes a learner to a voter.
     Promote(NodeId),
-    /// The learner gets the vote of the dead voter, who is a member no longer.
+    /// Promotes the successor and removes the dead voter in one change.
     Replace { dead: NodeId, successor: NodeId },
-    /// A dead learner has a successor, or has been dead for long; it is a member no longer.
+    /// Removes a dead learner that has a successor, or has been dead for a long time.
     RemoveLearner(NodeId),
-    /// The voter has been dead for long, and the others do without it.
+    /// Removes a voter that has been dead for a long time and is not needed for quorum.
     RemoveVoter(NodeId),
 }
 
-/// Runs until this node stops; acts only while it leads. Members that this leader saw dead for
-/// `remove_after` are removed, if one is given.
+/// Runs until shutdown and acts only while this node is the leader. If `remove_after` is set,
+/// removes members that this leader has seen dead for that long.
 pub(crate) async fn run(
     store: Store,
     liveness: Arc<dyn Liveness>,
@@ -89,9 +89,11 @@ pub(crate) async fn run(
             continue;
         };
         match apply(&store, change).await {
-            Ok(()) => tracing::info!(?change, "changed the members"),
-            // The next round begins from what is then the case.
-            Err(error) => tracing::warn!(?change, %error, "could not change the members yet"),
+            Ok(()) => tracing::info!(?change, "changed the membership"),
+            // The next round plans again from the current state.
+            Err(error) => {
+                tracing::warn!(?change, %error, "failed to change the membership; retrying")
+            }
         }
     }
 }
@@ -108,7 +110,7 @@ async fn apply(store: &Store, change: Change) -> Result<(), MembershipError> {
     }
 }
 
-/// The next change that is due, if any.
+/// The next change to make, if any.
 fn plan(
     status: &RaftStatus,
     long_dead: &BTreeSet<NodeId>,
@@ -150,7 +152,7 @@ fn plan(
                 dead: voter.id,
                 successor: learner.id,
             }),
-            // Its namesake lives, or may: two nodes of one name would be one too many.
+            // A voter of the same name is or may be alive, and names must be unique among voters.
             Some(_) => None,
             None if status.voters.len() < VOTERS_MAX => Some(Change::Promote(learner.id)),
             None => None,
@@ -159,13 +161,13 @@ fn plan(
     vote.or_else(|| plan_removal(status, long_dead, dead))
 }
 
-/// The removal of a member that has been dead for long.
+/// Plans the removal of a member that has been dead for a long time.
 fn plan_removal(
     status: &RaftStatus,
     long_dead: &BTreeSet<NodeId>,
     dead: impl Fn(NodeId) -> bool,
 ) -> Option<Change> {
-    // Gossip may err about one that answers Raft.
+    // Gossip can be wrong about a member that still responds to Raft.
     let is_removable =
         |id: NodeId| long_dead.contains(&id) && dead(id) && !is_responsive(status, id);
     if let Some(learner) = status
@@ -184,13 +186,13 @@ fn plan_removal(
     (count >= VOTERS_MIN && responsive > count / 2).then_some(Change::RemoveVoter(voter.id))
 }
 
-/// Whether the member takes part in Raft now: this node, which leads, or one that answers it.
+/// Whether the member is this leader itself or currently responds to it.
 pub(crate) fn is_responsive(status: &RaftStatus, id: NodeId) -> bool {
     id == status.id || status.responsive.contains(&id)
 }
 
-/// Whether a learner could vote at once. That takes evidence that it was reached at all: a vote of
-/// a node that does not answer can cost the mesh its quorum, and with it the way back.
+/// Whether a learner is ready to vote. It must have been reached at least once: promoting a node
+/// that does not respond can cost the quorum, which is needed to undo the promotion.
 pub(crate) fn caught_up(status: &RaftStatus, id: NodeId) -> bool {
     let matched = status.matched.iter().find(|(member, _)| *member == id);
     let near = matched.is_some_and(|(_, index)| *index > 0 && index + LAG_MAX >= status.last_log);

@@ -1,7 +1,7 @@
-//! Changes of the members that somebody asks for, decided and made by the leader.
+//! Membership changes that an operator requests, validated and made by the leader.
 //!
-//! Owns etcd's rules and refusals: what would cost the mesh its quorum is not done. Never adds
-//! a member that is not there: whoever is added runs already, since its disk mints its id.
+//! As in etcd, a change that would lose the quorum is rejected. Unlike in etcd, a node must be
+//! running before it is added, because its id comes from its data directory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,17 +25,17 @@ use crate::membership::join_client::RESPONSE_TIMEOUT;
 use crate::membership::join_handler::check_unique;
 use crate::write::WriteError;
 
-/// How long voters get to answer before they are judged. A leader of a moment ago has not heard
-/// them yet.
+/// How long to wait for voters to respond before a change is validated. A new leader has not heard
+/// from them yet.
 const VOTER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The members, for whoever leads. A clone is another handle.
+/// Makes membership changes on the leader. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct MembershipChanges {
     store: Store,
     liveness: Arc<dyn Liveness>,
     versions: ClusterVersion,
-    /// Each change is judged by what the one before left: two that may be made alone can cost the quorum together.
+    /// Serializes changes: two that are each safe can lose the quorum together.
     serial: Arc<Mutex<()>>,
 }
 
@@ -50,7 +50,7 @@ impl MembershipChanges {
         }
     }
 
-    /// Makes a change on this node, which should lead; returns when it is committed.
+    /// Makes the change if this node is the leader, and returns once it is committed.
     pub(crate) async fn change(&self, change: Change) -> Result<pb::ChangedMembers, WriteError> {
         let _guard = self.serial.lock().await;
         let status = self.settled_status().await;
@@ -80,7 +80,8 @@ impl MembershipChanges {
         Ok(pb::ChangedMembers { added, members })
     }
 
-    /// The status once all voters answer this leader, or have had the time to. Nobody waits for the dead.
+    /// The Raft status once all voters that are not known to be dead have responded, or after a
+    /// timeout.
     async fn settled_status(&self) -> RaftStatus {
         let mut statuses = self.store.status_watch();
         let is_settled = |status: &RaftStatus| {
@@ -89,14 +90,14 @@ impl MembershipChanges {
             let all = || status.voters.iter().all(|voter| is_known(voter.id));
             status.role != Role::Leader || (status.quorum && all())
         };
-        // Whoever is silent after that, or a store that ended, is for the checks to name.
+        // The validation reports unresponsive voters and a stopped store.
         let _ = timeout(VOTER_RESPONSE_TIMEOUT, statuses.wait_for(is_settled)).await;
         self.store.status()
     }
 
-    /// Takes in the node that runs at the address. A member that is only announced would count for
-    /// the quorum before it can answer, and its id is on its own disk. It begins as a learner; the
-    /// autopilot gives it a vote when it has caught up and gossip sees it alive.
+    /// Adds the node that is running at the address. A member that is only announced would count
+    /// towards the quorum before it can respond, and its id is not known yet. The node starts as a
+    /// learner, and the autopilot promotes it once it has caught up and is alive in gossip.
     async fn add(
         &self,
         status: &RaftStatus,
@@ -130,7 +131,7 @@ impl MembershipChanges {
     async fn remove(&self, status: &RaftStatus, id: NodeId) -> Result<(), WriteError> {
         check_remove(status, id).map_err(not_proposed)?;
         if id == status.id {
-            // Whoever takes over removes this one, and goes on serving meanwhile.
+            // The next leader removes this member, so the cluster keeps serving.
             self.store.transfer_leadership(None).await.map_err(failed)?;
             return Err(WriteError::NotLeader(self.store.status().leader));
         }
@@ -166,7 +167,6 @@ impl MembershipChanges {
     }
 }
 
-/// Surely nothing was done.
 fn not_proposed(status: Status) -> WriteError {
     WriteError::Final(Proposed::No.mark(status))
 }
@@ -186,7 +186,7 @@ fn failed(error: MembershipError) -> WriteError {
     }
 }
 
-/// The one address in a request's URLs: `http://HOST:PORT`, perhaps with `https`.
+/// Parses the single peer URL of a request, `http://HOST:PORT` or `https://HOST:PORT`.
 pub(crate) fn peer_address(urls: &[String]) -> Result<String, Status> {
     let [url] = urls else {
         return Err(errors::member_bad_urls());
@@ -201,25 +201,25 @@ pub(crate) fn peer_address(urls: &[String]) -> Result<String, Status> {
         .ok_or_else(errors::member_bad_urls)
 }
 
-/// Asks who is at an address.
+/// Requests the identity of the node at `peer_addr`.
 async fn describe_node(
     tls: Option<&Dialer>,
     peer_addr: &str,
 ) -> Result<pb::IntroduceReply, Status> {
     let unreachable = |reason: &str| {
         Status::failed_precondition(format!(
-            "skein: no node that could become a member answers at {peer_addr} ({reason}); start it \
-             with `skein node --join …`: it becomes a member by itself"
+            "skein: no node that could become a member responds at {peer_addr} ({reason}); start \
+             it with `skein node --join …`, which also adds it"
         ))
     };
     let mut forward = client(connect(peer_addr, tls)?);
     let reply = timeout(RESPONSE_TIMEOUT, forward.introduce(pb::IntroduceRequest {})).await;
-    let reply = reply.map_err(|_| unreachable("no answer"))?;
+    let reply = reply.map_err(|_| unreachable("no response"))?;
     let reply = reply.map_err(|status| unreachable(status.message()))?;
     Ok(reply.into_inner())
 }
 
-/// The member that the node would be.
+/// Checks that the node can join, and returns its member record.
 pub(crate) fn joinable(
     reply: pb::IntroduceReply,
     peer_addr: &str,
@@ -232,7 +232,7 @@ pub(crate) fn joinable(
     };
     if node.mesh_id == own_mesh.0 {
         return rejected(
-            "was a member of this mesh before, and ids are used once; empty its data directory, \
+            "is a former member of this mesh, and ids are never reused; empty its data directory \
              and start it with `skein node --join …`"
                 .to_owned(),
         );
@@ -240,19 +240,21 @@ pub(crate) fn joinable(
     if node.mesh_id != 0 {
         let mesh = MeshId(node.mesh_id);
         return rejected(format!(
-            "is of mesh {mesh}, and meshes never merge; empty its data directory first"
+            "belongs to mesh {mesh}, and meshes never merge; empty its data directory first"
         ));
     }
     if reply.promised {
         return rejected(
-            "is promised to others, to found a mesh with them; start it without \
-             --bootstrap-expect, on an empty data directory"
+            "is bootstrapping a mesh with other nodes; start it with an empty data directory and \
+             without --bootstrap-expect"
                 .to_owned(),
         );
     }
     if node.peer_addr != peer_addr {
         let advertised = node.peer_addr;
-        return rejected(format!("calls itself {advertised}; add it at that address"));
+        return rejected(format!(
+            "advertises the address {advertised}; add it with that address"
+        ));
     }
     Ok(Member {
         id: NodeId(node.node_id),
@@ -262,8 +264,7 @@ pub(crate) fn joinable(
     })
 }
 
-/// Whether the mesh could still write without this member: of the voters that remain, a quorum must
-/// answer now.
+/// Checks that a quorum of the remaining voters currently responds.
 fn check_remove(status: &RaftStatus, id: NodeId) -> Result<(), Status> {
     if status.member(id).is_none() {
         return Err(errors::member_not_found());
@@ -282,8 +283,9 @@ fn check_remove(status: &RaftStatus, id: NodeId) -> Result<(), Status> {
     Ok(())
 }
 
-/// Whether a learner may have a vote, and whose it is then: a voter of its name is what it was before it lost its
-/// disk. With a vote beside that one's, the mesh would need a larger quorum and have no more nodes for it.
+/// Checks that the learner can be promoted, and returns the voter that it replaces, if any. A voter
+/// of the same name is the same node before it lost its disk. Keeping both would raise the quorum
+/// without adding a node.
 fn check_promote(status: &RaftStatus, id: NodeId) -> Result<Option<NodeId>, Status> {
     let learner = status.member(id).ok_or_else(errors::member_not_found)?;
     if status.voters.iter().any(|voter| voter.id == id) {
@@ -296,7 +298,8 @@ fn check_promote(status: &RaftStatus, id: NodeId) -> Result<Option<NodeId>, Stat
     match status.voters.iter().find(|voter| voter.name == *name) {
         Some(voter) if is_responsive(status, voter.id) => {
             Err(Status::failed_precondition(format!(
-                "skein: the voter {} is called {name}, too, and answers; stop or remove one of the two",
+                "skein: the voter {} is also named {name} and is responding; stop or remove one \
+                 of the two",
                 voter.id
             )))
         }
@@ -314,7 +317,7 @@ pub(crate) fn list(store: &Store) -> Vec<etcd::Member> {
     voters.chain(learners).collect()
 }
 
-/// TLS between nodes is spoken by all or none, so this node speaks for the member.
+/// Either all members use TLS on the peer port or none does, so this node's setting applies.
 fn to_etcd(member: &Member, is_learner: bool, is_tls: bool) -> etcd::Member {
     let scheme = if is_tls { "https" } else { "http" };
     etcd::Member {
@@ -326,7 +329,7 @@ fn to_etcd(member: &Member, is_learner: bool, is_tls: bool) -> etcd::Member {
     }
 }
 
-/// The URL of a client address, which has a scheme if it is not a plain one.
+/// The URL for a client address. A TLS address already has its scheme.
 fn client_url(address: &str) -> String {
     if address.contains("://") {
         address.to_owned()

@@ -1,8 +1,7 @@
-//! The mesh's version: what every member surely understands, and the gate that it is.
+//! The cluster version: the newest version that every member supports.
 //!
-//! Owns the leader's decision when the version rises, and the refusal of commands that are newer.
-//! Never decides by hope: a member whose version nobody heard of holds the mesh back, and one that
-//! is down holds it at what it ran last.
+//! The leader raises it, and rejects commands that need a newer one. A member whose version is
+//! unknown blocks the raise, and a member that is down counts with the version it last ran.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +16,10 @@ use tonic::Status;
 
 use crate::membership::autopilot::Liveness;
 
-/// How often the leader looks at the members' versions.
+/// How often the leader checks the members' versions.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// What the members of a store run.
+/// Maintains and enforces the cluster version.
 #[derive(Clone)]
 pub(crate) struct ClusterVersion {
     store: Store,
@@ -32,7 +31,7 @@ impl ClusterVersion {
         Self { store, liveness }
     }
 
-    /// Raises the mesh's version while this node leads; runs until it stops.
+    /// Raises the cluster version while this node is the leader. Runs until shutdown.
     pub(crate) async fn run(self, mut shutdown: Shutdown) {
         let mut ticker = interval(INTERVAL);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -54,18 +53,21 @@ impl ClusterVersion {
             };
             let proposal = Proposal::internal(Command::SetClusterVersion(op));
             match self.store.propose(&proposal).await.map(|it| it.result) {
-                Ok(Ok(_)) => tracing::info!(version = %op.version, "agreed on the mesh's version"),
-                // The next round begins from what is then the case.
-                Ok(Err(error)) => tracing::warn!(%error, "the mesh's version did not move yet"),
-                Err(error) => tracing::warn!(%error, "the mesh's version did not move yet"),
+                Ok(Ok(_)) => tracing::info!(version = %op.version, "set the cluster version"),
+                // The next round starts from the current state.
+                Ok(Err(error)) => {
+                    tracing::warn!(%error, "failed to set the cluster version; retrying")
+                }
+                Err(error) => tracing::warn!(%error, "failed to set the cluster version; retrying"),
             }
         }
     }
 
-    /// Whether the mesh is ready for `command`.
+    /// Checks that the cluster version supports `command`.
     ///
     /// # Errors
-    /// `FailedPrecondition` names the nodes to upgrade, or those that a downgrade would strand.
+    /// `FailedPrecondition`, naming the nodes to upgrade, or those that are too new for a
+    /// downgrade.
     pub(crate) fn check_command(&self, command: &Command) -> Result<(), Status> {
         if let Command::SetClusterVersion(op) = command
             && op.downgrade
@@ -105,22 +107,22 @@ impl ClusterVersion {
         }
         Err(Proposed::No.mark(Status::failed_precondition(format!(
             "skein: a downgrade to version {target} needs every node within one minor version of \
-             it: first finish the upgrade, or take back {}",
+             it: first finish the upgrade, or roll back {}",
             newer.join(", ")
         ))))
     }
 
-    /// Whether a node of `version` can become a member.
+    /// Checks that a node of `version` can become a member.
     ///
     /// # Errors
-    /// The reason, with the remedy.
+    /// The cause and the remedy.
     pub(crate) fn check_node(&self, version: Version) -> Result<(), String> {
         let (mesh, fits) = match self.store.image().meta().version {
-            // The log that it would be sent has what the older version does not know.
+            // The log that the node would receive has entries that the older version cannot apply.
             Some(agreed) if agreed.downgrade && version.previous() != Some(agreed.version) => {
                 return Err(format!(
-                    "a downgrade to version {} is under way: start the new node with the version \
-                     after it, and downgrade it like the others",
+                    "a downgrade to version {} is in progress: start the new node with the next \
+                     minor version, then downgrade it like the others",
                     agreed.version
                 ));
             }
@@ -137,12 +139,13 @@ impl ClusterVersion {
             return Ok(());
         }
         let remedy = if version < mesh {
-            format!("run version {mesh} or the one after it on the new node")
+            format!("run version {mesh} or the next minor version on the new node")
         } else {
-            "upgrade the members by one minor version at a time first".to_owned()
+            "first upgrade the members, one minor version at a time".to_owned()
         };
         Err(format!(
-            "the node that asks runs version {version}, and the mesh is at version {mesh}: {remedy}"
+            "the joining node runs version {version}, but the cluster version is {mesh}: \
+             {remedy}"
         ))
     }
 
@@ -159,8 +162,8 @@ fn members(status: &RaftStatus) -> impl Iterator<Item = &Member> {
     status.voters.iter().chain(status.learners.iter())
 }
 
-/// The step that is due, if any: up to the oldest member's version; out of a downgrade when nobody
-/// is newer any more.
+/// The next change of the cluster version, if any: up to the oldest member's version, or out of a
+/// downgrade once no member is newer.
 fn next(
     agreed: Option<AgreedVersion>,
     mut members: impl Iterator<Item = Option<Version>>,
@@ -194,7 +197,8 @@ fn too_new<'a>(
         format!("upgrade {}", older.join(", "))
     };
     Proposed::No.mark(Status::failed_precondition(format!(
-        "skein: {feature} needs every node at version {since} or newer; the mesh is at {mesh}: {remedy}"
+        "skein: {feature} needs every node at version {since} or newer; the cluster version is \
+         {mesh}: {remedy}"
     )))
 }
 
@@ -212,7 +216,7 @@ mod tests {
     }
 
     fn step(now: Option<AgreedVersion>, members: &[u16]) -> Option<Version> {
-        // 0 stands for a member of whom nobody heard.
+        // 0 stands for a member whose version is unknown.
         let members = members.iter().map(|minor| (*minor > 0).then(|| v(*minor)));
         let op = next(now, members)?;
         assert!(!op.downgrade);
@@ -220,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn the_version_rises_to_the_oldest_members() {
+    fn rises_to_the_version_of_the_oldest_member() {
         assert_eq!(step(None, &[1, 1, 1]), Some(v(1)));
         assert_eq!(step(None, &[3, 2, 3]), Some(v(2)));
         assert_eq!(step(agreed(1, false), &[1, 1, 1]), None);
@@ -230,14 +234,14 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_nobody_heard_of_holds_it_back() {
+    fn a_member_of_unknown_version_blocks_the_raise() {
         assert_eq!(step(None, &[1, 0, 1]), None);
         assert_eq!(step(agreed(1, false), &[2, 2, 0]), None);
         assert_eq!(step(agreed(1, false), &[]), None);
     }
 
     #[test]
-    fn a_downgrade_holds_until_nobody_is_newer() {
+    fn a_downgrade_lasts_until_no_member_is_newer() {
         assert_eq!(step(agreed(1, true), &[2, 2, 2]), None);
         assert_eq!(step(agreed(1, true), &[1, 1, 2]), None);
         assert_eq!(step(agreed(1, true), &[1, 0, 1]), None);
@@ -245,13 +249,13 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_what_when_and_whom() {
+    fn the_error_names_the_feature_the_versions_and_the_old_nodes() {
         let refused = too_new("a lease", v(3), v(2), ["n1", "n2"].into_iter());
         assert_eq!(refused.code(), tonic::Code::FailedPrecondition);
         assert_eq!(
             refused.message(),
-            "skein: a lease needs every node at version 0.3 or newer; the mesh is at 0.2: upgrade \
-             n1, n2"
+            "skein: a lease needs every node at version 0.3 or newer; the cluster version is \
+             0.2: upgrade n1, n2"
         );
         assert_eq!(Proposed::of(&refused), Some(Proposed::No));
     }

@@ -1,8 +1,8 @@
-//! etcd's `downgrade validate|enable|cancel`: back to the minor version before, node by node.
+//! etcd's `downgrade validate|enable|cancel`: a rolling downgrade to the previous minor version.
 //!
-//! Owns the checks in etcd's words. Enabling lowers the mesh's version at once, so that what is
-//! newer is refused and older nodes may start; it is held there until nobody is newer, or until the
-//! downgrade is cancelled.
+//! Enabling it lowers the cluster version immediately, so that newer features are rejected and
+//! older nodes can start. The version stays there until no member is newer, or the downgrade is
+//! cancelled.
 
 use model::Version;
 use store_api::errors;
@@ -11,7 +11,7 @@ use store_api::etcdserverpb::downgrade_request::DowngradeAction;
 use store_mvcc::{Command, ImageMeta, SetVersionOp};
 use tonic::Status;
 
-/// What a request comes down to, as the state is now; `None`: it was only a question.
+/// Validates the request and returns the command for it; `None` for a request that only validates.
 pub(crate) fn plan(
     meta: ImageMeta,
     request: &pb::DowngradeRequest,
@@ -49,7 +49,7 @@ pub(crate) fn plan(
     Ok((action != DowngradeAction::Validate).then_some(Command::SetClusterVersion(op)))
 }
 
-/// What a member tells about a downgrade.
+/// The downgrade state for `Status`.
 pub(crate) fn info(meta: ImageMeta) -> pb::DowngradeInfo {
     match meta.version {
         Some(agreed) if agreed.downgrade => pb::DowngradeInfo {

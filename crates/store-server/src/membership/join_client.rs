@@ -1,7 +1,4 @@
-//! How a node asks to become a member, and how a member has its addresses recorded.
-//!
-//! Owns the search for the leader among the nodes that are known. Never decides whether to join:
-//! that is the node.
+//! The joining node's side of `Join`: finds the leader among the known peers and sends the request.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,36 +13,37 @@ use tonic::Code;
 
 use crate::forward::client::{client, connect, leader_of, status_of};
 
-/// How long one node may take to answer. A change of members commits in far less.
+/// How long to wait for one node's response. A membership change commits in far less.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Nodes point to the leader they know; after so many calls the search is given up.
+/// The limit of calls in one search, including redirects to the leader.
 const ATTEMPTS_MAX: usize = 16;
 
-/// The mesh has a new member.
+/// The result of a successful join.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Joined {
-    /// The mesh.
+    /// The mesh that the node joined.
     pub mesh_id: MeshId,
-    /// All its members, the new one among them.
+    /// All members, including the new one.
     pub members: Vec<Member>,
 }
 
-/// Why a node did not become a member.
+/// Why a join failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinError {
-    /// The mesh turned the node away; asking again is of no use until something changed.
+    /// The leader rejected the node. Retrying will not help until the cause is fixed.
     #[error("{0}")]
     Refused(String),
-    /// The node was a member and is one no longer, for good.
+    /// The node was removed from the cluster and cannot rejoin under its id.
     #[error("{0}")]
     Removed(String),
-    /// No leader answered; ask again later.
-    #[error("no leader answered ({0}); it is asked again until one does")]
+    /// No leader responded; retry later.
+    #[error("no leader responded ({0}); retrying until one does")]
     Unavailable(String),
 }
 
-/// Asks the nodes at `peer_addrs` (`HOST:PORT` of peer ports, called by `tls` if they speak it), and whoever they point to, to make
-/// `me`, of this `version`, a member of `mesh_id`, or of whichever mesh answers. Asking twice does no harm.
+/// Requests that `me`, running `version`, becomes a member of `mesh_id`, or of any mesh if that is
+/// `None`. Tries `peer_addrs` (`HOST:PORT` of peer ports) and follows redirects to the leader.
+/// Idempotent.
 ///
 /// # Errors
 /// [`JoinError`].
@@ -63,8 +61,9 @@ pub async fn request_join(
     join_via_leader(tls, peer_addrs, &request).await
 }
 
-/// As [`request_join`], for a node that was a member of `mesh_id` before: the leader records what
-/// changed of `me`, and says so if the node was removed meanwhile. That it answers means that a majority follows it.
+/// Like [`request_join`], for a node that is already a member of `mesh_id`. The leader updates the
+/// record of `me`, or reports that the node was removed. A success also proves that the leader has
+/// a quorum.
 ///
 /// # Errors
 /// [`JoinError`].
@@ -129,13 +128,13 @@ async fn send_join(
     let channel = connect(peer_addr, tls).map_err(|status| status.message().to_owned())?;
     let mut forward = client(channel);
     let reply = timeout(RESPONSE_TIMEOUT, forward.join(request)).await;
-    let reply = reply.map_err(|_| "no answer".to_owned())?;
+    let reply = reply.map_err(|_| "no response".to_owned())?;
     let reply = reply
         .map_err(|status| status.message().to_owned())?
         .into_inner();
     reply
         .result
-        .ok_or_else(|| "an answer of an unknown kind".to_owned())
+        .ok_or_else(|| "unknown kind of response".to_owned())
 }
 
 pub(crate) fn joined_from_pb(joined: pb::Joined) -> Joined {

@@ -1,7 +1,7 @@
-//! Who becomes a member, and what is recorded of those who are: decided by the leader.
+//! The leader's side of `Join`: adds a node as a learner, or updates a member's addresses.
 //!
-//! Owns the rules: one mesh, one name and one address per living node, and no id that comes back.
-//! Never promotes or removes anybody: that is the autopilot's.
+//! It enforces three rules: meshes never merge, a name or address belongs to one live node, and the
+//! id of a removed member is never reused. Promotion and removal are left to the autopilot.
 
 use std::sync::Arc;
 
@@ -14,15 +14,15 @@ use tonic::Status;
 use crate::membership::autopilot::{Liveness, MemberState};
 use crate::membership::cluster_version::ClusterVersion;
 
-/// Why a node was not taken in, or its record not changed.
+/// Why a join request failed.
 pub(crate) enum JoinRejection {
-    /// This node does not lead; nothing was done.
+    /// This node is not the leader; nothing was changed.
     NotLeader(Option<Leader>),
-    /// It was a member and is none any more. The reason and the remedy.
+    /// The node was removed from the cluster. Holds the cause and the remedy.
     Removed(String),
-    /// Nothing was done.
+    /// Nothing was changed.
     Rejected(Status),
-    /// Perhaps it was done.
+    /// The change may have been made.
     OutcomeUnknown(Status),
 }
 
@@ -45,7 +45,7 @@ fn rejected(reason: &str) -> JoinRejection {
     JoinRejection::Rejected(Status::failed_precondition(format!("skein: {reason}")))
 }
 
-/// The way into the mesh. A clone is another handle.
+/// Handles join requests. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct JoinHandler {
     store: Store,
@@ -63,7 +63,7 @@ impl JoinHandler {
         }
     }
 
-    /// Takes a node in, or records where a member is now. Asking twice does no harm.
+    /// Adds the node, or records a member's current addresses. Idempotent.
     pub(crate) async fn join(&self, request: pb::JoinRequest) -> Result<pb::Joined, JoinRejection> {
         let status = self.store.status();
         let mesh_id = check_mesh(&status, MeshId(request.mesh_id))?;
@@ -102,7 +102,8 @@ impl JoinHandler {
         })
     }
 
-    /// A majority follows this leader: an old one that does not know yet that it is succeeded must not speak of members.
+    /// Confirms that a majority still follows this leader. A deposed leader may have a stale member
+    /// list.
     async fn confirm_leadership(&self) -> Result<(), JoinRejection> {
         match self.store.read_index().await {
             Ok(_) => Ok(()),
@@ -111,12 +112,12 @@ impl JoinHandler {
         }
     }
 
-    /// What a node is told that was a member and is not among the members of this leader.
+    /// The response to a former member that is not in this leader's member list.
     ///
-    /// Its disk may be whole, and Raft could take it back under its id. But whoever removed it, the
-    /// operator, the autopilot or its successor, meant it; and nobody can tell a disk that was only
-    /// away from a copy restored from before its last vote, which would vote twice. So an id is used
-    /// once: with an empty data directory it comes back as a new node.
+    /// Raft could take it back under its old id if its disk is intact. But the removal was
+    /// deliberate, whether by an operator, the autopilot or a replacement. And an intact disk
+    /// cannot be distinguished from a copy that was restored from before its last vote, which would
+    /// vote twice. So an id is never reused: the node has to rejoin with an empty data directory.
     async fn removed(&self, member: &Member, mesh_id: MeshId) -> JoinRejection {
         if let Err(not_leader) = self.confirm_leadership().await {
             return not_leader;
@@ -127,19 +128,18 @@ impl JoinHandler {
         }
         let successor = status.members().find(|other| other.name == member.name);
         let cause = successor.map_or_else(
-            || "was removed from it".to_owned(),
+            || "was removed".to_owned(),
             |other| format!("was replaced by node {} at {}", other.id, other.peer_addr),
         );
         JoinRejection::Removed(format!(
-            "this node is no longer a member of mesh {mesh_id}: while it was away, `{}` ({}) {cause}. \
-             It goes on serving the last config that it has; stop it, and empty its data directory \
-             to let it join anew",
+            "this node is no longer a member of mesh {mesh_id}: while it was away, `{}` ({}) \
+             {cause}. It keeps serving its last config; stop it and empty its data directory to \
+             let it join again",
             member.name, member.id
         ))
     }
 }
 
-/// The member that the node which asks would be.
 pub(crate) fn member_from_request(request: pb::JoinRequest) -> Member {
     Member {
         id: NodeId(request.node_id),
@@ -151,20 +151,21 @@ pub(crate) fn member_from_request(request: pb::JoinRequest) -> Member {
 
 fn check_mesh(status: &RaftStatus, wanted: MeshId) -> Result<MeshId, JoinRejection> {
     let Some(mesh_id) = status.mesh_id else {
-        // No word of the mesh that is looked for: who asks goes on to the next node.
-        let none = Status::unavailable("skein: this node has no mesh yet");
+        // `Unavailable` makes the joining node try its next address.
+        let none = Status::unavailable("skein: this node has not joined a mesh yet");
         return Err(JoinRejection::Rejected(none));
     };
     if wanted != MeshId(0) && wanted != mesh_id {
         return Err(rejected(&format!(
-            "this is mesh {mesh_id}, the node that asks is of mesh {wanted}, and meshes never \
-             merge; start it with an empty data directory, or with another --join"
+            "this is mesh {mesh_id} but the joining node belongs to mesh {wanted}, and meshes \
+             never merge; start it with an empty data directory or a different --join"
         )));
     }
     Ok(mesh_id)
 }
 
-/// A name and an address mean one node. Those of a dead member are free to its successor.
+/// Checks that no other member has this name or these addresses. Those of a dead member can be
+/// reused.
 pub(crate) fn check_unique(
     status: &RaftStatus,
     member: &Member,
@@ -174,8 +175,8 @@ pub(crate) fn check_unique(
     for other in others.filter(|other| state_of(other.id) != MemberState::Dead) {
         if other.name == member.name {
             return Err(format!(
-                "a node `{}` is a member already ({}) and not known to be dead; wait until it is, \
-                 or choose another --name",
+                "a member named `{}` already exists ({}) and is not known to be dead; wait until \
+                 it is detected as dead, or choose another --name",
                 member.name, other.id
             ));
         }
@@ -186,8 +187,8 @@ pub(crate) fn check_unique(
         if let Some((flag, address, _)) = addresses.iter().find(|(_, ours, theirs)| ours == theirs)
         {
             return Err(format!(
-                "--{flag} {address} is that of the member `{}` ({}), which is not known to be \
-                 dead; stop it for good, or choose another address",
+                "--{flag} {address} is in use by the member `{}` ({}), which is not known to be \
+                 dead; stop that member permanently, or choose another address",
                 other.name, other.id
             ));
         }

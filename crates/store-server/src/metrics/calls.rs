@@ -1,4 +1,4 @@
-//! Which gRPC methods the `grpc_server_*` metrics count: those of etcd's interface.
+//! The methods that the `grpc_server_*` metrics count: those of etcd's API.
 
 use prost_reflect::{DescriptorPool, ServiceDescriptor};
 use rpc::{CallMetrics, MethodInfo};
@@ -9,7 +9,7 @@ const PACKAGES: [&str; 3] = ["etcdserverpb", "v3electionpb", "v3lockpb"];
 /// Counters for every method, at zero.
 pub(crate) fn call_metrics() -> CallMetrics {
     let pool = DescriptorPool::decode(store_api::DESCRIPTORS)
-        .expect("descriptors that the build wrote can be read");
+        .expect("the generated descriptors are valid");
     let services = pool.services();
     let services = services.filter(|service| PACKAGES.contains(&service.package_name()));
     CallMetrics::new(services.flat_map(|service| methods(&service)))

@@ -1,6 +1,5 @@
-//! Metrics of the links to other members and of the writes to the rows, under etcd's names.
-//!
-//! Owns names, labels and help texts. The store counts; this only encodes.
+//! Metrics of peer connections and backend commits, with etcd's names. `store-raft` does the
+//! counting.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -42,7 +41,7 @@ const COUNTERS: [PeerCounter; 4] = [
     },
     PeerCounter {
         name: "etcd_network_peer_received_failures",
-        help: "Streams of entries and snapshots from a peer that broke off",
+        help: "Interrupted streams of entries or snapshots from a peer",
         label: "From",
         value: |peer| peer.received_failures,
     },

@@ -1,6 +1,4 @@
-//! How long a request looks for a leader.
-//!
-//! Owns the reading of the caller's own deadline (`grpc-timeout`). Never ends a request by itself.
+//! How long a request waits for a leader, derived from the client's `grpc-timeout`.
 
 use std::time::Duration;
 
@@ -10,23 +8,23 @@ use tonic::metadata::MetadataMap;
 
 use crate::limits::Limits;
 
-/// After a failed attempt the next one waits for news about the leader, but at most so long.
+/// After a failed attempt, the next one waits for a leader change, but at most this long.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Until when a request looks for a leader. After that it ends, and surely did nothing.
+/// The time until which a request waits for a leader. It then fails without having been proposed.
 #[derive(Debug, Clone, Copy)]
 pub struct LeaderDeadline {
     pub(crate) at: Instant,
 }
 
 impl LeaderDeadline {
-    /// The patience of a request that arrived now. It ends before the caller's, so that the caller
-    /// is told that nothing was done, instead of having to guess.
+    /// The deadline of a request that arrives now. It is earlier than the client's own, so that the
+    /// client learns that nothing was proposed instead of timing out with an unknown outcome.
     pub fn of(metadata: &MetadataMap, limits: &Limits) -> Self {
         Self::of_headers(metadata.as_ref(), limits)
     }
 
-    /// The same, of a request that is not gRPC's yet.
+    /// Like [`Self::of`], from HTTP headers.
     pub(crate) fn of_headers(headers: &HeaderMap, limits: &Limits) -> Self {
         let timeout = rpc::response_timeout(headers);
         let wait = timeout.map_or(limits.leader_wait, |reply| reply.min(limits.leader_wait));
@@ -35,17 +33,16 @@ impl LeaderDeadline {
         }
     }
 
-    /// The patience of a request of the node's own.
+    /// The deadline of a request that the node makes itself.
     pub fn internal(limits: &Limits) -> Self {
         Self::of(&MetadataMap::new(), limits)
     }
 
-    /// When to look again if there is no news before.
+    /// When to retry if the leader does not change first.
     pub(crate) fn next_attempt(self) -> Instant {
         (Instant::now() + RETRY_INTERVAL).min(self.at)
     }
 
-    /// Whether it is at its end.
     pub(crate) fn is_expired(self) -> bool {
         Instant::now() >= self.at
     }
@@ -56,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shorter_of_limit_and_caller_counts() {
+    fn uses_the_shorter_of_the_limit_and_the_client_timeout() {
         let limits = Limits::default();
         let of = |timeout: &str| {
             let mut metadata = MetadataMap::new();

@@ -1,12 +1,10 @@
 //! The header of every response.
-//!
-//! Owns where its numbers come from. Never waits.
 
 use store_api::etcdserverpb::ResponseHeader;
 use store_raft::RaftStatus;
 use tokio::sync::watch;
 
-/// Makes headers of this node.
+/// Builds response headers from this node's Raft status.
 #[derive(Debug, Clone)]
 pub(crate) struct HeaderBuilder {
     status: watch::Receiver<RaftStatus>,
@@ -17,7 +15,7 @@ impl HeaderBuilder {
         Self { status }
     }
 
-    /// The header of a response as of `revision`. The mesh is etcd's cluster.
+    /// The header for a response at `revision`. The mesh id serves as etcd's cluster id.
     pub(crate) fn at(&self, revision: i64) -> ResponseHeader {
         let status = self.status.borrow();
         ResponseHeader {

@@ -1,7 +1,5 @@
-//! Reads of an image, and answers, that may take long.
-//!
-//! Owns the choice which of them are done aside, so that writes, heartbeats and other clients do not
-//! wait behind them.
+//! Runs long reads and conversions off the runtime thread, so that they do not delay writes,
+//! heartbeats and other clients.
 
 use lifecycle::block_in_place;
 use store_api::mvccpb::KeyValue;
@@ -10,7 +8,7 @@ use store_mvcc::{
 };
 use store_raft::convert;
 
-/// [`Image::range`].
+/// [`Image::range`], offloaded if it is long.
 pub(crate) fn range(image: &Image, op: &RangeOp) -> Result<RangeResult, CommandError> {
     if image.is_expensive(op) {
         block_in_place(|| image.range(op))
@@ -19,7 +17,7 @@ pub(crate) fn range(image: &Image, op: &RangeOp) -> Result<RangeResult, CommandE
     }
 }
 
-/// [`Image::read_txn`].
+/// [`Image::read_txn`], offloaded if it is long.
 pub(crate) fn read_txn(image: &Image, txn: &TxnOp) -> Result<TxnResult, CommandError> {
     if image.is_expensive_txn(txn) {
         block_in_place(|| image.read_txn(txn))
@@ -28,12 +26,12 @@ pub(crate) fn read_txn(image: &Image, txn: &TxnOp) -> Result<TxnResult, CommandE
     }
 }
 
-/// [`Image::hash`], which looks at everything.
+/// [`Image::hash`], which reads every key and is always offloaded.
 pub(crate) fn hash(image: &Image, revision: i64) -> u32 {
     block_in_place(|| image.hash(revision))
 }
 
-/// Rows as clients get them.
+/// Converts key-values to protobuf.
 pub(crate) fn key_values(kvs: Vec<SharedKeyValue>) -> Vec<KeyValue> {
     let is_long = kvs.len() > SCAN_BUDGET;
     let to_pb = || {
@@ -64,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn others_go_on_beside_a_long_read_and_a_short_one_just_runs() {
+    fn offloads_long_reads_and_runs_short_ones_inline() {
         let machine = machine(5_000);
         let long = machine.image();
         let all = RangeOp::new(KeyRange::all());

@@ -1,8 +1,7 @@
-//! Clients that want nothing from a node without a leader: etcd's metadata `hasleader: true`.
+//! etcd's `hasleader: true` metadata, with which a client requires that its node has a leader.
 //!
-//! Owns what the metadata asks for: calls are refused at once while no leader is known, and watch
-//! streams end when none has been known for a while, so that such a client goes to another node.
-//! Never looks for a leader itself.
+//! Such calls are rejected immediately while no leader is known. Such watch streams are closed
+//! after a grace period without a leader, so that the client moves to another node.
 
 use std::time::Duration;
 
@@ -14,27 +13,26 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::codegen::http::HeaderMap;
 
-/// The metadata, as etcd's clients send it.
 const KEY: &str = "hasleader";
-/// After so many election timeouts without a leader streams end, as in etcd.
+/// Streams are closed after this many election timeouts without a leader, as in etcd.
 const ELECTIONS: u32 = 3;
 
-/// How long streams outlive their leader.
+/// How long streams stay open without a leader.
 pub(crate) fn grace_period(timings: Timings) -> Duration {
     timings.election_min * ELECTIONS
 }
 
-/// Whether the caller wants a leader to be known.
+/// Whether the client requires a leader.
 pub(crate) fn is_required(headers: &HeaderMap) -> bool {
     headers.get(KEY).is_some_and(|value| value == "true")
 }
 
-/// Whether writes could work. A leader that hears no quorum has nobody to lead; etcd's gives up then.
+/// Whether writes can succeed. A leader without quorum does not count; in etcd it would step down.
 pub(crate) fn has_leader(status: &RaftStatus) -> bool {
     status.leader.is_some() && status.quorum
 }
 
-/// Refuses calls that want a leader while none is known.
+/// Rejects calls that require a leader while there is none.
 #[derive(Debug, Clone)]
 pub(crate) struct RequireLeader {
     status: watch::Receiver<RaftStatus>,
@@ -47,7 +45,6 @@ impl RequireLeader {
 }
 
 impl RequireLeader {
-    /// Refuses a call with these headers, if it wants a leader that there is not.
     pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), Status> {
         if is_required(headers) && !has_leader(&self.status.borrow()) {
             return Err(Proposed::No.mark(errors::no_leader()));
@@ -56,8 +53,9 @@ impl RequireLeader {
     }
 }
 
-/// Tells `leaderless` when there has been no leader for all the `patience`, and when there is one again. One
-/// task does this for all streams, since the status changes with every write. Runs until dropped.
+/// Sets `leaderless` once there has been no leader for `grace_period`, and clears it when there is
+/// one again. One task does this for all streams, because the status changes with every write. Runs
+/// until dropped.
 pub(crate) async fn monitor(
     mut status: watch::Receiver<RaftStatus>,
     grace_period: Duration,
@@ -93,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_asks_is_refused_and_only_without_a_leader() {
+    fn rejects_only_calls_that_require_a_missing_leader() {
         let status = watch::Sender::new(leading_status());
         assert!(call(&status, Some("true")).is_none());
         status.send_modify(|status| status.quorum = false);
@@ -107,7 +105,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_loss_is_told_and_a_short_one_is_waited_out() {
+    async fn reports_a_lost_leader_only_after_the_grace_period() {
         let status = watch::Sender::new(leading_status());
         let leaderless = watch::Sender::new(false);
         let mut changes = leaderless.subscribe();
@@ -119,7 +117,7 @@ mod tests {
             changes.wait_for(|leaderless| !*leaderless).await.unwrap();
         };
         tokio::select! {
-            () = without_grace => panic!("it goes on"),
+            () = without_grace => panic!("the monitor never returns"),
             () = scenario => {}
         }
         let with_grace = monitor(status.subscribe(), Duration::from_secs(3600), &leaderless);
@@ -130,7 +128,7 @@ mod tests {
             tokio::task::yield_now().await;
         };
         tokio::select! {
-            () = with_grace => panic!("it goes on"),
+            () = with_grace => panic!("the monitor never returns"),
             () = scenario => {}
         }
         assert!(!*leaderless.borrow());

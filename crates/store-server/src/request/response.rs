@@ -1,7 +1,7 @@
-//! The store's answers in etcd's words.
+//! Converts the state machine's results and errors to etcd's responses and statuses.
 //!
-//! Owns the mapping of results and of a command's own errors. Never fills in a response's header,
-//! except for the revision that etcd puts into the parts of a transaction's response.
+//! Response headers are left to the services, except for the revisions that etcd puts into the
+//! nested responses of a transaction.
 
 use model::ConfigRevision;
 use store_api::errors;
@@ -14,43 +14,43 @@ use tonic::Status;
 
 use crate::request::offload;
 
-/// A command that was committed and did what it should.
+/// The outcome of a command that was committed and succeeded.
 #[derive(Debug, Clone, PartialEq)]
 pub struct WriteOutcome {
-    /// The newest revision after it.
+    /// The store's revision after the command.
     pub revision: i64,
-    /// The config revision after it.
+    /// The config revision after the command.
     pub config_revision: ConfigRevision,
-    /// The answer, without a header.
+    /// The response, without a header.
     pub response: CommandResponse,
 }
 
-/// The answer to a command.
+/// The response to a command.
 #[derive(Debug, Clone, PartialEq)]
 pub enum CommandResponse {
-    /// To a put.
+    /// A put.
     Put(pb::PutResponse),
-    /// To a delete.
+    /// A delete.
     Delete(pb::DeleteRangeResponse),
-    /// To a transaction.
+    /// A transaction.
     Txn(pb::TxnResponse),
-    /// To a compaction.
+    /// A compaction.
     Compact(pb::CompactionResponse),
-    /// To a change of the cluster version.
+    /// A change of the cluster version.
     SetClusterVersion,
-    /// To a grant.
+    /// A lease grant.
     Grant(pb::LeaseGrantResponse),
-    /// To a revocation.
+    /// A lease revocation.
     Revoke(pb::LeaseRevokeResponse),
-    /// To a keep-alive: the seconds that each lease lives from now on; 0 if there is none.
+    /// A keep-alive: the new TTL of each lease in seconds, or 0 if the lease does not exist.
     KeepAlive(Vec<i64>),
-    /// To a change of users and roles.
+    /// A change of users or roles.
     Auth,
 }
 
 impl CommandResponse {
-    /// The answer that a response is, as of `revision`. A range is no command, and a tick is
-    /// nobody's, so there is none.
+    /// Converts the state machine's response at `revision`. Returns `None` for a range or a lease
+    /// tick, which clients cannot propose.
     pub(crate) fn new(response: Response, revision: i64) -> Option<Self> {
         Some(match response {
             Response::Put(result) => Self::Put(put(result)),
@@ -95,7 +95,7 @@ fn delete(result: DeleteResult) -> pb::DeleteRangeResponse {
     }
 }
 
-/// The response to a transaction after which the store is at `revision`.
+/// The response to a transaction that left the store at `revision`.
 pub(crate) fn txn(result: TxnResult, revision: i64) -> pb::TxnResponse {
     let before = revision - i64::from(has_changes(&result));
     txn_response(
@@ -107,8 +107,8 @@ pub(crate) fn txn(result: TxnResult, revision: i64) -> pb::TxnResponse {
     )
 }
 
-/// The revision that the parts of a transaction's response tell, as etcd's do: the one before the
-/// transaction until something is changed, and then the transaction's own.
+/// The revision in the nested responses of a transaction. As in etcd, it is the previous revision
+/// until the first change, and the transaction's own revision from then on.
 struct TxnRevision {
     before: i64,
     current: i64,
@@ -151,12 +151,12 @@ fn txn_response(result: TxnResult, revision: &mut TxnRevision) -> pb::TxnRespons
                 header: revision.header(result.deleted > 0),
                 ..delete(result)
             }),
-            // Its own parts tell a revision, it does not.
+            // A nested transaction has an empty header; only its operations carry a revision.
             Response::Txn(result) => Part::ResponseTxn(pb::TxnResponse {
                 header: Some(pb::ResponseHeader::default()),
                 ..txn_response(result, revision)
             }),
-            // The others are no operations of a transaction.
+            // The other variants cannot occur in a transaction.
             _ => return None,
         };
         Some(pb::ResponseOp {
@@ -178,12 +178,15 @@ fn count(count: usize) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 
-/// An outcome that does not fit its command would be a fault of the leader's version.
+/// The error for a response of the wrong type, which only a leader of an incompatible version
+/// sends.
 pub(crate) fn unexpected_response() -> Status {
-    Status::internal("skein: the leader's answer does not fit the command; see the versions")
+    Status::internal(
+        "skein: the leader's response does not match the command; check the nodes' versions",
+    )
 }
 
-/// etcd's error for a command that changed nothing.
+/// etcd's error for a command that failed.
 pub(crate) fn command_error(error: &CommandError) -> Status {
     match error {
         CommandError::EmptyKey => errors::empty_key(),
@@ -205,7 +208,7 @@ pub(crate) fn command_error(error: &CommandError) -> Status {
     }
 }
 
-/// etcd's error for a caller who may not, or for a change of users and roles that cannot be.
+/// etcd's error for a denied call or an invalid change of users or roles.
 pub(crate) fn auth_error(error: AuthError) -> Status {
     match error {
         AuthError::RootUserMissing => errors::root_user_not_exist(),

@@ -1,7 +1,7 @@
-//! etcd's Auth service: users, roles, tokens.
+//! etcd's Auth service: users, roles and tokens.
 //!
-//! Owns the translation, the hashing of passwords on this node, and what is told of users and roles.
-//! What may be changed, and by whom, is decided in apply. Never lets a password go further.
+//! Passwords are hashed on the node that receives them and never leave it. Apply decides whether a
+//! change is valid and permitted.
 
 use bytes::Bytes;
 use rpc::CommonName;
@@ -34,10 +34,10 @@ pub(crate) struct AuthService {
     limits: Limits,
 }
 
-/// What all requests have that are not looked into yet.
+/// The caller and deadline of a request.
 struct CallContext {
     caller: Caller,
-    /// Of its client certificate, even if a token names the caller.
+    /// The Common Name of the client certificate, even if a token identifies the caller.
     common_name: Option<CommonName>,
     leader_deadline: LeaderDeadline,
 }
@@ -67,7 +67,7 @@ impl AuthService {
         (request.into_inner(), call)
     }
 
-    /// Makes a change; the header of its answer.
+    /// Commits a change and returns the response header.
     async fn change(
         &self,
         call: &CallContext,
@@ -93,7 +93,7 @@ impl AuthService {
         }
     }
 
-    /// What is asked of users and roles is asked of all that was acknowledged.
+    /// Users and roles are always read linearizably.
     async fn read(
         &self,
         call: &CallContext,
@@ -156,8 +156,8 @@ impl Auth for AuthService {
         if !self.passwords.verify(password, hash).await? {
             return Err(errors::auth_failed());
         }
-        // As of the image that the password was looked up in: should it be changed by now, the token
-        // is worthless.
+        // The token carries the auth revision at which the password was checked, so a password
+        // change in the meantime invalidates it.
         let token = Tokens::issue(key, &name, auth.revision(), now_ms());
         Ok(Response::new(pb::AuthenticateResponse { header, token }))
     }
@@ -334,7 +334,7 @@ impl Auth for AuthService {
     }
 }
 
-/// The permission that etcd tells of the role root.
+/// The permission that etcd reports for the role root.
 fn root_permission() -> authpb::Permission {
     authpb::Permission {
         perm_type: authpb::permission::Type::Readwrite.into(),

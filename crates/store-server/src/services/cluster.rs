@@ -1,7 +1,7 @@
-//! etcd's Cluster service: who the members are, and changes of them.
+//! etcd's Cluster service: lists the members, and sends membership changes to the leader.
 //!
-//! Owns the way of a change to the leader. Goes on after a failure only if surely nothing was done.
-//! Never decides about a change: that is the leader's [`MembershipChanges`].
+//! A change is retried only if it was certainly not made. The leader validates it in
+//! [`MembershipChanges`].
 
 use std::sync::Arc;
 
@@ -35,12 +35,12 @@ pub(crate) struct ClusterService {
 }
 
 impl ClusterService {
-    /// Membership is no part of the key space, so the header has no revision, as in etcd.
+    /// Membership is not part of the key space, so the header has no revision, as in etcd.
     fn header(&self) -> Option<pb::ResponseHeader> {
         Some(self.headers.at(0))
     }
 
-    /// Has a change made by whichever node leads.
+    /// Makes a change on the current leader, local or remote.
     async fn change(
         &self,
         metadata: &MetadataMap,

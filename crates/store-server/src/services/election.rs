@@ -1,6 +1,4 @@
-//! etcd's Election service.
-//!
-//! Owns what a leader says and who hears it; who leads is decided in `turns`.
+//! etcd's Election service, built on [`super::wait_queue`].
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use store_api::v3electionpb as pb;
@@ -66,7 +64,7 @@ impl Election for ElectionService {
         let caller = caller_of(&request);
         let pb::ProclaimRequest { leader, value } = request.into_inner();
         let leader = required_leader(leader)?;
-        // On the lease that it has: the request may name none.
+        // Keep the key's current lease, because the request may not specify one.
         let put = PutOp {
             ignore_lease: true,
             ..PutOp::new(leader.key.clone(), value)
@@ -133,7 +131,7 @@ impl Election for ElectionService {
     ) -> Result<Response<pb::ResignResponse>, Status> {
         let caller = caller_of(&request);
         let leader = required_leader(request.into_inner().leader)?;
-        // One who leads no longer has nothing to give up.
+        // Resigning after leadership was lost is not an error.
         let created = Some(leader.rev);
         let (_, header) = self.queues.release(&caller, &leader.key, created).await?;
         Ok(Response::new(pb::ResignResponse {
@@ -142,13 +140,12 @@ impl Election for ElectionService {
     }
 }
 
-/// One who wants to know who leads. It sees the newest state whenever it looks, so what a leader
-/// said in between may be left out.
+/// The state of an `Observe` stream. It always reads the newest state, so it can skip intermediate
+/// values.
 struct Observer {
     queues: WaitQueues,
     caller: Caller,
     queue: KeyRange,
-    /// The leader's row that was told last.
     last_sent: Option<SharedKeyValue>,
 }
 
@@ -162,7 +159,7 @@ impl Observer {
         };
         loop {
             let image = self.queues.hub.image();
-            // It may have lost the right meanwhile.
+            // The permission may have been revoked since the stream started.
             let authorized = image.auth().check_read(&self.caller, &self.queue);
             authorized.map_err(auth_error)?;
             let leader = holder(&image, &self.queue);

@@ -1,7 +1,7 @@
-//! The `Forward` service on the peer port: what other nodes ask of this one while it leads.
+//! The `Forward` service on the peer port: the calls that other nodes make to the leader.
 //!
-//! Owns the checks of a caller's mesh and the way errors travel. Never forwards further: a caller
-//! that asked the wrong node is told the right one.
+//! It checks that the caller belongs to this mesh. It never forwards a call again: if this node is
+//! not the leader, the response names the leader.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ use crate::membership::join_handler::{JoinHandler, JoinRejection, member_to_pb};
 use crate::request::response::{CommandResponse, WriteOutcome};
 use crate::write::{WriteError, Writer};
 
-/// Serves the other nodes of the mesh, and those that want to join it.
+/// Serves the other members, and nodes that want to join.
 #[derive(Clone)]
 pub struct ForwardService {
     store: Store,
@@ -40,22 +40,22 @@ pub struct ForwardService {
     keys: Arc<dyn DataKeyStore>,
 }
 
-/// The data keys of this node. The store carries them from node to node and knows none.
+/// This node's data keys. The store only transports them in sealed form.
 pub trait DataKeyStore: Send + Sync + 'static {
-    /// Keeps the keys that another node tells, on disk, and answers with all that are here then. May
+    /// Persists the keys that another node sent, and returns all keys that this node then has. May
     /// block.
     ///
     /// # Errors
-    /// Why they were not kept; nothing of a key is in it.
+    /// Why the keys were not stored. The message contains no key material.
     fn share(&self, sealed: &[u8]) -> Result<Vec<u8>, String>;
 }
 
-/// Who this node is, for a leader that is asked to take it in.
+/// Describes this node to a leader that is handling a `MemberAdd` for it.
 #[derive(Debug, Clone)]
 pub struct NodeDescription {
-    /// The member that it is, or would be.
+    /// The node's member record.
     pub node: Member,
-    /// Whether it promised itself to others, to found a mesh with them.
+    /// Whether the node has committed to bootstrapping a new mesh with other nodes.
     pub is_bootstrapping: bool,
 }
 
@@ -86,14 +86,15 @@ impl ForwardService {
         })
     }
 
-    /// A call meant for another mesh comes from a node whose addresses are out of date.
+    /// Rejects a call for another mesh, which comes from a node with outdated addresses.
     fn check_mesh<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let (theirs, ours) = (mesh_of(request), self.store.mesh_id());
         if theirs.is_some() && theirs == ours {
             return Ok(());
         }
         Err(Status::failed_precondition(format!(
-            "skein: this node is of mesh {}, the caller of {}: an address is out of date",
+            "skein: this node belongs to mesh {} but the caller to mesh {}; a peer address is \
+             out of date",
             mesh_name(ours),
             mesh_name(theirs)
         )))
@@ -172,7 +173,7 @@ impl Forward for ForwardService {
         self.check_mesh(&request)?;
         let change = request.into_inner().change.ok_or_else(|| {
             Status::unimplemented(
-                "skein: a change of an unknown kind; run the same version everywhere",
+                "skein: unknown kind of membership change; run the same version on all nodes",
             )
         })?;
         let result = match self.members.change(change).await {
@@ -184,7 +185,7 @@ impl Forward for ForwardService {
         }))
     }
 
-    /// Answered to whoever asks: nothing in it is secret to a peer.
+    /// Needs no mesh check: nothing in the response is secret to a peer.
     async fn introduce(
         &self,
         _: Request<pb::IntroduceRequest>,
@@ -218,7 +219,7 @@ impl Forward for ForwardService {
 }
 
 impl ForwardService {
-    /// Admits and proposes one proposal of another node.
+    /// Admits and proposes one forwarded proposal.
     async fn propose(self, proposal: pb::Proposal) -> pb::ProposeReply {
         let result = match self.propose_checked(proposal).await {
             Ok(written) => {
@@ -238,7 +239,7 @@ impl ForwardService {
             let unknown = Status::unimplemented(format!("skein: {error}"));
             WriteError::Final(Proposed::No.mark(unknown))
         })?;
-        // What the mesh does by itself, its leader does.
+        // Only the leader itself may propose as the system caller.
         let caller = match proposal.caller {
             Caller::Internal => Caller::Anonymous,
             caller => caller,
@@ -267,16 +268,16 @@ fn reply(outcome: WriteOutcome, term: u64) -> pb::ProposeReply {
     }
 }
 
-/// The reply, or, if it is larger than this, an error in its place: one that the other node cannot take ends the
-/// stream for all proposals that wait there.
+/// Replaces a reply larger than `max` with an error. An oversized message would close the stream
+/// and fail every other proposal on it.
 fn limit_size(reply: pb::ProposeReply, max: usize) -> pb::ProposeReply {
     let bytes = reply.encoded_len();
     if bytes <= max {
         return reply;
     }
     let status = Status::resource_exhausted(format!(
-        "skein: the command was applied, and its answer has {bytes} bytes, more than the {max} that go from one \
-         node to another; read less at a time"
+        "skein: the command was applied, but its response of {bytes} bytes exceeds the limit of \
+         {max} bytes between nodes; read less at a time"
     ));
     pb::ProposeReply {
         result: Some(Reply::Failure(failure(&status, failure::Proposed::Unknown))),
@@ -308,7 +309,7 @@ fn failure_of(error: WriteError) -> pb::Failure {
     }
 }
 
-/// Nothing was done here; the leader, if it is known, may do it.
+/// The failure that redirects the caller to the leader, if one is known. Nothing was proposed.
 fn not_leader(leader: Option<Leader>) -> pb::Failure {
     let nothing_done = failure(&errors::leader_changed(), failure::Proposed::No);
     match leader {
@@ -326,7 +327,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_that_is_too_large_fails_alone() {
+    fn an_oversized_reply_fails_only_its_own_proposal() {
         let response = pb::ProposeReply {
             revision: 7,
             result: Some(Reply::Put(store_api::etcdserverpb::PutResponse::default())),
@@ -338,7 +339,7 @@ mod tests {
         let Some(Reply::Failure(failure)) = limited.result else {
             panic!("{limited:?}");
         };
-        // It was done: nobody may do it again.
+        // The command was applied, so it must not be retried.
         assert_eq!(failure.proposed(), failure::Proposed::Unknown);
         assert!(failure.message.contains("read less"), "{}", failure.message);
     }

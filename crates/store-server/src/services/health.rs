@@ -1,7 +1,8 @@
-//! gRPC's own health check (`grpc.health.v1`), as etcd serves it for load balancers.
+//! The gRPC health service (`grpc.health.v1`), which etcd also serves for load balancers.
 //!
-//! Owns the two messages, which need no `.proto` file. Says only whether this node's store runs and is sound;
-//! whether the mesh has a quorum is what `Maintenance.Status` tells.
+//! It reports only whether this node's store is running and not corrupt. `Maintenance.Status`
+//! reports whether the cluster has a quorum. The two messages are defined here, without a `.proto`
+//! file.
 
 use futures_util::{Stream, stream};
 use lifecycle::Shutdown;
@@ -12,12 +13,12 @@ use tonic::{Request, Response, Status};
 
 const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;
-/// Told to those who watch; those who check get an error.
+/// Sent by `Watch` only; `Check` returns an error instead.
 const SERVICE_UNKNOWN: i32 = 3;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct HealthCheckRequest {
-    /// A service's name. As in etcd, the whole port has the empty one, and no other is known.
+    /// As in etcd, only the empty name is known, and it stands for the whole port.
     #[prost(string, tag = "1")]
     pub(crate) service: String,
 }
@@ -69,7 +70,8 @@ impl HealthService {
         Ok(Response::new(HealthCheckResponse { status }))
     }
 
-    /// What holds now, and then each change, until the caller leaves or the node stops.
+    /// Streams the current status and then each change, until the client leaves or the node shuts
+    /// down.
     fn watch(
         self,
         service: &str,

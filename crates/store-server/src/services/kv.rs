@@ -1,7 +1,6 @@
 //! etcd's KV service.
 //!
-//! Owns the checks of a request's size and the choice of the image that a read sees. Writes go to
-//! [`Writer`]; nothing is decided here about who leads.
+//! It checks request sizes and selects the image that serves a read. Writes go to [`Writer`].
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use prost::Message;
@@ -26,12 +25,12 @@ use crate::request::response::{
 };
 use crate::write::{TxnLimit, Writer};
 
-/// Rows in the first piece of a streamed range: the client sees something soon.
+/// The first chunk of a streamed range is small, so that the client gets data early.
 const FIRST_CHUNK_KEYS: usize = 10;
-/// Later pieces are closed past this size, in bytes.
+/// A later chunk is closed once it reaches this size.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Serves ranges and writes on any node.
+/// Serves reads and writes on any node.
 #[derive(Clone)]
 pub(crate) struct KvService {
     store: Store,
@@ -58,7 +57,7 @@ impl KvService {
         }
     }
 
-    /// A request's message, who asks, and how long it looks for a leader.
+    /// Splits a request into its message, caller and deadline.
     fn split_request<T>(&self, request: Request<T>) -> (T, Caller, LeaderDeadline) {
         let leader_deadline = LeaderDeadline::of(request.metadata(), &self.limits);
         let caller = caller_of(&request);
@@ -72,7 +71,7 @@ impl KvService {
         Ok(())
     }
 
-    /// The image that a read is answered from.
+    /// The image that serves a read.
     async fn image(
         &self,
         consistency: Consistency,
@@ -92,11 +91,11 @@ impl KvService {
         leader_deadline: LeaderDeadline,
     ) -> Result<(Image, RangeResult), Status> {
         let consistency = Consistency::of(&request);
-        // The only thing in a range that can be of an unknown kind is its order.
+        // The sort options are the only enum fields of a range, so nothing else can be invalid.
         let op = convert::range_from_pb(request).map_err(|_| errors::invalid_sort_option())?;
         op.validate().map_err(|error| command_error(&error))?;
         let image = self.image(consistency, leader_deadline).await?;
-        // On the very state that is read.
+        // Authorize on the same image that is read.
         let authorized = image.auth().check_read(caller, &op.range);
         authorized.map_err(auth_error)?;
         let result = offload::range(&image, &op).map_err(|error| command_error(&error))?;
@@ -120,12 +119,12 @@ impl KvService {
     }
 }
 
-/// What a read may miss: the greater, the less.
+/// The consistency of a read, ordered from weaker to stronger.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Consistency {
-    /// What this node has not applied yet, but not this revision: its client heard of it elsewhere.
+    /// May be stale, but must include `revision`, which the client may have seen on another node.
     Serializable { revision: i64 },
-    /// Nothing that was acknowledged before it began.
+    /// Includes every write that was acknowledged before the read started.
     Linearizable,
 }
 
@@ -139,8 +138,8 @@ impl Consistency {
         }
     }
 
-    /// A transaction is serializable if each of its operations is a range that says so. One that only compares has
-    /// said nothing.
+    /// A transaction is serializable if all its operations are serializable ranges. One that only
+    /// compares is linearizable.
     fn of_txn(request: &pb::TxnRequest) -> Self {
         let ops = request.success.iter().chain(&request.failure);
         let levels = ops.map(|op| match &op.request {
@@ -245,7 +244,7 @@ impl Kv for KvService {
         if txn.is_read_only() {
             txn.validate(self.limits.txn_ops)
                 .map_err(|error| command_error(&error))?;
-            // Clients take every transaction for a write, and would be left in doubt.
+            // Clients treat every transaction as a write, so state that nothing was proposed.
             let image = self.image(consistency, leader_deadline).await;
             let image = image.map_err(|status| Proposed::No.mark(status))?;
             let command = Command::Txn(txn);
@@ -275,7 +274,7 @@ impl Kv for KvService {
         &self,
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
-        // Compaction is physical at once: apply drops the rows.
+        // Compaction is always physical: apply drops the old versions.
         let (request, caller, leader_deadline) = self.split_request(request);
         let revision = request.revision;
         let command = Command::Compact { revision };
@@ -297,8 +296,8 @@ fn is_streamable(request: &pb::RangeRequest) -> bool {
         && request.max_create_revision == 0
 }
 
-/// The answer in pieces, each made when the one before it was taken. The rows are shared with the
-/// image, so waiting for a slow client costs little.
+/// Streams the result in chunks, each built when the previous one was taken. The key-values are
+/// shared with the image, so a slow client costs little memory.
 fn chunks(
     result: RangeResult,
     header: pb::ResponseHeader,

@@ -1,7 +1,7 @@
 //! etcd's Lease service.
 //!
-//! Owns the shell: requests to commands, streams of keep-alives in pieces, and the reading of a
-//! lease from a linearizable image. Lease time itself is the log's; see `ticking`.
+//! Grants and revocations become commands, keep-alives are batched, and leases are read from a
+//! linearizable image. Expiry is driven by [`crate::lease`].
 
 pub(crate) mod renewals;
 
@@ -25,12 +25,12 @@ use crate::request::header::HeaderBuilder;
 use crate::request::response::{CommandResponse, auth_error, unexpected_response};
 use crate::write::Writer;
 
-/// The most keep-alives of one stream that are renewed, and then answered, together. A stream
-/// gets one piece into each round, and a client sends each lease's keep-alive three times per TTL: at
-/// twenty rounds or more per TTL, this keeps over 200,000 leases alive.
+/// The most keep-alives of one stream that are renewed and acknowledged together. A stream gets one
+/// batch into each round, and a client sends each lease's keep-alive three times per TTL. At twenty
+/// or more rounds per TTL, one stream keeps over 200,000 leases alive.
 const KEEP_ALIVE_BATCH_MAX: usize = 32 * 1024;
 
-/// What etcd answers as the time to live of a lease that does not exist.
+/// The TTL that etcd reports for a lease that does not exist.
 const EXPIRED_TTL: i64 = -1;
 
 #[derive(Clone)]
@@ -61,7 +61,7 @@ impl LeaseService {
         }
     }
 
-    /// A request's message, who asks, and how long it looks for a leader.
+    /// Splits a request into its message, caller and deadline.
     fn split_request<T>(&self, request: Request<T>) -> (T, Caller, LeaderDeadline) {
         let leader_deadline = LeaderDeadline::of(request.metadata(), &self.limits);
         let caller = caller_of(&request);
@@ -126,8 +126,8 @@ impl Lease for LeaseService {
             shutdown: self.shutdown.clone(),
             ready: None,
         };
-        // The next piece is read when the last one was taken, so a client that does not read
-        // stops its own stream and nothing else.
+        // The next batch is read only when the previous responses were taken, so a client that does
+        // not read blocks only its own stream.
         let responses = stream::unfold(Some(session), async |session| {
             let mut session = session?;
             match session.next_response().await {
@@ -153,7 +153,8 @@ impl Lease for LeaseService {
         };
         if let Some(lease) = image.lease(request.id) {
             let left = lease.remaining_ms(image.meta().lease_clock_ms) / 1_000;
-            // A lease is granted from its arrival on, which the clock has not reached yet.
+            // A TTL counts from the arrival of the grant, which the lease clock may not have
+            // reached yet.
             response.ttl = i64::try_from(left).unwrap_or(i64::MAX).min(lease.ttl);
             response.granted_ttl = lease.ttl;
             if request.keys {
@@ -187,11 +188,11 @@ struct KeepAliveStream {
     renewals: Renewals,
     headers: HeaderBuilder,
     shutdown: Shutdown,
-    /// The last piece, while some of its responses were not taken yet.
+    /// The last batch, while some of its responses are unsent.
     ready: Option<RenewedBatch>,
 }
 
-/// A piece whose responses are made one at a time, so that an unread one takes little memory.
+/// A renewed batch. Its responses are built one at a time, so that an unread batch stays small.
 struct RenewedBatch {
     ids: Vec<i64>,
     renewal: Renewal,
@@ -200,7 +201,7 @@ struct RenewedBatch {
 }
 
 impl KeepAliveStream {
-    /// The next answer; `None` when the client asks for no more.
+    /// The next response; `None` when the client has closed its side.
     async fn next_response(&mut self) -> Result<Option<pb::LeaseKeepAliveResponse>, Status> {
         let mut batch = match self.ready.take() {
             Some(batch) => batch,
@@ -219,7 +220,7 @@ impl KeepAliveStream {
         Ok(Some(response))
     }
 
-    /// Waits for a keep-alive, and takes those with it that have arrived too.
+    /// Waits for a keep-alive, and batches it with those that have already arrived.
     async fn next_batch(&mut self) -> Result<Option<Vec<i64>>, Status> {
         let first = tokio::select! {
             first = self.requests.next() => first,
@@ -238,7 +239,7 @@ impl KeepAliveStream {
     }
 
     async fn renew(&self, ids: Vec<i64>) -> Result<RenewedBatch, Status> {
-        // The stream may outlive its user.
+        // The user may have been deleted since the stream started.
         let authorized = self.reader.local().auth().check_user(&self.caller);
         authorized.map_err(auth_error)?;
         let renewal = self.renewals.keep_alive(&ids).await?;

@@ -1,6 +1,4 @@
-//! etcd's Lock service.
-//!
-//! Owns the shell; who has the turn is decided in `turns`.
+//! etcd's Lock service, built on [`super::wait_queue`].
 
 use store_api::v3lockpb as pb;
 use store_api::v3lockpb::lock_server::Lock;

@@ -1,6 +1,5 @@
-//! etcd's Maintenance service: what a member's state is, and the chores that Skein does not have.
-//!
-//! Owns the translation of the status. Never stops the store for a chore.
+//! etcd's Maintenance service: status, alarms, hashes, snapshots, leadership transfer and
+//! downgrade.
 
 use std::sync::Arc;
 
@@ -32,7 +31,7 @@ use crate::request::require_leader::has_leader;
 use crate::request::response::auth_error;
 use crate::write::Writer;
 
-/// The version of etcd's interface that is spoken here: clients choose features by it.
+/// The etcd API version that Skein implements. Clients select features by it.
 pub(crate) const API_VERSION: &str = "3.7.0";
 
 #[derive(Clone)]
@@ -43,13 +42,12 @@ pub(crate) struct MaintenanceService {
     authorizer: Authorizer,
     headers: HeaderBuilder,
     limits: Limits,
-    /// Turns at taking a snapshot away.
     snapshot_permits: Arc<Semaphore>,
     shutdown: Shutdown,
 }
 
 impl MaintenanceService {
-    /// On `shutdown` snapshots under way end with an error.
+    /// On `shutdown`, snapshot downloads in progress fail.
     pub(crate) fn new(
         writer: Writer,
         reader: Reader,
@@ -72,7 +70,7 @@ impl MaintenanceService {
 }
 
 impl MaintenanceService {
-    /// Those that operators raised, and those that this member raises by itself.
+    /// The alarms that operators raised, and those that this member raises itself.
     fn alarms(&self) -> Vec<pb::AlarmMember> {
         let full = self.writer.quota().is_full().then(|| pb::AlarmMember {
             member_id: self.store.id().0,
@@ -87,7 +85,7 @@ impl MaintenanceService {
         all
     }
 
-    /// Raises or clears an alarm; returns it unless there was nothing to do.
+    /// Raises or clears an alarm. Returns it, or `None` if there was nothing to do.
     async fn change_alarm(
         &self,
         request: pb::AlarmRequest,
@@ -114,10 +112,9 @@ impl MaintenanceService {
     }
 }
 
-/// A snapshot on its way to one client.
+/// Streams a snapshot to one client.
 struct SnapshotSender {
     header: pb::ResponseHeader,
-    /// Bytes that are still to come.
     remaining_bytes: u64,
     chunks: BoxStream<'static, Bytes>,
     store: Store,
@@ -126,15 +123,15 @@ struct SnapshotSender {
 }
 
 impl SnapshotSender {
-    /// The next answer. The end comes without an error only after the last byte: whoever saves a
-    /// snapshot takes a quiet end for a whole one.
+    /// The next chunk. The stream ends without an error only after the last byte, because clients
+    /// treat a clean end as a complete snapshot.
     async fn next(&mut self) -> Result<Option<pb::SnapshotResponse>, Status> {
         let chunk = tokio::select! {
             biased;
             () = self.shutdown.requested() => return Err(errors::stopped()),
             chunk = self.chunks.next() => chunk,
         };
-        // What comes from a damaged state must not become anybody's backup.
+        // Corrupt state must not end up in a backup.
         corruption::check(&self.store)?;
         let blob = match chunk {
             Some(blob) => blob,
@@ -142,7 +139,8 @@ impl SnapshotSender {
             None => {
                 let stall = SNAPSHOT_IDLE_TIMEOUT.as_secs();
                 return Err(Status::aborted(format!(
-                    "skein: nothing of the snapshot was taken for {stall} s; save it anew"
+                    "skein: the client read nothing of the snapshot for {stall} s; save it \
+                     again"
                 )));
             }
         };
@@ -174,7 +172,7 @@ impl Maintenance for MaintenanceService {
         problems
             .extend(corruption::state_error(&self.store).map(|error| format!("skein: {error}")));
         let quota = self.writer.quota();
-        // As etcd writes its alarms here.
+        // The format in which etcd lists its alarms here.
         problems.extend(self.alarms().iter().map(|alarm| {
             let kind = alarm.alarm().as_str_name();
             format!("memberID:{} alarm:{kind} ", alarm.member_id)
@@ -196,8 +194,8 @@ impl Maintenance for MaintenanceService {
         }))
     }
 
-    /// An alarm that this member raised by itself (no space, damaged state) also ends by itself, so
-    /// clearing it does nothing. One that a client raised stays until it is cleared.
+    /// An alarm that this member raised itself (quota or corruption) also clears itself, so
+    /// deactivating it does nothing. One that a client raised stays until it is deactivated.
     async fn alarm(
         &self,
         request: Request<pb::AlarmRequest>,
@@ -205,7 +203,7 @@ impl Maintenance for MaintenanceService {
         let caller = caller_of(&request);
         let leader_deadline = LeaderDeadline::of(request.metadata(), &self.limits);
         let request = request.into_inner();
-        // To look is for every user.
+        // Any user may list the alarms.
         if request.action() != AlarmAction::Get && self.store.image().auth().is_enabled() {
             self.authorizer.check_root(&caller, leader_deadline).await?;
         }
@@ -223,7 +221,7 @@ impl Maintenance for MaintenanceService {
         Ok(Response::new(pb::AlarmResponse { header, alarms }))
     }
 
-    /// Nothing fragments that a stop could mend: done at once.
+    /// There is nothing to defragment, so this returns immediately.
     async fn defragment(
         &self,
         _: Request<pb::DefragmentRequest>,
@@ -268,7 +266,8 @@ impl Maintenance for MaintenanceService {
         let permit = self.snapshot_permits.clone().try_acquire_owned();
         let permit = permit.map_err(|_| errors::too_many_requests())?;
         let archive = self.store.archive().await;
-        // It may be newer than what the guard judged by, and holds the users and the key of all tokens.
+        // Authorize again: the snapshot may be newer than the image that the guard checked, and it
+        // contains the users and the token key.
         let image = self.store.image();
         let authorized = image.auth().check_root(&caller_of(&request));
         authorized.map_err(auth_error)?;

@@ -1,8 +1,9 @@
-//! Taking turns: what locks and elections have in common.
+//! The wait queues behind locks and elections.
 //!
-//! Owns etcd's algorithm, so that its clients' own locks and these ones exclude each other: each
-//! who waits has a key `NAME/LEASE-IN-HEX` on its lease, and the one whose key was created first
-//! has the turn. Everybody waits for its predecessor only, so one end wakes one waiter.
+//! This is etcd's algorithm, so these locks and the ones in etcd's client library exclude each
+//! other. Each waiter has a key `NAME/LEASE-IN-HEX` attached to its lease, and the key with the
+//! lowest create revision holds the lock. A waiter watches only its predecessor, so one release
+//! wakes one waiter.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -24,10 +25,10 @@ use crate::request::response::{CommandResponse, auth_error, unexpected_response}
 use crate::watch::{WatchFilter, WatchHub};
 use crate::write::Writer;
 
-/// The time to live, in seconds, of the lease of a caller who named none; as in etcd.
+/// The TTL in seconds of the lease that is granted to a caller without one, as in etcd.
 const IMPLICIT_LEASE_TTL: i64 = 60;
 
-/// The lines of this mesh. A clone is another handle.
+/// Operations on the wait queues in the store. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct WaitQueues {
     pub(crate) writer: Writer,
@@ -38,37 +39,38 @@ pub(crate) struct WaitQueues {
     pub(crate) waiters: LocalWaiters,
 }
 
-/// What a caller asks for.
+/// A request to acquire a lock or win an election.
 #[derive(Debug, Clone)]
 pub(crate) struct WaitRequest {
-    /// Of the line.
+    /// The name of the lock or election.
     pub(crate) name: Bytes,
-    /// What the place hangs on; 0: one that is made for it.
+    /// The lease to attach the key to; 0 grants a new one.
     pub(crate) lease: i64,
-    /// What the key of the place says. `None`: nothing, or what somebody wrote there.
+    /// The value of the key. `None` leaves it empty, or keeps an existing value.
     pub(crate) value: Option<Bytes>,
 }
 
-/// A place in a line.
+/// A waiter's key in a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct QueueEntry {
     pub(crate) key: Bytes,
-    /// The revision that created the key: who comes first has the least.
+    /// The revision that created the key. The lowest is first in the queue.
     pub(crate) created: i64,
-    /// The revision by which this call wrote the key. Greater than `created` if the place was there before.
+    /// The revision at which this call wrote the key. Greater than `created` if the key already
+    /// existed.
     written: i64,
     pub(crate) lease: i64,
 }
 
-/// The calls of this node that wait at each place, by its key.
+/// The calls on this node that are waiting on each queue entry, by key.
 #[derive(Clone, Default)]
 pub(crate) struct LocalWaiters(Arc<Mutex<HashMap<Bytes, Waiters>>>);
 
 struct Waiters {
     calls: usize,
-    /// One of them had the turn.
+    /// One of the calls acquired the lock.
     acquired: bool,
-    /// As the last of them took it.
+    /// The entry as the most recent call wrote it.
     entry: QueueEntry,
 }
 
@@ -86,7 +88,8 @@ impl LocalWaiters {
         }
     }
 
-    /// The place, if nobody is left who waits there, and nobody had the turn.
+    /// Returns the entry if it should be deleted: this was the last call, and none acquired the
+    /// lock.
     fn leave(&self, key: &Bytes, acquired: bool) -> Option<QueueEntry> {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Entry::Occupied(mut waiters) = entries.entry(key.clone()) else {
@@ -103,7 +106,8 @@ impl LocalWaiters {
     }
 }
 
-/// A call that waits at a place. The last one gives it up if it stops to wait for the turn.
+/// A waiting call. If the last call on an entry is dropped before it acquires the lock, the entry
+/// is deleted.
 struct WaitGuard {
     queues: WaitQueues,
     caller: Caller,
@@ -117,23 +121,23 @@ impl Drop for WaitGuard {
         if let Some(entry) = self.queues.waiters.leave(&self.entry.key, self.acquired) {
             let (queues, caller) = (self.queues.clone(), self.caller.clone());
             let queue = self.queue.clone();
-            // Should it fail, the end of the lease frees the place.
+            // If this fails, the entry is deleted when its lease expires.
             tokio::spawn(async move { queues.abandon(&caller, &queue, &entry).await });
         }
     }
 }
 
-/// All keys of the line `name`.
+/// The key range of the queue `name`.
 pub(crate) fn queue_range(name: &Bytes) -> KeyRange {
     KeyRange::prefix([&name[..], b"/"].concat())
 }
 
-/// The row whose key was created first: its owner has the turn.
+/// The key-value that was created first, whose owner holds the lock.
 pub(crate) fn holder<'a>(image: &'a Image, queue: &KeyRange) -> Option<&'a SharedKeyValue> {
     image.live(queue).min_by_key(|kv| kv.create_revision)
 }
 
-/// Whom a place is next behind, if it has not the turn.
+/// The key-value directly ahead of `entry`; `None` if `entry` holds the lock.
 fn predecessor_of<'a>(
     image: &'a Image,
     queue: &KeyRange,
@@ -149,14 +153,14 @@ impl WaitQueues {
         LeaderDeadline::of(request.metadata(), &self.limits)
     }
 
-    /// Waits in line until it is the caller's turn; tells its place and the header of the answer.
+    /// Waits until the caller is first in the queue. Returns its entry and the response header.
     pub(crate) async fn acquire(
         &self,
         caller: &Caller,
         request: WaitRequest,
         leader_deadline: LeaderDeadline,
     ) -> Result<(QueueEntry, pb::ResponseHeader), Status> {
-        // To wait for others is to know of them.
+        // Waiting reveals the other entries, so it needs read permission.
         let queue = queue_range(&request.name);
         self.check_read(caller, &queue, leader_deadline).await?;
         let lease = match request.lease {
@@ -168,7 +172,7 @@ impl WaitQueues {
             .enqueue_guarded(caller.clone(), request, leader_deadline)
             .await?;
         let entry = guard.entry.clone();
-        // From here on this node's images have the place.
+        // After this, the local images include the entry.
         self.reader.linearizable(leader_deadline).await?;
         loop {
             let image = self.hub.image();
@@ -178,7 +182,7 @@ impl WaitQueues {
             let filter = deletes(KeyRange::key(predecessor.key.clone()));
             self.hub.wait_after(&filter, image.revision()).await?;
         }
-        // The lease may have ended meanwhile, and the place with it.
+        // The lease may have expired while waiting, which deletes the entry.
         let image = self
             .reader
             .linearizable(LeaderDeadline::internal(&self.limits))
@@ -191,7 +195,7 @@ impl WaitQueues {
         Ok((entry, self.headers.at(image.revision())))
     }
 
-    /// Deletes the key of a place, if it was created by `created`, when that is given.
+    /// Deletes an entry's key. If `created` is set, only if the key has that create revision.
     pub(crate) async fn release(
         &self,
         caller: &Caller,
@@ -204,7 +208,8 @@ impl WaitQueues {
             .await
     }
 
-    /// Does `op` if `key` was created by `created`, when that is given; tells whether it was.
+    /// Applies `op`. If `created` is set, only if `key` has that create revision. Returns whether
+    /// it did.
     pub(crate) async fn apply_if_created(
         &self,
         caller: &Caller,
@@ -218,9 +223,9 @@ impl WaitQueues {
         self.apply_if(caller, compares, op, leader_deadline).await
     }
 
-    /// Deletes a place that nobody waits at any more. One that was taken again since then, through another node, is
-    /// left to the call that did. One that was there before may have the turn, by a call that ended well: it stays
-    /// unless somebody is before it.
+    /// Deletes an entry that no local call waits on any more. If a call through another node has
+    /// rewritten the key since, the entry is left to that call. If the key existed before, an
+    /// earlier call may hold the lock with it, so it is deleted only while it has a predecessor.
     async fn abandon(
         &self,
         caller: &Caller,
@@ -249,7 +254,7 @@ impl WaitQueues {
             let (is_deleted, _) = self
                 .apply_if(caller, compares, delete, leader_deadline)
                 .await?;
-            // Else the one before it left just now, and another one may be there.
+            // Otherwise the predecessor has just left. Retry, because there may be another one.
             if is_deleted || !existed {
                 return Ok(());
             }
@@ -278,7 +283,7 @@ impl WaitQueues {
         Ok((response.succeeded, self.headers.at(outcome.revision)))
     }
 
-    /// Whether the caller may see who is in a line.
+    /// Checks that the caller may read the queue.
     pub(crate) async fn check_read(
         &self,
         caller: &Caller,
@@ -309,9 +314,8 @@ impl WaitQueues {
         }
     }
 
-    /// Gets a place that is given up unless its owner waits for the turn. The caller may go away
-    /// while the place is on its way, so a task of its own sees to that it comes into hands that
-    /// give it up.
+    /// Enqueues and returns a guard for the entry. The caller may be dropped while the write is in
+    /// flight, so a separate task makes sure that the entry always gets a guard to delete it.
     async fn enqueue_guarded(
         &self,
         caller: Caller,
@@ -331,10 +335,11 @@ impl WaitQueues {
             })
         });
         let joined = joining.await;
-        joined.map_err(|_| Status::internal("skein: this node failed while it got a place"))?
+        joined
+            .map_err(|_| Status::internal("skein: internal error while joining the wait queue"))?
     }
 
-    /// Gets a place: a new one at the end, or the one that the lease has already.
+    /// Creates an entry at the end of the queue, or reuses the one that the lease already has.
     async fn enqueue(
         &self,
         caller: &Caller,
@@ -348,7 +353,8 @@ impl WaitQueues {
             lease,
             ..PutOp::new(key.clone(), value.clone().unwrap_or_default())
         };
-        // Whoever took the place before sees by this that it is not theirs to give up any more, however late they come.
+        // Rewrite an existing key, so that a late cleanup by an earlier call sees the change and
+        // leaves it.
         let again = PutOp {
             ignore_value: value.is_none(),
             prev_kv: true,

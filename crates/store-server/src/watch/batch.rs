@@ -1,6 +1,4 @@
-//! What a watcher wants to see, and encoded events that all who want the same share.
-//!
-//! Owns matching and encoding, and the count of what is handed out and not sent yet. Never knows who watches.
+//! Watch filters, and batches of encoded events that all watchers with the same filter share.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,17 +11,17 @@ use store_mvcc::{KeyEvent, KeyRange};
 
 /// The number of `WatchResponse.events`.
 const EVENTS_FIELD: u32 = 11;
-/// A batch is closed at the first whole revision past this size, in bytes: small enough for a
-/// client's usual message limit of 4 MiB, if single revisions are.
+/// A batch is closed at the first revision boundary past this size. That keeps it below a client's
+/// usual message limit of 4 MiB, unless a single revision is larger.
 pub(crate) const BATCH_BYTES: usize = 1 << 20;
 
-/// What a watcher wants to see. Watchers with equal wants share encoded batches.
+/// The events that a watcher receives. Watchers with equal filters share encoded batches.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct WatchFilter {
     pub(crate) range: KeyRange,
     pub(crate) puts: bool,
     pub(crate) deletes: bool,
-    /// Events carry the row that was replaced.
+    /// Events include the previous key-value.
     pub(crate) prev_kv: bool,
 }
 
@@ -38,12 +36,12 @@ impl WatchFilter {
     }
 }
 
-/// Encoded events of whole revisions.
+/// The encoded events of one or more complete revisions.
 #[derive(Debug)]
 pub(crate) struct Batch {
-    /// The batch says everything about the revisions from `first` …
+    /// The first revision that the batch covers.
     pub(crate) first: i64,
-    /// … to `last`, both included.
+    /// The last revision that the batch covers, inclusive.
     pub(crate) last: i64,
     events: Bytes,
     /// One for each event, in order.
@@ -53,7 +51,7 @@ pub(crate) struct Batch {
 #[derive(Debug, Clone, Copy)]
 struct EventEnd {
     revision: i64,
-    /// Where the event ends among the batch's bytes.
+    /// The end of the event in the batch's bytes.
     offset: usize,
 }
 
@@ -80,8 +78,8 @@ impl Batch {
         })
     }
 
-    /// The events in pieces of at most `max` bytes each; an event that is larger by itself makes
-    /// a piece of its own.
+    /// Splits the events into fragments of at most `max` bytes. A larger event gets its own
+    /// fragment.
     pub(crate) fn fragments(&self, max: usize) -> Vec<Bytes> {
         let mut fragments = Vec::new();
         let mut start = 0;
@@ -98,7 +96,7 @@ impl Batch {
     }
 }
 
-/// The bytes of events that were handed out and that somebody still has. A clone counts the same.
+/// Counts the bytes of delivered batches that are still in memory. Clones share the count.
 #[derive(Debug, Clone, Default)]
 pub(super) struct BufferedBytes(Arc<AtomicUsize>);
 
@@ -107,14 +105,14 @@ impl BufferedBytes {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// The same batch, whose events count until the last who has some of them lets go.
+    /// Counts the events of `batch` until the last reference to them is dropped.
     pub(super) fn count(&self, mut batch: Batch) -> Batch {
         let guard = self.hold(batch.events.len());
         batch.events = Bytes::from_owner(Counted(batch.events, guard));
         batch
     }
 
-    /// Counts so many bytes until what is returned is dropped.
+    /// Counts `bytes` until the guard is dropped.
     pub(super) fn hold(&self, bytes: usize) -> BufferedGuard {
         self.0.fetch_add(bytes, Ordering::Relaxed);
         BufferedGuard(self.clone(), bytes)
@@ -132,7 +130,7 @@ impl Drop for BufferedGuard {
 
 struct Counted(
     Bytes,
-    #[expect(dead_code, reason = "it counts until it is dropped")] BufferedGuard,
+    #[expect(dead_code, reason = "the bytes count until this is dropped")] BufferedGuard,
 );
 
 impl AsRef<[u8]> for Counted {
@@ -152,7 +150,7 @@ pub(crate) struct Encoder {
 }
 
 impl Encoder {
-    /// An encoder whose first batch begins at revision `first`.
+    /// An encoder whose first batch starts at revision `first`.
     pub(crate) fn from(first: i64) -> Self {
         Self {
             first,
@@ -162,8 +160,8 @@ impl Encoder {
         }
     }
 
-    /// To be called before the events of `revision`: answers with the batch up to there if that
-    /// is large enough, so that no revision is torn.
+    /// Call before adding the events of `revision`. Returns the batch so far if it is full, so that
+    /// no revision is split.
     pub(crate) fn close_full(&mut self, revision: i64) -> Option<Batch> {
         let full = revision > self.newest && self.buffer.len() >= BATCH_BYTES;
         if full { self.close(revision - 1) } else { None }
@@ -199,7 +197,7 @@ impl Encoder {
     }
 }
 
-/// An event as etcd gives it: a delete carries the key and its revision only.
+/// Builds an event as etcd does: a delete has only the key and its revision.
 fn event(filter: &WatchFilter, changed: &KeyEvent) -> Event {
     let kind = if changed.kv.is_tombstone() {
         EventType::Delete

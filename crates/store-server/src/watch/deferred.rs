@@ -1,7 +1,7 @@
-//! Requests of one stream that wait for this node to know all that was acknowledged before they came.
+//! Requests of one stream that wait until this node has caught up with the leader.
 //!
-//! Owns their order, and the question to the leader: one serves all who came before it was asked. Never answers a
-//! request, and never holds up events.
+//! They keep their order, and one linearizable read serves all that arrived before it started.
+//! Events of existing watchers are not delayed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,18 +14,18 @@ use tokio::time::{sleep, timeout};
 use super::WatchContext;
 use crate::request::deadline::LeaderDeadline;
 
-/// So many requests wait at a time. More are not read from the connection meanwhile.
+/// The most requests that can wait. Further ones are not read from the connection meanwhile.
 const DEFERRED_MAX: usize = 1024;
-/// They wait for so long at most. A node that lags for longer has its watches begin where it is.
+/// The longest wait. On a node that lags further, watches start at its current revision.
 const CATCH_UP_MAX: Duration = Duration::from_secs(30);
-/// Between two questions, if the first was answered with an error.
+/// The pause after a failed read.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(super) struct DeferredRequests {
     requests: VecDeque<RequestUnion>,
-    /// Ends when they need wait no longer. A task of its own: other readers share the question, and must not stand still
-    /// with a session whose client does not read.
+    /// Finishes when the requests can proceed. It is a separate task because other reads share its
+    /// call to the leader, and must not stall with a session whose client does not read.
     catch_up: Option<JoinHandle<()>>,
 }
 
@@ -34,7 +34,7 @@ impl DeferredRequests {
         self.requests.is_empty()
     }
 
-    /// Whether one more would be served by the next question.
+    /// Whether another request can be added to the next catch-up.
     pub(super) fn has_capacity(&self) -> bool {
         self.catch_up.is_none() && self.requests.len() < DEFERRED_MAX
     }
@@ -43,14 +43,14 @@ impl DeferredRequests {
         self.requests.push_back(request);
     }
 
-    /// Asks for those who are there, unless that was done.
+    /// Starts catching up for the waiting requests, unless that is in progress.
     pub(super) fn start_catch_up(&mut self, context: &Arc<WatchContext>) {
         if self.catch_up.is_none() && !self.requests.is_empty() {
             self.catch_up = Some(tokio::spawn(catch_up(context.clone())));
         }
     }
 
-    /// Waits for the answer; for ever, if nothing was asked.
+    /// Waits for the catch-up to finish; forever if none is in progress.
     pub(super) async fn caught_up(&mut self) {
         match &mut self.catch_up {
             Some(task) => drop(task.await),
@@ -58,7 +58,7 @@ impl DeferredRequests {
         }
     }
 
-    /// The next request that need wait no longer.
+    /// The next request that can proceed.
     pub(super) fn next(&mut self) -> Option<RequestUnion> {
         if !self.catch_up.as_ref()?.is_finished() {
             return None;
@@ -79,8 +79,8 @@ impl Drop for DeferredRequests {
     }
 }
 
-/// Returns when this node has all that was acknowledged before, or when nobody can tell: without a leader it serves
-/// what it has.
+/// Returns once this node has applied every acknowledged write, or has no leader to check with. It
+/// then serves what it has.
 async fn catch_up(context: Arc<WatchContext>) {
     let Some(reader) = &context.reader else {
         return;

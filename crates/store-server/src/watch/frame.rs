@@ -1,7 +1,7 @@
-//! One response of a watch stream: a small head of its own, events shared with other watchers.
+//! The encoding of watch responses: a small per-watcher head, followed by shared events.
 //!
-//! Owns the encoding. Protobuf lets the two be encoded apart: fields may come in any order and
-//! repeated ones in pieces, so the events' bytes just follow the head's.
+//! Protobuf allows fields in any order and repeated fields in several runs, so the two parts are
+//! encoded separately and concatenated.
 
 use bytes::{BufMut, Bytes};
 use prost::Message;
@@ -15,7 +15,7 @@ const STREAM_BUFFER: usize = 1024;
 /// Ready responses are sent together up to this size, in bytes.
 const SEND_TOGETHER: usize = 32 * 1024;
 
-/// A response, half encoded.
+/// A response whose events are already encoded.
 #[derive(Debug, Clone)]
 pub(crate) struct Frame {
     /// Everything but the events.
@@ -75,7 +75,7 @@ impl Decoder for WatchCodec {
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<WatchRequest>, Status> {
         WatchRequest::decode(buffer)
             .map(Some)
-            .map_err(|error| Status::internal(format!("not a watch request: {error}")))
+            .map_err(|error| Status::internal(format!("failed to decode a watch request: {error}")))
     }
 
     fn buffer_settings(&self) -> BufferSettings {

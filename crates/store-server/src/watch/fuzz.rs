@@ -1,6 +1,4 @@
-//! Requests for watches of any bytes, for `fuzz/`.
-//!
-//! Owns the claim about what a watcher is sent. Not part of the product.
+//! The fuzz target for watch requests.
 
 use std::sync::{Arc, LazyLock};
 
@@ -13,7 +11,7 @@ use store_mvcc::{Command, DeleteOp, Image, KeyRange, Machine, Op, Proposal, PutO
 use super::mailbox::Serial;
 use super::watcher::Watcher;
 
-/// A watcher from the past gets what it asked for, and nothing else.
+/// A watcher that starts in the past receives exactly the events that it requested.
 pub(crate) fn requests(bytes: &[u8]) {
     static IMAGE: LazyLock<Image> = LazyLock::new(image);
     let Ok(WatchRequest {
@@ -31,15 +29,15 @@ pub(crate) fn requests(bytes: &[u8]) {
         return;
     };
     let sent = batch.map_or_else(WatchResponse::default, |batch| {
-        WatchResponse::decode(batch.events().clone()).expect("it was written so")
+        WatchResponse::decode(batch.events().clone()).expect("the batch was just encoded")
     });
     let sent = sent.events.into_iter().map(|event| {
-        let kv = event.kv.expect("each has its key");
+        let kv = event.kv.expect("every event has a key-value");
         (kv.mod_revision, kv.key, event.prev_kv.is_some())
     });
     let changes = IMAGE.changes_since(from);
     let kvs = changes
-        .expect("they were read")
+        .expect("the watcher read this history")
         .flat_map(|change| change.events.iter());
     let wanted =
         kvs.filter(|changed| is_wanted(&request, &changed.kv.key, changed.kv.is_tombstone()));
@@ -54,7 +52,7 @@ pub(crate) fn requests(bytes: &[u8]) {
     assert!(sent.eq(wanted), "{request:?}");
 }
 
-/// etcd's words for a range, taken literally.
+/// A literal implementation of etcd's range and filter semantics.
 fn is_wanted(request: &WatchCreateRequest, key: &[u8], is_delete: bool) -> bool {
     let first: &[u8] = if request.key.is_empty() {
         b"\0"
@@ -74,7 +72,7 @@ fn is_wanted(request: &WatchCreateRequest, key: &[u8], is_delete: bool) -> bool 
     is_within && !request.filters.contains(&without.into())
 }
 
-/// Some keys that were put, changed, deleted and put again, also several at once.
+/// An image whose keys were put, updated, deleted and put again, some in the same revision.
 fn image() -> Image {
     let mut machine = Machine::new();
     let put = |key: &'static str| Op::Put(PutOp::new(key, "v"));

@@ -1,7 +1,7 @@
-//! The hub: follows the store's images and hands each change to those who want it.
+//! The watch hub: follows the store's images and delivers each change to the matching watchers.
 //!
-//! Owns the published revision: every event up to it was handed out. Never
-//! waits for a watcher, and keeps no history: what a watcher missed is in the image.
+//! Every event up to the published revision has been delivered. The hub never waits for a watcher
+//! and keeps no history: a watcher that falls behind reads from the image.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,55 +21,55 @@ use super::mailbox::Serial;
 use super::pacing::{Dispatched, Pacing};
 use super::registry::{Registry, Subscriber};
 
-/// Events that take more copying than this are encoded while Raft's tasks run on another thread.
+/// Above this many bytes to copy, events are encoded off the runtime thread.
 const INLINE_BYTES_MAX: usize = 4 << 20;
 
-/// So many watchers read a huge revision at a time. Each takes a thread, of which there are only so many, and holds
-/// all that it encodes; others wait for their turn.
+/// The most watchers that read a huge revision concurrently; others wait. Each takes a blocking
+/// thread and holds everything that it encodes in memory.
 const OFFLOADED_READS_MAX: usize = 4;
 
-/// The meeting point of the store's changes and all watchers of this node.
+/// Delivers the store's changes to all watchers on this node.
 #[derive(Debug)]
 pub struct WatchHub {
     images: watch::Receiver<Image>,
     uncompacted: Uncompacted,
-    /// Nobody who waits for it blocks a thread: a huge revision is handed out for long.
+    /// An async mutex, because delivering a huge revision holds it for a long time.
     registry: tokio::sync::Mutex<Registry>,
-    /// Watchers that may still be registered. Whoever has the registry next lets go of them.
+    /// Watchers that have left but may still be registered. The next holder of `registry` removes
+    /// them.
     departed: Mutex<Vec<(WatchFilter, Serial)>>,
-    /// The turns of those who read a huge revision.
     offload_permits: Semaphore,
-    /// Every event up to this revision is in the mailboxes of those who are registered.
+    /// Every event up to this revision is in the mailboxes of the registered watchers.
     published: watch::Sender<i64>,
-    /// How many watchers there ever were.
+    /// The next [`Serial`].
     serials: AtomicU64,
-    /// Every watcher holds a clone.
+    /// Every watcher holds a clone, so the reference count gives their number.
     live_watchers: Arc<()>,
     status: watch::Receiver<RaftStatus>,
     shutdown: Shutdown,
-    /// Whether nothing is handed out any more.
+    /// Whether delivery has stopped.
     ended: watch::Sender<bool>,
-    /// Counts how often all had to begin anew.
+    /// Incremented by every [`WatchHub::reset`].
     epochs: watch::Sender<u64>,
-    /// Whether there has been no leader for too long.
+    /// Whether there has been no leader for the grace period.
     leaderless: watch::Sender<bool>,
-    /// Moves with users, roles and whether they count.
     auth_versions: watch::Sender<AuthVersion>,
 }
 
-/// While it is the same, everybody has the same rights.
+/// Whether auth is enabled, and the auth revision. Permissions can change only when this does.
 pub(crate) type AuthVersion = (bool, u64);
 
 fn auth_version_of(image: &Image) -> AuthVersion {
     (image.auth().is_enabled(), image.auth().revision())
 }
 
-/// The watcher is behind what the hub has handed out; it must read history first.
+/// The watcher is behind the published revision and must read history first.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Behind;
 
 impl WatchHub {
-    /// A hub for the images of one store, and what they lack. Nothing is handed out until [`WatchHub::follow`] runs.
+    /// Creates a hub for a store's `images`. `uncompacted` holds revisions that were compacted
+    /// before an image with them was published. Nothing is delivered until [`WatchHub::run`] runs.
     pub fn new(
         (images, uncompacted): (watch::Receiver<Image>, Uncompacted),
         status: watch::Receiver<RaftStatus>,
@@ -96,9 +96,9 @@ impl WatchHub {
         })
     }
 
-    /// Hands out changes until the store or this node stops, and then has all streams end: their
-    /// clients find what is to come at other nodes. Run it as a task of its own.
-    /// Streams that asked for a leader end once there has been none for `leader_wait`.
+    /// Delivers changes until the store or the node stops, then closes all streams so that their
+    /// clients move to other nodes. Run it as its own task. Streams that require a leader are
+    /// closed once there has been none for `leader_wait`.
     pub async fn run(self: Arc<Self>, leader_wait: Duration) {
         let _end = EndStreams(&self.ended);
         tokio::select! {
@@ -118,12 +118,14 @@ impl WatchHub {
         let mut epochs = self.epochs();
         let mut pacing = Pacing::default();
         loop {
-            // Before the image: one of the era before is not taken for one of this.
+            // Read the epoch before the image, so that an old image is never paired with a new
+            // epoch.
             let epoch = *epochs.borrow_and_update();
             let image = images.borrow_and_update().clone();
             for before in self.uncompacted.take(image.revision()) {
                 self.dispatch(&before, epoch).await;
-                // Perhaps nobody else holds what its compaction removed.
+                // This may be the last reference to the compacted versions, and freeing them takes
+                // time.
                 block_in_place(|| drop(before));
             }
             let started = Instant::now();
@@ -138,7 +140,7 @@ impl WatchHub {
             }
             tokio::select! {
                 changed = images.changed() => if changed.is_err() { return },
-                // What was not handed out for it may be of the new one.
+                // An image that was skipped as outdated may belong to the new epoch.
                 _ = epochs.changed() => {}
                 _ = status.wait_for(|status| status.role == Role::Stopped) => return,
                 () = shutdown.requested() => return,
@@ -154,12 +156,12 @@ impl WatchHub {
         });
     }
 
-    /// Tells when rights may have changed.
+    /// Changes whenever permissions may have changed.
     pub(crate) fn auth_versions(&self) -> watch::Receiver<AuthVersion> {
         self.auth_versions.subscribe()
     }
 
-    /// The mark of the newest image.
+    /// The auth version of the newest image.
     pub(crate) fn auth_version(&self) -> AuthVersion {
         auth_version_of(&self.images.borrow())
     }
@@ -169,23 +171,23 @@ impl WatchHub {
         self.images.borrow().clone()
     }
 
-    /// Follows the published revision.
+    /// Subscribes to the published revision.
     pub(crate) fn published(&self) -> watch::Receiver<i64> {
         self.published.subscribe()
     }
 
-    /// Turns true when there is nothing to wait for any more.
+    /// Becomes true when delivery has stopped.
     pub(crate) fn ended(&self) -> watch::Receiver<bool> {
         self.ended.subscribe()
     }
 
-    /// Moves when the streams of before have to end, though others may begin.
+    /// Changes when existing streams must close, although new ones may open.
     pub(crate) fn epochs(&self) -> watch::Receiver<u64> {
         self.epochs.subscribe()
     }
 
-    /// Has all streams end, and hands out what comes after the newest image to those that begin from
-    /// now on: the images do not go on from those of before.
+    /// Closes all streams and restarts delivery from the newest image. Called when the images no
+    /// longer continue the previous history.
     pub(crate) async fn reset(&self) {
         let mut registry = self.registry().await;
         *registry = Registry::default();
@@ -194,34 +196,34 @@ impl WatchHub {
         self.epochs.send_modify(|epoch| *epoch += 1);
     }
 
-    /// How many watchers there are, whether they are registered or still catch up.
+    /// The number of watchers, whether registered or still catching up.
     pub(crate) fn open_watchers(&self) -> usize {
         Arc::strong_count(&self.live_watchers) - 1
     }
 
-    /// What a watcher holds while it is one.
+    /// Counts a watcher for as long as it holds the result.
     pub(crate) fn count_watcher(&self) -> Arc<()> {
         Arc::clone(&self.live_watchers)
     }
 
-    /// Turns true when streams that want a leader have to end.
+    /// Becomes true when streams that require a leader must close.
     pub(crate) fn leaderless(&self) -> watch::Receiver<bool> {
         self.leaderless.subscribe()
     }
 
-    /// A name for a new watcher, used once.
+    /// A unique serial for a new watcher.
     pub(crate) fn next_serial(&self) -> Serial {
         Serial(self.serials.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// To be held while a huge revision is read.
+    /// A permit to hold while reading a huge revision.
     pub(crate) async fn offload_permit(&self) -> SemaphorePermit<'_> {
         let permit = self.offload_permits.acquire().await;
-        permit.expect("it is never closed")
+        permit.expect("the semaphore is never closed")
     }
 
-    /// Registers a watcher that has seen everything before `member.next`; from then on it finds
-    /// every later event in its mailbox.
+    /// Registers a watcher that has seen everything before `next`. All later events go to its
+    /// mailbox.
     pub(crate) async fn register(
         &self,
         filter: &WatchFilter,
@@ -229,7 +231,7 @@ impl WatchHub {
         member: Subscriber,
     ) -> Result<(), Behind> {
         let mut registry = self.registry().await;
-        // Under the lock, so that no dispatch comes between this question and the registration.
+        // Checked under the lock, so that no dispatch runs between the check and the registration.
         if member.next <= *self.published.borrow() {
             return Err(Behind);
         }
@@ -237,7 +239,7 @@ impl WatchHub {
         Ok(())
     }
 
-    /// Lets go of a watcher, if it is registered. Never waits.
+    /// Removes a watcher, if it is registered. Never waits.
     pub(crate) fn unregister(&self, filter: &WatchFilter, serial: Serial) {
         self.departed().push((filter.clone(), serial));
         if let Ok(mut registry) = self.registry.try_lock() {
@@ -245,8 +247,9 @@ impl WatchHub {
         }
     }
 
-    /// Hands out everything after the published revision, up to the image's; nothing if another era began since
-    /// `era`, for the image may be of a state that is no more. Returns how many streams that woke.
+    /// Delivers the changes from the published revision up to the image's, and returns how many
+    /// streams that woke. Does nothing if the epoch is no longer `epoch`, because the image may
+    /// then be from a replaced state.
     async fn dispatch(&self, image: &Image, epoch: u64) -> usize {
         let mut registry = self.registry().await;
         if *self.epochs.borrow() != epoch {
@@ -273,13 +276,14 @@ impl WatchHub {
                         bytes += registry.collect(change.revision, changed, &mut touched);
                     }
                 }
-                // One value is a long job if many watchers each need their own copy.
+                // Even one value is slow to encode if many filters each need their own copy.
                 match bytes > INLINE_BYTES_MAX {
                     true => block_in_place(|| registry.deliver(first, last, &touched)),
                     false => registry.deliver(first, last, &touched),
                 }
             }
-            // The history between is gone: whoever watches finds that out by itself.
+            // The history in between is compacted. Each watcher finds that out when it reads
+            // history.
             Err(_compacted) => {
                 registry.send_all_behind(first);
                 0
@@ -289,11 +293,11 @@ impl WatchHub {
         woken
     }
 
-    /// How many watchers are registered, and how many places take up room.
+    /// The number of registered watchers, and of index entries.
     #[cfg(test)]
     pub(crate) fn size(&self) -> (usize, usize) {
         let registry = self.registry.try_lock();
-        registry.expect("no watcher comes or goes").size()
+        registry.expect("the registry is not locked").size()
     }
 
     async fn registry(&self) -> tokio::sync::MutexGuard<'_, Registry> {
@@ -314,7 +318,7 @@ impl WatchHub {
     }
 }
 
-/// Has the streams end when it is dropped: also by a panic, or with its task.
+/// Closes all streams when dropped, including on a panic or when the task is aborted.
 struct EndStreams<'a>(&'a watch::Sender<bool>);
 
 impl Drop for EndStreams<'_> {
@@ -332,12 +336,14 @@ mod tests {
     use crate::fixture::{hub, images, other_task_polls};
 
     #[test]
-    fn others_go_on_beside_a_huge_revision() {
+    fn other_tasks_run_while_a_huge_revision_is_dispatched() {
         let polls_during = |puts| {
             let (hub, mut images) = (hub(Image::default()), images(puts));
             other_task_polls(move || {
-                let image = images.next().expect("they do not end");
-                hub.dispatch(&image, 0).now_or_never().expect("nobody else");
+                let image = images.next().expect("the iterator is endless");
+                hub.dispatch(&image, 0)
+                    .now_or_never()
+                    .expect("the registry is not locked");
             })
         };
         assert!(polls_during(3_000) > 0);
@@ -354,7 +360,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_comes_while_changes_are_handed_out_finds_them_in_history() {
+    async fn a_watcher_that_registers_during_a_dispatch_reads_it_from_history() {
         let hub = hub(Image::default());
         let (filter, next) = (everything(), hub.image().revision() + 1);
         let mailbox = Arc::default();
@@ -368,7 +374,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_comes_or_goes_while_changes_are_handed_out_blocks_no_thread() {
+    async fn registering_or_leaving_during_a_dispatch_blocks_no_thread() {
         let hub = hub(Image::default());
         let filter = everything();
         let join = |serial| {
@@ -387,7 +393,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_image_of_before_all_began_anew_is_not_handed_out() {
+    async fn an_image_from_before_a_reset_is_not_dispatched() {
         let hub = hub(Image::default());
         let newest = || *hub.published().borrow();
         let (healthy, corrupt) = (newest(), images(1).nth(5).unwrap());

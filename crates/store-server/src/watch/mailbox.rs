@@ -1,7 +1,7 @@
-//! Where the hub leaves batches for one stream.
+//! The bounded queue of batches from the hub to one stream.
 //!
-//! Owns the bound: when the box is full the watcher is told from which revision on it must read
-//! history by itself. Posting never waits, so no stream holds up another.
+//! When it is full, the watcher gets the revision from which it must read history instead. Posting
+//! never waits, so no stream delays another.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -10,33 +10,33 @@ use std::task::{Poll, Waker};
 
 use super::batch::Batch;
 
-/// The most batches that wait for one stream. Past it, its watchers catch up from history.
+/// The most batches queued for one stream. Beyond it, the watchers catch up from history.
 pub(crate) const MAILBOX_BATCHES_MAX: usize = 128;
-/// The most bytes that wait for one stream (batches are shared, so this bounds what a slow
-/// stream keeps alive). A single larger batch still fits into an empty box.
+/// The most bytes queued for one stream. Batches are shared, so this bounds what a slow stream
+/// keeps alive. A single larger batch still fits into an empty mailbox.
 pub(crate) const MAILBOX_BYTES_MAX: usize = 4 << 20;
 
-/// A watcher's identity on this node, never used twice (unlike its watch id).
+/// A watcher's identity on this node. Unlike a watch id, it is never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Serial(pub(crate) u64);
 
-/// What a stream finds in its box.
+/// An item in a mailbox.
 #[derive(Debug)]
 pub(crate) enum Mail {
     /// Events for a watcher.
     Events(Serial, Arc<Batch>),
-    /// The hub has let go of the watcher; it must read history from this revision on.
+    /// The hub has unregistered the watcher, which must read history from this revision on.
     Behind(Serial, i64),
 }
 
-/// What became of a batch.
+/// The result of posting a batch.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Posted {
-    /// It is in the box, which was empty: the stream has to run for it.
+    /// Queued in an empty mailbox, which wakes the stream.
     First,
-    /// It is in the box, behind other mail.
+    /// Queued behind other mail.
     Queued,
-    /// There was no room: the watcher must be let go of.
+    /// The mailbox is full, and the watcher must be unregistered.
     Behind,
 }
 
@@ -55,8 +55,8 @@ struct Contents {
 }
 
 impl Mailbox {
-    /// Leaves a batch, or the word that the watcher is behind. That word always fits: the hub
-    /// says it once for a watcher and then lets go of it.
+    /// Queues the batch or, if the mailbox is full, a [`Mail::Behind`]. That needs no limit,
+    /// because the hub sends it once per watcher and then unregisters the watcher.
     pub(crate) fn post(&self, serial: Serial, batch: &Arc<Batch>) -> Posted {
         let mut contents = self.lock();
         let bytes = batch.events().len();
@@ -78,7 +78,7 @@ impl Mailbox {
         posted
     }
 
-    /// Says that the watcher must read history from `revision` on.
+    /// Notifies the watcher that it must read history from `revision` on.
     pub(crate) fn post_behind(&self, serial: Serial, revision: i64) {
         let mut contents = self.lock();
         contents.mail.push_back(Mail::Behind(serial, revision));

@@ -1,8 +1,8 @@
-//! When the hub pauses between two dispatches, so that a response carries several revisions.
+//! Pauses between dispatches under a large fan-out, so that one response carries several revisions.
 //!
-//! A response costs its stream and its client far more than an event in it. Without pauses, hundreds
-//! of streams would take all of the node's CPU and hold back the writers. A write after a quiet
-//! moment is never delayed.
+//! A response costs its stream and its client far more than an event in it. Without pauses,
+//! hundreds of streams would take all of the node's CPU and slow the writers. A write after an idle
+//! period is never delayed.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const PAUSE_PER_STREAM: Duration = Duration::from_micros(16);
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 /// The most that a pause adds to the latency of an event.
 const PAUSE_MAX: Duration = Duration::from_millis(25);
-/// While pauses gather nothing, one is tried after at most this many dispatches.
+/// While pauses batch nothing, one is still tried after at most this many dispatches.
 const BACKOFF_MAX: u32 = 128;
 
 /// What one dispatch did.
@@ -25,14 +25,14 @@ pub(super) struct Dispatched {
 #[derive(Debug, Default)]
 pub(super) struct Pacing {
     has_paused: bool,
-    /// Doubles with each pause that gathered nothing, as when the writer waits for its watchers.
+    /// Doubles with each pause that batched nothing, as when the writer waits for its watchers.
     backoff: u32,
-    /// Dispatches that are still to go without a pause.
+    /// Dispatches left before the next pause.
     unpaced: u32,
 }
 
 impl Pacing {
-    /// How long after the start of this dispatch the next one may begin.
+    /// How long after the start of this dispatch the next one may start.
     pub(super) fn pause_after(&mut self, dispatched: Dispatched) -> Option<Duration> {
         if std::mem::take(&mut self.has_paused) {
             self.backoff = match dispatched.revisions {
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_that_gather_nothing_become_rare_until_they_help_again() {
+    fn backs_off_while_pauses_batch_nothing() {
         let pacing = &mut Pacing::default();
         assert!(pauses(pacing, 1, 1_000).len() < 20);
         assert!(pauses(pacing, 5, 1_000).len() >= 1_000 - BACKOFF_MAX as usize);

@@ -1,8 +1,8 @@
-//! Who watches what.
+//! The index from a changed key to its watchers.
 //!
-//! Owns the way from a changed key to the watchers that want it. Those of a key or a prefix are looked up, so that
-//! thousands of them cost a write nothing; those of other ranges are looked up by what all their keys begin with, and
-//! then asked one by one.
+//! Watchers of a key or a prefix are found by lookup, so thousands of them add nothing to the cost
+//! of an unrelated write. Watchers of other ranges are indexed by the common prefix of their range,
+//! and then checked one by one.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, HashSet, btree_map};
@@ -14,11 +14,11 @@ use store_mvcc::{KeyEvent, KeyRange, RangeEnd};
 use super::batch::{BufferedBytes, Encoder, WatchFilter};
 use super::mailbox::{Mailbox, Posted, Serial};
 
-/// Events that wait for all streams together, in bytes; each has its own bound (`mailbox`). Past this, watchers find
-/// in history what happens, when their clients read on.
+/// Bytes of events queued for all streams together; each mailbox also has its own limit. Beyond
+/// this, slow watchers are unregistered and catch up from history when their clients read again.
 const BUFFERED_BYTES_MAX: usize = 256 << 20;
 
-/// All watchers that are registered.
+/// All registered watchers.
 #[derive(Debug, Default)]
 pub(super) struct Registry {
     groups: HashMap<IndexKey, HashMap<WatchFilter, Group>>,
@@ -27,19 +27,19 @@ pub(super) struct Registry {
     buffered: BufferedBytes,
 }
 
-/// Where watchers are looked up.
+/// The key under which a watcher is indexed.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum IndexKey {
     Key(Bytes),
-    /// All keys that begin so, or some of them.
+    /// All keys with this prefix, or a range within them.
     Prefix(Bytes),
 }
 
-/// Watchers who want the same.
+/// Watchers with the same filter.
 #[derive(Debug, Default)]
 struct Group {
     subscribers: HashMap<Serial, Subscriber>,
-    /// Changes of the dispatch under way, with their revisions.
+    /// The matching changes of the current dispatch, with their revisions.
     matched: Vec<(i64, KeyEvent)>,
 }
 
@@ -58,7 +58,7 @@ impl IndexKey {
             RangeEnd::Only => Self::Key(start.clone()),
             _ if *range == KeyRange::prefix(start.clone()) => Self::Prefix(start.clone()),
             RangeEnd::Unbounded => Self::Prefix(Bytes::new()),
-            // All keys between two begin with what these have in common.
+            // Every key in the range has the common prefix of its bounds.
             RangeEnd::Before(end) => {
                 let pairs = start.iter().zip(end);
                 let common = pairs.take_while(|(left, right)| left == right).count();
@@ -88,7 +88,7 @@ impl Registry {
         group.subscribers.insert(serial, subscriber);
     }
 
-    /// Lets go of a watcher, if it is registered.
+    /// Removes a watcher, if it is registered.
     pub(super) fn unregister(&mut self, filter: &WatchFilter, serial: Serial) {
         let index_key = IndexKey::of(&filter.range);
         let Some(groups) = self.groups.get_mut(&index_key) else {
@@ -104,8 +104,8 @@ impl Registry {
         }
     }
 
-    /// Notes a change for every group that wants it; `touched` gets where they are. Returns about how
-    /// many bytes encoding it for all of them will copy.
+    /// Records a change in every matching group, and adds their index keys to `touched`. Returns
+    /// about how many bytes encoding it for all of them will copy.
     pub(super) fn collect(
         &mut self,
         revision: i64,
@@ -130,7 +130,7 @@ impl Registry {
         bytes
     }
 
-    /// Posts what was collected of these revisions. Returns how many streams that woke.
+    /// Posts the changes collected for these revisions. Returns how many streams that woke.
     pub(super) fn deliver(&mut self, first: i64, last: i64, touched: &HashSet<IndexKey>) -> usize {
         let mut woken = 0;
         for index_key in touched {
@@ -145,7 +145,7 @@ impl Registry {
         woken
     }
 
-    /// Lets go of everybody, who finds the rest in history.
+    /// Unregisters all watchers, which then catch up from history.
     pub(super) fn send_all_behind(&mut self, first: i64) {
         self.lengths.clear();
         let groups = std::mem::take(&mut self.groups).into_values().flatten();
@@ -156,7 +156,6 @@ impl Registry {
         }
     }
 
-    /// Drops the spot if nobody is left there.
     fn remove_if_empty(&mut self, index_key: &IndexKey) {
         let Entry::Occupied(groups) = self.groups.entry(index_key.clone()) else {
             return;
@@ -175,7 +174,7 @@ impl Registry {
         }
     }
 
-    /// How many watchers are registered, and how many places take up room.
+    /// The number of registered watchers, and of index entries.
     #[cfg(test)]
     pub(super) fn size(&self) -> (usize, usize) {
         let groups = self.groups.values().flatten();
@@ -184,7 +183,8 @@ impl Registry {
     }
 }
 
-/// Where those are who may want a key: at most one place for each length of prefixes.
+/// The index keys of the watchers that may match `key`: the key itself and one prefix per watched
+/// length.
 fn index_keys(lengths: &BTreeMap<usize, usize>, key: &Bytes) -> impl Iterator<Item = IndexKey> {
     let lengths = lengths.range(..=key.len());
     let prefixes = lengths.map(|(&length, _)| IndexKey::Prefix(key.slice(..length)));
@@ -192,8 +192,8 @@ fn index_keys(lengths: &BTreeMap<usize, usize>, key: &Bytes) -> impl Iterator<It
 }
 
 impl Group {
-    /// Encodes what was collected, once, and posts it to every member. Returns how many streams
-    /// that woke.
+    /// Encodes the collected changes once and posts them to every subscriber. Returns how many
+    /// streams that woke.
     fn deliver(
         &mut self,
         filter: &WatchFilter,
@@ -206,7 +206,7 @@ impl Group {
         }
         let mut encoder = Encoder::from(first);
         let mut batches = Vec::new();
-        // With its room: after one huge revision that is a lot, for each group.
+        // Take the allocation too: after a huge revision it is large, in every group.
         for (revision, changed) in std::mem::take(&mut self.matched) {
             batches.extend(encoder.close_full(revision));
             encoder.add(filter, revision, &changed);
@@ -220,10 +220,11 @@ impl Group {
             let batch = Arc::new(buffered.count(batch));
             self.subscribers.retain(|serial, subscriber| {
                 if subscriber.next > batch.last {
-                    // It has seen this, or waits for a revision to come.
+                    // The watcher has seen this batch, or starts at a future revision.
                     return true;
                 }
-                // Streams that keep up get it all the same: from history they would have a copy each.
+                // Streams that keep up still get the shared batch: from history, each would encode
+                // its own copy.
                 let must_catch_up =
                     is_over_hard_limit || (is_full && !subscriber.mailbox.is_empty());
                 if must_catch_up {
@@ -253,7 +254,7 @@ mod tests {
     use super::super::mailbox::Mail;
     use super::*;
 
-    /// Short keys of few letters, so that many are prefixes of others; the last byte among them.
+    /// Short keys over a small alphabet that includes 0xff, so that many are prefixes of others.
     fn keys() -> Vec<Bytes> {
         let letters = [b'a', b'b', 0xff];
         let mut keys = vec![Vec::new()];
@@ -268,7 +269,7 @@ mod tests {
         keys.into_iter().skip(1).map(Bytes::from).collect()
     }
 
-    /// A registry with one watcher of everything, and a change that it wants.
+    /// A registry with one watcher of all keys, and a collected change for it.
     fn one_watcher() -> (Registry, Arc<Mailbox>, HashSet<IndexKey>) {
         let mut registry = Registry::default();
         let filter = WatchFilter {
@@ -299,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_handed_out_takes_up_no_room() {
+    fn a_consumed_batch_frees_its_memory() {
         let (mut registry, mailbox, touched) = one_watcher();
         registry.deliver(2, 2, &touched);
         let mut groups = registry.groups.values().flat_map(HashMap::values);
@@ -310,8 +311,8 @@ mod tests {
     }
 
     #[test]
-    fn when_too_much_waits_for_all_streams_they_find_the_rest_in_history() {
-        // Those that keep up only when it is far too much.
+    fn watchers_fall_back_to_history_above_the_total_buffer_limit() {
+        // A stream that keeps up falls back only at twice the limit.
         for (keeps_up, times, gets_it) in [(true, 1, true), (false, 1, false), (true, 2, false)] {
             let (mut registry, mailbox, touched) = one_watcher();
             let _held = registry.buffered.hold(times * BUFFERED_BYTES_MAX);
@@ -330,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_wants_a_key_is_found_and_other_prefixes_are_not_asked() {
+    fn the_index_finds_every_matching_range_and_no_other_prefix() {
         let keys = keys();
         let prefixes = keys.iter().cloned().map(KeyRange::prefix);
         let ends = [&keys[..], &[Bytes::new(), Bytes::from_static(b"\0")]].concat();

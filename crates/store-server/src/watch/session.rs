@@ -1,8 +1,8 @@
-//! One watch stream: its watchers, its requests, its responses.
+//! One watch stream: its watchers, requests and responses.
 //!
-//! Owns the order in which things are sent: requests are taken first, so that a busy watcher
-//! cannot keep its client from cancelling it; then live events; then history; then progress.
-//! Never runs ahead of the client: the next response is made when the last one was taken.
+//! Requests are handled first, so that a busy watcher cannot keep its client from cancelling it.
+//! Then come live events, history and progress notifications. The next response is built only when
+//! the client has taken the previous one.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -28,9 +28,9 @@ use super::watcher::{Delivery, Progress, Step, Watcher, watched_range};
 use super::woken::WhenWoken;
 use crate::request::response::auth_error;
 
-/// The most watchers on one stream. More are refused, with the advice to open another stream.
+/// The most watchers on one stream. Further create requests are rejected.
 pub(crate) const STREAM_WATCHERS_MAX: usize = 50_000;
-/// A watcher that takes fragments gets none with more bytes of events than this.
+/// The most bytes of events in one fragment.
 const FRAGMENT_BYTES: usize = 1 << 20;
 /// The watch id of responses that concern no single watcher.
 const NO_WATCH: i64 = -1;
@@ -38,31 +38,30 @@ const NO_WATCH: i64 = -1;
 pub(crate) struct Session {
     context: Arc<WatchContext>,
     requests: WhenWoken<Result<WatchRequest, Status>>,
-    /// The client may still ask for something.
+    /// The client has not half-closed the stream.
     requests_open: bool,
     mailbox: Arc<Mailbox>,
-    /// Ordered, so that an id is found by looking for a gap.
+    /// By watch id.
     watchers: BTreeMap<i64, Watcher>,
     ids: HashMap<Serial, i64>,
-    /// Watchers that read history, in turn.
+    /// Watchers that are catching up from history, served round robin.
     behind: VecDeque<Serial>,
-    /// Responses to send before anything else; one request, batch or tick at a time fills it.
+    /// Responses to send before anything else. One request, batch or tick fills it at a time.
     ready: VecDeque<Frame>,
     next_id: i64,
-    /// The client asked for progress, and is answered when this revision is published.
+    /// A progress request is pending until this revision is published.
     progress_requested: Option<i64>,
     progress_timer: Option<Interval>,
-    /// The clock ticked, so some watchers may be due for a notice.
+    /// The timer fired, so some watchers may be due a progress notification.
     progress_due: bool,
     published: watch::Receiver<i64>,
     signals: WhenWoken<Result<(), Status>>,
-    /// Moves when what was handed out does not go on.
+    /// Changes when the hub is reset, which closes this stream.
     epochs: watch::Receiver<u64>,
-    /// Who watches.
     caller: Caller,
-    /// What the watchers' rights were judged by last.
+    /// The auth version at which the watchers were last authorized.
     authorized_at: AuthVersion,
-    /// What this node may know too little for yet, and all that came after it.
+    /// Requests that wait for this node to catch up, and all requests after them.
     deferred: DeferredRequests,
 }
 
@@ -98,10 +97,10 @@ impl Session {
     /// Waits for the next response.
     ///
     /// # Errors
-    /// When the client's side failed, or this node or its store stops; the stream ends with it.
+    /// The request stream failed, or the node or its store is stopping. The error ends the stream.
     pub(crate) async fn next_frame(&mut self) -> Result<Frame, Status> {
         loop {
-            // Before anything is sent: what may be seen no more, is not.
+            // Check before every response, so that nothing is sent after a permission is revoked.
             self.reauthorize();
             if self.epochs.has_changed().unwrap_or(true) {
                 return Err(errors::stopped());
@@ -124,17 +123,16 @@ impl Session {
                 self.on_mail(mail);
             } else if let Some(serial) = self.behind.pop_front() {
                 self.catch_up(serial).await;
-                // A long history must not keep other streams of this thread waiting.
+                // A long history must not block the other streams on this thread.
                 tokio::task::yield_now().await;
             } else if self.queue_progress() {
-                // There is something to send now.
+                // A response is ready now.
             } else {
                 self.wait().await?;
             }
         }
     }
 
-    /// Whether requests are taken now.
     fn accepts_requests(&self) -> bool {
         self.requests_open && self.deferred.has_capacity()
     }
@@ -168,7 +166,7 @@ impl Session {
         request: Option<Result<WatchRequest, Status>>,
     ) -> Result<(), Status> {
         let Some(request) = request.transpose()? else {
-            // Half closed: the client only listens from now on.
+            // Half-closed: the client still receives events.
             self.requests_open = false;
             return Ok(());
         };
@@ -177,14 +175,15 @@ impl Session {
                 self.handle(request).await;
             }
             Some(request) => self.deferred.push(request),
-            // As in etcd: not worth ending the other watchers of the stream.
-            None => tracing::debug!("a watch request of an unknown kind was ignored"),
+            // As in etcd, this is no reason to close the stream's other watchers.
+            None => tracing::debug!("ignored a watch request of an unknown kind"),
         }
         Ok(())
     }
 
-    /// Whether this node may know too little for a request: a watch from now on has nothing that was acknowledged
-    /// before it, and a right may have been given just now.
+    /// Whether this node must catch up before it handles the request. A watch from "now" must not
+    /// see writes that were already acknowledged, and a missing permission may have just been
+    /// granted.
     fn must_defer(&self, request: &RequestUnion) -> bool {
         match request {
             RequestUnion::CreateRequest(create) if self.context.reader.is_some() => {
@@ -226,8 +225,8 @@ impl Session {
         image.auth().check_read(&self.caller, &range)
     }
 
-    /// Ends the watchers whose client has lost the right to what they watch, and takes back what was
-    /// about to be sent to them. To be called before each response: the image is as new as any event.
+    /// Cancels the watchers whose permission was revoked and drops their queued events. Called
+    /// before each response, when the image is at least as new as any queued event.
     fn reauthorize(&mut self) {
         let version = self.context.hub.auth_version();
         if version == self.authorized_at {
@@ -263,7 +262,7 @@ impl Session {
         };
         let serial = self.context.hub.next_serial();
         let wanted = request.watch_id;
-        // The id comes last: a watch that cannot be uses none up.
+        // Choose the id last, so that an invalid request does not use one up.
         let counted = self.context.hub.count_watcher();
         let created = Watcher::new(request, serial, newest, counted)
             .and_then(|watcher| Ok((self.choose_id(wanted)?, watcher)));
@@ -283,7 +282,8 @@ impl Session {
                     .into(),
                 );
                 if is_from_now {
-                    // There is nothing to read, and from what its client hears now on it misses nothing.
+                    // There is no history to read. Register now, before the client sees the
+                    // response.
                     self.catch_up(serial).await;
                 } else {
                     self.behind.push_back(serial);
@@ -301,11 +301,12 @@ impl Session {
         }
     }
 
-    /// The id that the client wants, or the next free one if it wants 0.
+    /// The id that the client requested, or the next free one if it requested 0.
     fn choose_id(&mut self, wanted: i64) -> Result<i64, String> {
         if self.watchers.len() >= STREAM_WATCHERS_MAX {
             return Err(format!(
-                "skein: a stream has at most {STREAM_WATCHERS_MAX} watchers; open another stream"
+                "skein: a stream can have at most {STREAM_WATCHERS_MAX} watchers; open another \
+                 stream"
             ));
         }
         if wanted != 0 {
@@ -330,7 +331,7 @@ impl Session {
         });
     }
 
-    /// Ends a watcher at its client's wish; an unknown id is no answer's worth, as in etcd.
+    /// Handles a cancel request. As in etcd, an unknown id gets no response.
     fn cancel(&mut self, watch_id: i64) {
         if self.remove(watch_id) {
             let newest = self.context.hub.image().revision();
@@ -367,7 +368,7 @@ impl Session {
         match mail {
             Mail::Events(serial, batch) => self.send(serial, &batch),
             Mail::Behind(serial, revision) => {
-                // Mail for a watcher that was cancelled meanwhile has no addressee.
+                // The watcher may have been cancelled since the mail was posted.
                 if let Some(watcher) = self.watcher(serial) {
                     watcher.next = watcher.next.max(revision);
                     self.behind.push_back(serial);
@@ -436,17 +437,18 @@ impl Session {
         );
     }
 
-    /// Makes the progress notices that are due. To be called when nobody is behind; answers
-    /// whether there are any.
+    /// Queues the progress notifications that are due, and returns whether there is anything to
+    /// send. Call it only when no watcher is catching up.
     ///
-    /// A client resumes right after the revision of a notice. So no watcher gets one that lies before
-    /// its position: it would resume before its start revision, or receive events twice.
+    /// A client resumes right after the revision of a notification. So no watcher gets one for a
+    /// revision before its position: it would resume before its start revision, or receive events
+    /// twice.
     fn queue_progress(&mut self) -> bool {
         if self.progress_requested.is_none() && !self.progress_due {
             return false;
         }
         let published = *self.published.borrow_and_update();
-        // What was posted before this revision was published must be sent before it is promised.
+        // Events up to the published revision must be sent before a notification covers them.
         if !self.mailbox.is_empty() {
             return true;
         }
@@ -481,7 +483,7 @@ impl Session {
     }
 }
 
-/// Why a watcher cannot be, as etcd's clients read it.
+/// The cancel reason in the format that etcd's clients parse.
 fn cancel_reason_of(error: AuthError) -> String {
     let status = auth_error(error);
     let (code, text) = (status.code(), status.message());

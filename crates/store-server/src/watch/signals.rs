@@ -1,4 +1,5 @@
-//! The rare changes that concern every session: rights, the leader, and the end of the hub.
+//! The rare events that concern every session: permission changes, leader loss and the hub
+//! stopping.
 
 use futures_util::stream::{self, StreamExt};
 use store_api::errors;
@@ -8,7 +9,7 @@ use tonic::Status;
 use super::hub::{AuthVersion, WatchHub};
 use super::woken::WhenWoken;
 
-/// Yields `Ok` when rights may have changed, and otherwise the error that ends the session.
+/// Yields `Ok` when permissions may have changed, or the error that ends the session.
 pub(super) fn signals(hub: &WatchHub, requires_leader: bool) -> WhenWoken<Result<(), Status>> {
     let signals = Signals {
         auth_versions: hub.auth_versions(),
@@ -26,7 +27,7 @@ struct Signals {
     auth_versions: watch::Receiver<AuthVersion>,
     ended: watch::Receiver<bool>,
     epochs: watch::Receiver<u64>,
-    /// Only for a client that asked for a leader.
+    /// Set only if the client requires a leader.
     leaderless: Option<watch::Receiver<bool>>,
 }
 

@@ -1,4 +1,4 @@
-//! Sessions over a hub that follows a state machine's images; no sockets.
+//! Sessions on a hub that follows a state machine's images, without sockets.
 
 use std::time::Duration;
 
@@ -89,12 +89,12 @@ impl Fixture {
         ))))
     }
 
-    /// Waits until the hub has handed out everything.
+    /// Waits until the hub has delivered everything.
     async fn published(&self) {
         let revision = self.machine.image().revision();
         let mut published = self.context.hub.published();
         let reached = published.wait_for(|published| *published >= revision);
-        let _ = with_timeout(reached).await.expect("the hub lives");
+        let _ = with_timeout(reached).await.expect("the hub is running");
     }
 
     fn client(&self) -> Client {
@@ -128,7 +128,9 @@ impl Client {
         let request = WatchRequest {
             request_union: Some(request),
         };
-        self.requests.try_send(Ok(request)).expect("room");
+        self.requests
+            .try_send(Ok(request))
+            .expect("the queue has capacity");
     }
 
     async fn frame(&mut self) -> Frame {
@@ -146,7 +148,7 @@ impl Client {
         WatchResponse::decode(bytes).expect("a watch response")
     }
 
-    /// True if there is nothing to send, although the session had its chance.
+    /// Whether the session has nothing to send after a short wait.
     async fn is_quiet(&mut self) -> bool {
         let short = Duration::from_millis(20);
         tokio::time::timeout(short, self.session.next_frame())
@@ -159,7 +161,7 @@ impl Client {
         self.next().await
     }
 
-    /// Reads until `count` events came; answers with them and the number of responses.
+    /// Reads exactly `count` events.
     async fn events(&mut self, count: usize) -> Vec<Event> {
         let mut events = Vec::new();
         while events.len() < count {
@@ -232,7 +234,7 @@ async fn a_watch_from_now_sees_later_changes_of_its_key_only() {
 }
 
 #[tokio::test]
-async fn a_watch_from_the_past_goes_over_into_the_present() {
+async fn a_watch_from_the_past_continues_with_live_events() {
     let mut fixture = Fixture::new();
     for value in 0..10 {
         fixture.put(&format!("k{value}"), "v");
@@ -249,10 +251,10 @@ async fn a_watch_from_the_past_goes_over_into_the_present() {
 }
 
 #[tokio::test]
-async fn a_watch_that_missed_nothing_goes_on_without_reading_history() {
+async fn a_watch_that_missed_nothing_skips_the_history() {
     let mut fixture = Fixture::new();
     let seen = fixture.put("a", "1");
-    // More than one step of catching up reads.
+    // More changes than one catch-up step reads.
     for _ in 0..5_000 {
         fixture.put("b", "2");
     }
@@ -273,7 +275,7 @@ async fn a_watch_that_missed_nothing_goes_on_without_reading_history() {
 }
 
 #[tokio::test]
-async fn filters_and_previous_rows() {
+async fn applies_filters_and_prev_kv() {
     let mut fixture = Fixture::new();
     fixture.put("a", "1");
     let filtered = |filter: FilterType| WatchCreateRequest {
@@ -288,17 +290,24 @@ async fn filters_and_previous_rows() {
     fixture.delete("a");
 
     let deleted = no_put.events(1).await.remove(0);
-    assert_eq!(&deleted.prev_kv.expect("the deleted row").value[..], b"2");
-    let puts = no_delete.events(2).await;
-    assert!(puts[0].prev_kv.is_none(), "a created key has no row before");
     assert_eq!(
-        &puts[1].prev_kv.as_ref().expect("the row before").value[..],
+        &deleted.prev_kv.expect("the deleted key-value").value[..],
+        b"2"
+    );
+    let puts = no_delete.events(2).await;
+    assert!(puts[0].prev_kv.is_none(), "a new key has no prev_kv");
+    assert_eq!(
+        &puts[1]
+            .prev_kv
+            .as_ref()
+            .expect("the previous key-value")
+            .value[..],
         b"1"
     );
 }
 
 #[tokio::test]
-async fn a_transaction_comes_whole_and_in_the_order_of_its_operations() {
+async fn a_transaction_arrives_in_one_response_in_operation_order() {
     let mut fixture = Fixture::new();
     let mut client = fixture.client();
     client.create(everything(0)).await;
@@ -319,11 +328,11 @@ async fn a_transaction_comes_whole_and_in_the_order_of_its_operations() {
 }
 
 #[tokio::test]
-async fn what_is_compacted_before_anybody_saw_it_is_handed_out() {
+async fn delivers_revisions_that_are_compacted_before_they_are_published() {
     let mut fixture = Fixture::new();
     let mut client = fixture.client();
     assert!(client.create(everything(0)).await.created);
-    // All of it is applied before an image is published.
+    // Everything is applied before an image is published.
     for key in ["a", "b"] {
         let put = Command::Put(PutOp::new(key, "v"));
         fixture.machine.apply(&Proposal::internal(put));
@@ -335,12 +344,12 @@ async fn what_is_compacted_before_anybody_saw_it_is_handed_out() {
     assert_eq!(revisions(&events), [revision - 1, revision]);
     assert!(
         fixture.uncompacted.take(i64::MAX).is_empty(),
-        "it is let go"
+        "the image was released"
     );
 }
 
 #[tokio::test]
-async fn compacted_history_ends_the_watch_and_says_where_history_begins() {
+async fn a_compacted_start_cancels_the_watch_with_the_compact_revision() {
     let mut fixture = Fixture::new();
     for _ in 0..5 {
         fixture.put("a", "v");
@@ -355,13 +364,13 @@ async fn compacted_history_ends_the_watch_and_says_where_history_begins() {
     assert_eq!(
         client.create(everything(5)).await.watch_id,
         1,
-        "ids are not used again"
+        "ids are not reused"
     );
     assert_eq!(revisions(&client.events(2).await), [5, 6]);
 }
 
 #[tokio::test]
-async fn a_watch_from_the_future_waits_for_it() {
+async fn a_watch_from_a_future_revision_waits_for_it() {
     let mut fixture = Fixture::new();
     let mut client = fixture.client();
     client.create(everything(5)).await;
@@ -373,7 +382,7 @@ async fn a_watch_from_the_future_waits_for_it() {
 }
 
 #[tokio::test]
-async fn a_watch_that_cannot_be_is_created_and_canceled_in_one_answer() {
+async fn an_invalid_watch_is_created_and_canceled_in_one_response() {
     let fixture = Fixture::new();
     let mut client = fixture.client();
     let named = WatchCreateRequest {
@@ -408,7 +417,7 @@ async fn a_watch_that_cannot_be_is_created_and_canceled_in_one_answer() {
 }
 
 #[tokio::test]
-async fn a_cancelled_watch_is_silent_and_the_others_of_its_stream_are_not() {
+async fn cancelling_a_watch_leaves_the_others_on_its_stream() {
     let mut fixture = Fixture::new();
     let mut client = fixture.client();
     client.create(key("a")).await;
@@ -428,7 +437,7 @@ async fn a_cancelled_watch_is_silent_and_the_others_of_its_stream_are_not() {
 }
 
 #[tokio::test]
-async fn watchers_with_equal_wants_share_the_encoded_bytes() {
+async fn watchers_with_equal_filters_share_the_encoded_bytes() {
     let mut fixture = Fixture::new();
     let (mut one, mut two, mut other) = (fixture.client(), fixture.client(), fixture.client());
     one.create(everything(0)).await;
@@ -449,7 +458,7 @@ async fn watchers_with_equal_wants_share_the_encoded_bytes() {
 }
 
 #[tokio::test]
-async fn a_slow_watcher_loses_nothing_and_holds_nobody_up() {
+async fn a_slow_watcher_loses_nothing_and_delays_no_other() {
     let mut fixture = Fixture::new();
     let (mut slow, mut quick) = (fixture.client(), fixture.client());
     slow.create(key("a")).await;
@@ -472,7 +481,7 @@ async fn a_slow_watcher_loses_nothing_and_holds_nobody_up() {
 }
 
 #[tokio::test]
-async fn a_slow_watcher_whose_history_is_gone_is_told_so() {
+async fn a_slow_watcher_is_canceled_when_its_history_is_compacted() {
     let mut fixture = Fixture::new();
     let mut slow = fixture.client();
     slow.create(key("a")).await;
@@ -494,7 +503,7 @@ async fn a_slow_watcher_whose_history_is_gone_is_told_so() {
 }
 
 #[tokio::test]
-async fn progress_is_told_after_all_events_up_to_it() {
+async fn a_progress_response_follows_all_events_up_to_its_revision() {
     let mut fixture = Fixture::new();
     let mut client = fixture.client();
     client.create(everything(2)).await;
@@ -520,7 +529,7 @@ async fn progress_is_told_after_all_events_up_to_it() {
 }
 
 #[tokio::test]
-async fn a_quiet_watcher_that_asked_for_it_gets_progress_notices() {
+async fn an_idle_watcher_gets_periodic_progress_notifications() {
     let every = Duration::from_millis(20);
     let limits = Limits {
         watch_progress_interval: every,
@@ -546,7 +555,7 @@ async fn a_quiet_watcher_that_asked_for_it_gets_progress_notices() {
 }
 
 #[tokio::test]
-async fn a_large_revision_comes_in_fragments_if_they_were_asked_for() {
+async fn a_large_revision_is_fragmented_on_request() {
     let mut fixture = Fixture::new();
     let value = "x".repeat(400 * 1024);
     let put = |key: usize| Op::Put(PutOp::new(key.to_string(), value.clone()));
@@ -580,7 +589,7 @@ async fn a_large_revision_comes_in_fragments_if_they_were_asked_for() {
 }
 
 #[tokio::test]
-async fn a_client_that_vanishes_leaves_nothing_behind() {
+async fn a_dropped_client_is_unregistered() {
     let mut fixture = Fixture::new();
     let below = WatchCreateRequest {
         range_end: "b".into(),
@@ -594,7 +603,7 @@ async fn a_client_that_vanishes_leaves_nothing_behind() {
         drop(client);
         assert_eq!(fixture.context.hub.size(), (0, 0));
     }
-    // Nor does one that goes before it had its turn to register.
+    // The same holds for a client that is dropped right after its create request.
     let mut client = fixture.client();
     client.create(key("never registered")).await;
     drop(client);
@@ -604,7 +613,7 @@ async fn a_client_that_vanishes_leaves_nothing_behind() {
 }
 
 #[tokio::test]
-async fn a_half_closed_stream_goes_on_and_a_broken_one_ends() {
+async fn a_half_closed_stream_continues_and_a_failed_one_ends() {
     let mut fixture = Fixture::new();
     let mut client = fixture.client();
     client.create(key("a")).await;
@@ -622,7 +631,7 @@ async fn a_half_closed_stream_goes_on_and_a_broken_one_ends() {
 }
 
 #[tokio::test]
-async fn a_node_that_stops_ends_its_streams() {
+async fn shutdown_closes_all_streams() {
     let fixture = Fixture::new();
     let mut client = fixture.client();
     client.create(key("a")).await;
@@ -634,7 +643,7 @@ async fn a_node_that_stops_ends_its_streams() {
 }
 
 #[tokio::test]
-async fn a_store_that_stops_ends_its_streams_and_those_that_come() {
+async fn a_stopped_store_closes_existing_and_new_streams() {
     let fixture = Fixture::new();
     let mut client = fixture.client();
     client.create(key("a")).await;
@@ -650,12 +659,12 @@ async fn a_store_that_stops_ends_its_streams_and_those_that_come() {
 }
 
 #[tokio::test]
-async fn streams_end_where_the_images_do_not_go_on() {
+async fn a_hub_reset_closes_streams_and_restarts_from_the_new_image() {
     let mut fixture = Fixture::new();
     let mut old = fixture.client();
     assert!(old.create(key("a")).await.created);
     let healthy = fixture.machine.image();
-    // A state that ran ahead with what never was.
+    // A corrupt state with revisions that were never committed.
     fixture.put("a", "wrong");
     fixture.put("a", "worse");
     fixture.published().await;
@@ -674,21 +683,21 @@ async fn streams_end_where_the_images_do_not_go_on() {
 }
 
 #[tokio::test]
-async fn without_a_leader_the_streams_end_that_want_one() {
+async fn leader_loss_closes_only_the_streams_that_require_a_leader() {
     let fixture = Fixture::new();
     let (mut requiring, mut tolerant) = (fixture.client_requiring_leader(true), fixture.client());
     requiring.create(key("a")).await;
     tolerant.create(key("a")).await;
     fixture.status.send_modify(|status| status.quorum = false);
     let ended = with_timeout(requiring.session.next_frame()).await;
-    let ended = ended.expect_err("it asked for a leader");
+    let ended = ended.expect_err("it requires a leader");
     assert_eq!(ended.message(), "etcdserver: no leader");
     assert!(tolerant.is_quiet().await);
 }
 
-/// Watchers come at any time, from any revision, read at any speed; all see the same history.
+/// Watchers start at different revisions and read at different speeds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_the_pace_every_watcher_sees_every_revision_once_and_in_order() {
+async fn every_watcher_sees_every_revision_once_and_in_order() {
     const LAST: i64 = 3000;
     let mut fixture = Fixture::new();
     let mut readers = tokio::task::JoinSet::new();
@@ -718,18 +727,18 @@ async fn whatever_the_pace_every_watcher_sees_every_revision_once_and_in_order()
             assert_eq!(seen, expected, "reader {reader}");
             assert!(
                 first - (2 + reader) < step as i64,
-                "reader {reader} begins at {first}"
+                "reader {reader} starts at {first}"
             );
         });
     }
     for revision in 2..=LAST {
-        // Every third revision, the last included, is of k1.
+        // Every third revision, including the last, changes k1.
         fixture.put(if revision % 3 == LAST % 3 { "k1" } else { "k2" }, "v");
         if revision % 7 == 0 {
             tokio::task::yield_now().await;
         }
     }
     while let Some(reader) = with_timeout(readers.join_next()).await {
-        reader.expect("the reader is content");
+        reader.expect("the reader's assertions hold");
     }
 }

@@ -1,7 +1,6 @@
-//! Waiting for a change without a stream.
+//! Waits for a matching change without a watch stream, for locks and elections.
 //!
-//! Owns the short registration of one who waits. Never says what changed: whoever waits looks at
-//! the newest image.
+//! The waiter is only woken. It reads the newest image to see what changed.
 
 use std::sync::Arc;
 
@@ -13,7 +12,7 @@ use super::hub::WatchHub;
 use super::mailbox::{Mailbox, Serial};
 use super::registry::Subscriber;
 
-/// Takes the registration back when the waiting ends, however it does.
+/// Unregisters the waiter when dropped.
 struct Registered<'a> {
     hub: &'a WatchHub,
     filter: &'a WatchFilter,
@@ -27,10 +26,10 @@ impl Drop for Registered<'_> {
 }
 
 impl WatchHub {
-    /// Waits until something that is wanted may have happened after `revision`.
+    /// Waits until a matching change may have happened after `revision`.
     ///
     /// # Errors
-    /// This node or its store stops.
+    /// The node or its store is stopping.
     pub(crate) async fn wait_after(
         &self,
         filter: &WatchFilter,
@@ -43,7 +42,7 @@ impl WatchHub {
             next: revision + 1,
         };
         if self.register(filter, serial, subscriber).await.is_err() {
-            // There is something newer to look at.
+            // A newer revision has already been published.
             return Ok(());
         }
         let _registered = Registered {

@@ -1,6 +1,4 @@
-//! One watcher of a stream: what it wants, and how far it is.
-//!
-//! Owns the position: `next` is the first revision whose events it was not sent. Never sends.
+//! One watcher on a stream: its filter, its position, and catching up from history.
 
 use std::sync::Arc;
 
@@ -17,8 +15,8 @@ use super::hub::WatchHub;
 use super::mailbox::{Mailbox, Serial};
 use super::registry::Subscriber;
 
-/// A step of catching up looks at so many changes at most, so that other streams get their turn. A revision that has
-/// more is a step of its own.
+/// The most changes that one catch-up step scans, so that other streams get to run. A larger
+/// revision is a step of its own.
 const STEP_CHANGES: usize = 4096;
 
 #[derive(Debug)]
@@ -28,7 +26,7 @@ pub(crate) struct Watcher {
     pub(crate) next: i64,
     pub(crate) delivery: Delivery,
     pub(crate) progress: Progress,
-    /// It is counted as long as this lives.
+    /// Counts this watcher in the hub.
     _counted: Arc<()>,
 }
 
@@ -41,28 +39,28 @@ pub(crate) enum Delivery {
     Fragments,
 }
 
-/// Whether a watcher without events is told that it misses nothing.
+/// The state of a watcher's periodic progress notifications.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Progress {
-    /// It did not ask for that.
+    /// The client did not request them.
     Disabled,
     /// It had events since the last tick.
     Active,
     /// It had none since the last tick.
     Idle,
-    /// It is to be told now.
+    /// A notification should be sent now.
     Due,
 }
 
-/// What a step of catching up came to.
+/// The result of one catch-up step.
 pub(crate) enum Step {
-    /// Perhaps events, and more history to read.
+    /// There is more history to read after this batch.
     More(Option<Batch>),
-    /// Perhaps events; from now on the hub delivers.
+    /// The watcher is registered, and the hub delivers everything after this batch.
     Live(Option<Batch>),
 }
 
-/// The keys that a request names. As in etcd, no key at all is the least key.
+/// The key range of a request. As in etcd, an empty key means the smallest key.
 pub(crate) fn watched_range(request: &WatchCreateRequest) -> KeyRange {
     let key = if request.key.is_empty() {
         Bytes::from_static(b"\0")
@@ -73,8 +71,8 @@ pub(crate) fn watched_range(request: &WatchCreateRequest) -> KeyRange {
 }
 
 impl Watcher {
-    /// The watcher that a request describes, beginning after `newest` unless it says otherwise;
-    /// or etcd's reason why there can be none.
+    /// Creates a watcher that starts after `newest`, unless the request has a start revision. The
+    /// error is etcd's cancel reason.
     pub(crate) fn new(
         request: WatchCreateRequest,
         serial: Serial,
@@ -117,7 +115,7 @@ impl Watcher {
         })
     }
 
-    /// Reads a piece of history, or registers with the hub when there is no more to read.
+    /// Reads one step of history, and registers with the hub once there is no more.
     pub(crate) async fn catch_up(
         &mut self,
         hub: &WatchHub,
@@ -137,7 +135,7 @@ impl Watcher {
             mailbox: mailbox.clone(),
             next: self.next,
         };
-        // The hub may have handed out a newer image meanwhile.
+        // The hub may have published a newer image in the meantime.
         Ok(
             match hub.register(&self.filter, self.serial, subscriber).await {
                 Ok(()) => Step::Live(batch),
@@ -146,7 +144,7 @@ impl Watcher {
         )
     }
 
-    /// Whether the next revision is a huge one, and has to be read.
+    /// Whether the next revision is huge and has to be scanned.
     fn has_long_step(&self, image: &Image) -> bool {
         let mut changes = image.changes_since(self.next).into_iter().flatten();
         let first = changes.next();
@@ -158,7 +156,7 @@ impl Watcher {
         if self.next > image.revision() {
             return Ok(None);
         }
-        // Thousands may resume at once, and most of them missed nothing.
+        // Thousands of watchers may resume at once, and most have missed nothing.
         if image.is_unchanged_since(&self.filter.range, self.next) {
             self.next = image.revision() + 1;
             return Ok(None);
@@ -181,7 +179,7 @@ impl Watcher {
         Ok(encoder.close(image.revision()))
     }
 
-    /// Notes that a batch was sent.
+    /// Records that a batch was sent.
     pub(crate) fn sent(&mut self, batch: &Batch) {
         self.next = self.next.max(batch.last + 1);
         if self.progress != Progress::Disabled {
@@ -189,7 +187,7 @@ impl Watcher {
         }
     }
 
-    /// A tick of the progress clock.
+    /// Handles a tick of the progress timer.
     pub(crate) fn tick(&mut self) {
         self.progress = match self.progress {
             Progress::Disabled => Progress::Disabled,
@@ -217,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_looks_at_few_changes_or_at_one_revision() {
+    fn a_step_scans_a_bounded_number_of_changes_or_one_revision() {
         let next = |puts| {
             let image = images(puts).nth(9).unwrap();
             let mut watcher = from_the_first_revision();
@@ -230,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn others_go_on_beside_one_who_reads_a_huge_revision() {
+    fn other_tasks_run_while_a_watcher_reads_a_huge_revision() {
         let polls_during = |puts| {
             let hub = hub(images(puts).next().unwrap());
             other_task_polls(move || {

@@ -1,6 +1,4 @@
-//! Why a change of config is turned down, and how that is said.
-//!
-//! Owns the wording around the reason. Never finds the reason: that is the admission's.
+//! The interface through which the node validates config changes before they are proposed.
 
 use store_api::verdict::{CONFIG_REFUSED, Proposed};
 use store_mvcc::{Command, Image};
@@ -8,24 +6,22 @@ use tonic::Status;
 
 use crate::limits::REJECTION_TEXT_MAX;
 
-/// Decides about changes of config before they are proposed. The node implements it with the
-/// config compiler.
+/// Validates config changes before they are proposed. The node implements it with the config
+/// compiler.
 pub trait Admission: Send + Sync + 'static {
-    /// Judges what `image` would be after `command`, whichever branch of a transaction is taken.
-    /// Pure, and may take milliseconds: it is called on a thread that may block, one call at a
-    /// time. Answers with the command as it is to be proposed: what nobody may read in the log is
-    /// sealed in it.
+    /// Validates the state that `command` would produce from `image`, for every branch of a
+    /// transaction, and returns the command to propose, with its secrets sealed. It must be pure
+    /// and may take milliseconds: it is called on a blocking thread, one call at a time.
     ///
     /// # Errors
     /// The reason why the command must not be proposed.
     fn admit(&self, image: &Image, command: Command) -> Result<Command, AdmissionError>;
 
-    /// A command that another node will admit, as it is to travel there: what nobody may read on the way
-    /// is sealed in it.
+    /// Seals the secrets in a command for its way to the leader, which will admit it.
     fn seal_for_forwarding(&self, command: Command) -> Command;
 }
 
-/// A reason to turn a change down: `<resource>: <path>: <fault>; <remedy>`.
+/// Why a change was rejected: `<resource>: <path>: <cause>; <remedy>`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct AdmissionError {
@@ -39,7 +35,7 @@ impl AdmissionError {
         let mut text = format!("{CONFIG_REFUSED}: {}", self.message);
         if text.len() > REJECTION_TEXT_MAX {
             text.truncate(text.floor_char_boundary(REJECTION_TEXT_MAX));
-            text.push_str(" … (more was cut off)");
+            text.push_str(" … (truncated)");
         }
         Proposed::No.mark(Status::invalid_argument(text))
     }
@@ -50,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_refusal_is_cut_at_a_character() {
+    fn truncates_a_long_message_at_a_character_boundary() {
         let status = AdmissionError {
             message: "ä".repeat(10_000),
         }

@@ -1,7 +1,8 @@
-//! The one lane for changes below `/skein/`, on the leader.
+//! The leader's queue for writes below `/skein/`, which are admitted one at a time.
 //!
-//! Owns their order: admit on the newest image, propose under that image's config revision, and
-//! admit anew if the config moved meanwhile. Never judges by itself.
+//! A command is admitted against the newest image and proposed with that image's config revision as
+//! a guard. If the config changed in between, it is admitted again. The validation itself is behind
+//! [`Admission`].
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::write::WriteError;
 use crate::write::admission::Admission;
 use crate::write::quota::Quota;
 
-/// How long a refused change waits for a new mesh to agree on its version.
+/// How long a rejected change waits for a new cluster to agree on its version.
 const FIRST_VERSION_WAIT: Duration = Duration::from_secs(2);
 
 pub(crate) struct AdmissionQueue {
@@ -37,7 +38,7 @@ impl AdmissionQueue {
         }
     }
 
-    /// A proposal as it travels to the lane of another node.
+    /// Seals the secrets in a config change before it is forwarded to the leader.
     pub(crate) fn seal_for_forwarding<'a>(&self, proposal: &'a Proposal) -> Cow<'a, Proposal> {
         if !touches_config(&proposal.command) {
             return Cow::Borrowed(proposal);
@@ -49,8 +50,9 @@ impl AdmissionQueue {
         })
     }
 
-    /// Waits for its turn, then admits and proposes. Dropping the future gives the turn away, after the
-    /// checks under way; what was proposed by then stays proposed, and the guard of the next one copes with it.
+    /// Waits in the queue, then admits and proposes the command. If the future is dropped, the next
+    /// command starts once a running validation has finished. A proposal that was already made
+    /// stands, and the next command's config guard detects it.
     pub(crate) async fn run(
         &self,
         (store, quota): (&Store, &Quota),
@@ -65,22 +67,23 @@ impl AdmissionQueue {
             let config_guard = touches_config(&command).then(|| image.config_revision());
             let has_version = image.meta().version.is_some();
             let (admission, candidate) = (self.admission.clone(), command.clone());
-            // The checks go on when the caller is gone, and hold the lane as long.
+            // Validation continues if the caller is dropped, and holds the lock until it finishes.
             let verdict =
                 tokio::task::spawn_blocking(move || (admission.admit(&image, candidate), guard));
             let verdict = verdict.await.map_err(|error| {
-                // A panic of the checks must not pass for an approval.
+                // A panic during validation must not count as approval.
                 let text = format!("skein: the admission check failed: {error}; see the log");
                 WriteError::Final(Proposed::No.mark(Status::internal(text)))
             });
             let (verdict, held) = verdict?;
             guard = held;
-            // For its first moments a mesh counts as 0.1, and would refuse every newer field.
+            // A new cluster counts as 0.1 until it agrees on a version, and would reject every
+            // newer field.
             if verdict.is_err() && !has_version && wait_for_cluster_version(store).await {
                 continue;
             }
             let admitted = verdict.map_err(|refusal| WriteError::Final(refusal.to_status()))?;
-            // As it is stored: what came from another node may be longer on its way.
+            // Check the admitted command, as it will be stored. The forwarded form may be larger.
             quota.check(&admitted).map_err(WriteError::Final)?;
             let proposal = Proposal {
                 command: admitted,
@@ -94,7 +97,7 @@ impl AdmissionQueue {
             ) {
                 return Ok(outcome);
             }
-            // An outcome is given when the published image has it, so the next round sees it.
+            // The published image already includes this outcome, so the next attempt sees it.
         }
         Err(busy())
     }

@@ -1,9 +1,9 @@
-//! The quota: how much the store may hold.
+//! The storage quota.
 //!
-//! Owns the refusal of what would make it grow. Asked on the leader before anything is proposed,
-//! for a setting of one node must not decide in apply. What makes room passes always, so the
-//! refusal ends as soon as there is some: nobody has to disarm anything. A write that begins below
-//! the quota may end above it; those under way together are the most that it can be passed by.
+//! The leader checks it before proposing, because apply must not depend on one node's settings.
+//! Writes that do not grow the store are always accepted, and the quota lifts as soon as space is
+//! free, so there is no alarm to disarm. The store can exceed the quota by the writes that are in
+//! flight together.
 
 use store_api::errors;
 use store_api::verdict::Proposed;
@@ -13,7 +13,7 @@ use tonic::Status;
 
 use crate::alarms;
 
-/// A bound on the bytes of current rows and history together.
+/// A limit on the bytes of live key-values and history together.
 #[derive(Debug, Clone)]
 pub(crate) struct Quota {
     bytes: u64,
@@ -25,17 +25,16 @@ impl Quota {
         Self { bytes, images }
     }
 
-    /// The bound.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Whether it is used up: the alarm of etcd's interface.
+    /// Whether the quota is exhausted, which etcd's API reports as the `NOSPACE` alarm.
     pub(crate) fn is_full(&self) -> bool {
         self.is_full_with(&self.images.borrow())
     }
 
-    /// Whether there is room for `command`.
+    /// Checks that `command` fits the quota.
     ///
     /// # Errors
     /// etcd's "database space exceeded".
@@ -64,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_makes_room_passes_and_ends_the_refusal() {
+    fn a_full_store_accepts_writes_that_free_space_and_then_recovers() {
         let mut machine = Machine::new();
         let images = watch::Sender::new(machine.image());
         let quota = Quota::new(10_000, images.subscribe());
@@ -89,7 +88,7 @@ mod tests {
 
         run(&put("a", 7_000)).unwrap();
         run(&Command::Delete(DeleteOp::new(KeyRange::key("b")))).unwrap();
-        assert!(quota.is_full(), "history has it still");
+        assert!(quota.is_full(), "the history still holds it");
         run(&Command::Compact { revision: 5 }).unwrap();
         assert!(!quota.is_full());
         run(&put("c", 1)).unwrap();

@@ -1,7 +1,7 @@
-//! Who may write where below `/skein/`.
+//! The rules for the reserved keys below `/skein/`.
 //!
-//! Owns the rules by prefix, for puts, deletes and every branch of a transaction, and which values may
-//! be compared. Never reads a resource: that is admission.
+//! They go by key prefix and apply to puts, deletes, compares and every branch of a transaction.
+//! The values are validated by admission.
 
 use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, RESERVED_PREFIX};
 use store_mvcc::{Command, Compare, CompareTarget, DeleteOp, Op, PutOp, RangeEnd, TxnOp};
@@ -9,19 +9,19 @@ use store_mvcc::{Command, Compare, CompareTarget, DeleteOp, Op, PutOp, RangeEnd,
 use crate::alarms;
 use crate::write::admission::AdmissionError;
 
-/// How a command gets to the log.
+/// The path of a command to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Route {
-    /// At once, beside others.
+    /// Proposed immediately, concurrently with other commands.
     Direct,
-    /// Admitted, one after the other.
+    /// Validated first, one at a time, in the admission queue.
     Admission,
 }
 
-/// Sorts a command by the keys that it could write.
+/// Checks the keys that a command could write, and selects its path.
 pub(crate) fn route(command: &Command) -> Result<Route, AdmissionError> {
     check_compares(command)?;
-    // A downgrade is held against the config, and no change of it may come in between.
+    // A downgrade is validated against the config, which must not change in between.
     if matches!(command, Command::SetClusterVersion(op) if op.downgrade) {
         return Ok(Route::Admission);
     }
@@ -32,14 +32,14 @@ pub(crate) fn route(command: &Command) -> Result<Route, AdmissionError> {
         Command::Put(put) => check_put(put)?,
         Command::Delete(delete) => check_delete(delete)?,
         Command::Txn(txn) => check_txn(txn)?,
-        // These name no key.
+        // The other commands have no keys.
         _ => {}
     }
     Ok(Route::Admission)
 }
 
-/// Refuses to compare the value of a Secret: compares go into the log as they came, so one with a
-/// private key in PEM would be there for good, whatever else the transaction does.
+/// Rejects a compare with the value of a Secret. Compares are logged verbatim, so a PEM private key
+/// in one would stay in the log, whatever the transaction does.
 pub(crate) fn check_compares(command: &Command) -> Result<(), AdmissionError> {
     match command {
         Command::Txn(txn) => check_compares_of(txn),
@@ -66,8 +66,8 @@ fn check_compares_of(txn: &TxnOp) -> Result<(), AdmissionError> {
     .try_for_each(|txn| check_compares_of(txn))
 }
 
-/// Whether a compare could hold a private key: any with a Secret's value, and any with a range of config
-/// that has one in its own.
+/// Whether a compare could contain a private key: it compares the value of a Secret, or compares a
+/// range that includes config with a value that looks like a private key.
 fn may_contain_private_key(compare: &Compare) -> bool {
     let CompareTarget::Value(value) = &compare.target else {
         return false;
@@ -112,17 +112,17 @@ fn check_put(put: &PutOp) -> Result<(), AdmissionError> {
     if below(RESERVED_PREFIX) && !below(CONFIG_PREFIX) && !below(ENDPOINT_PREFIX) {
         return Err(reject(
             &put.key,
-            "keys below /skein/ belong to Skein; use another prefix",
+            "keys below /skein/ are reserved; use another prefix",
         ));
     }
     Ok(())
 }
 
-/// A delete that reaches config or endpoints, from however far, is for admission to judge.
+/// A delete whose range includes any config or endpoints is left to admission.
 fn check_delete(delete: &DeleteOp) -> Result<(), AdmissionError> {
     let meets = |prefix: &str| delete.range.intersects_prefix(prefix.as_bytes());
     if meets(RESERVED_PREFIX) && !meets(CONFIG_PREFIX) && !meets(ENDPOINT_PREFIX) {
-        let remedy = "keys below /skein/ belong to Skein; leave them out of the range";
+        let remedy = "keys below /skein/ are reserved; exclude them from the range";
         return Err(reject(delete.range.start(), remedy));
     }
     Ok(())
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn puts_go_by_their_prefix() {
+    fn routes_puts_by_prefix() {
         assert_eq!(route_put(put("a")), Ok(Route::Direct));
         assert_eq!(route_put(put("/skein")), Ok(Route::Direct));
         assert_eq!(
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_config_key_has_no_lease() {
+    fn a_config_key_cannot_have_a_lease() {
         let leased = PutOp {
             lease: 7,
             ..put("/skein/config/default/Cluster/web")
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn deletes_go_by_what_they_reach() {
+    fn routes_deletes_by_their_range() {
         let route_delete = |key, end| route(&Command::Delete(delete(key, end)));
         assert_eq!(route_delete("a", "b"), Ok(Route::Direct));
         assert_eq!(route_delete("a", "\0"), Ok(Route::Direct));
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn every_branch_counts_however_deep() {
+    fn checks_every_branch_of_nested_transactions() {
         let hidden = TxnOp {
             failure: vec![Op::Put(put("/skein/secret"))],
             ..TxnOp::default()
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn no_value_is_compared_where_a_secret_may_be() {
+    fn rejects_value_compares_that_could_expose_a_secret() {
         let secret = "/skein/config/default/Secret/shop";
         let range = |key: &'static str, end: &'static str| delete(key, end).range;
         let route_compare = |range: KeyRange, target| {
@@ -269,7 +269,7 @@ mod tests {
         ] {
             assert_eq!(route_compare(range, value()), Ok(Route::Direct));
         }
-        // Clients of etcd may ask about all keys at once.
+        // etcd clients may compare all keys at once.
         let harmless = route_compare(range("\0", "\0"), CompareTarget::Value("".into()));
         assert_eq!(harmless, Ok(Route::Direct));
         let revision = route_compare(range(secret, ""), CompareTarget::Mod(7));

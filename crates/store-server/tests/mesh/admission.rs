@@ -1,4 +1,4 @@
-//! Changes below `/skein/`: admitted one by one, whoever makes them and however.
+//! Changes below `/skein/` are admitted one at a time, whichever API they come through.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ fn txn(puts: &[(&str, &str)]) -> TxnRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refusal_leaves_the_store_as_it_was() {
+async fn a_rejected_change_leaves_the_store_unchanged() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let mut kv = node.kv();
@@ -51,7 +51,7 @@ async fn a_refusal_leaves_the_store_as_it_was() {
         &kv.put(put(WEB, "bad")).await.unwrap_err(),
         "endpoints: empty",
     );
-    // The branch that would not be taken counts as well.
+    // The branch that would not be taken is validated too.
     let hidden = txn(&[("free", "1"), (WEB, "bad")]);
     assert_refused(&kv.txn(hidden).await.unwrap_err(), "endpoints: empty");
     let leased = PutRequest {
@@ -73,7 +73,7 @@ async fn a_refusal_leaves_the_store_as_it_was() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_value_of_a_secret_is_compared_nowhere_and_goes_to_no_other_node() {
+async fn a_compare_with_a_secret_is_rejected_before_it_is_forwarded() {
     let mut mesh = Mesh::form(2).await;
     let (leader, follower) = (mesh.leader().await, mesh.follower().await);
     let compare = Compare {
@@ -88,7 +88,7 @@ async fn the_value_of_a_secret_is_compared_nowhere_and_goes_to_no_other_node() {
     };
     let refused = mesh.node(leader).kv().txn(request.clone()).await;
     assert_refused(&refused.unwrap_err(), "compare `mod_revision`");
-    // Without a leader to send it to.
+    // Without a leader, only the follower itself can reject it.
     mesh.kill(leader);
     let refused = mesh.node(follower).kv().txn(request).await;
     assert_refused(&refused.unwrap_err(), "compare `mod_revision`");
@@ -96,7 +96,7 @@ async fn the_value_of_a_secret_is_compared_nowhere_and_goes_to_no_other_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn accepted_changes_count_and_reach_every_road() {
+async fn accepted_changes_advance_the_config_revision_through_every_api() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let mut kv = node.kv();
@@ -122,7 +122,7 @@ async fn accepted_changes_count_and_reach_every_road() {
     assert_eq!(
         node.admission.checks(),
         3,
-        "what does not touch /skein/ is not judged"
+        "writes outside /skein/ skip admission"
     );
     let written = node
         .server
@@ -138,7 +138,7 @@ async fn accepted_changes_count_and_reach_every_road() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn concurrent_changes_all_get_their_turn() {
+async fn concurrent_changes_all_succeed() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let mut writers = JoinSet::new();
@@ -153,17 +153,17 @@ async fn concurrent_changes_all_get_their_turn() {
     assert_eq!(
         node.admission.checks(),
         40,
-        "in one lane nobody is judged twice"
+        "serial admission checks each change once"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_judged_on_a_stale_config_is_judged_anew() {
+async fn a_change_admitted_against_a_stale_config_is_admitted_again() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let runtime = tokio::runtime::Handle::current();
     let store = node.store.clone();
-    // While the first judgement is made the config moves, as by a leader before this one.
+    // The config changes during the first check, as if a previous leader's proposal had committed.
     node.admission.on_check(move |image, check| {
         if check == 1 {
             let command = Command::Put(PutOp::new(format!("{WEB}-other"), "v"));
@@ -185,7 +185,7 @@ async fn what_was_judged_on_a_stale_config_is_judged_anew() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn checks_hold_the_lane_though_their_caller_left() {
+async fn a_running_check_holds_the_queue_after_its_caller_is_dropped() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let (release, held) = std::sync::mpsc::channel::<()>();
@@ -195,7 +195,7 @@ async fn checks_hold_the_lane_though_their_caller_left() {
     let mut kv = node.kv();
     let first = tokio::spawn(async move { kv.put(put(WEB, "1")).await });
     let has_started = async || (node.admission.checks() == 1).then_some(());
-    until("its checks to begin", has_started).await;
+    until("the first check to start", has_started).await;
     first.abort();
     let mut kv = node.kv();
     let mut second = tokio::spawn(async move { kv.put(put(WEB, "2")).await });
@@ -207,7 +207,7 @@ async fn checks_hold_the_lane_though_their_caller_left() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_config_that_never_rests_is_given_up_with_a_clear_no() {
+async fn a_change_fails_as_not_proposed_if_the_config_keeps_changing() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let runtime = tokio::runtime::Handle::current();
@@ -231,14 +231,14 @@ async fn a_config_that_never_rests_is_given_up_with_a_clear_no() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_panic_of_the_checks_refuses_and_the_lane_goes_on() {
+async fn a_panic_in_admission_rejects_the_change_and_the_queue_continues() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let panics = Arc::new(std::sync::atomic::AtomicBool::new(true));
     node.admission.on_check(move |_, _| {
         assert!(
             !panics.swap(false, std::sync::atomic::Ordering::SeqCst),
-            "a fault in a check"
+            "a deliberate panic in a check"
         );
     });
     let error = node.kv().put(put(WEB, "1")).await.unwrap_err();

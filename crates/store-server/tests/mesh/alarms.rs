@@ -1,4 +1,4 @@
-//! Alarms that an operator raises: they hold on every node until they are cleared.
+//! Alarms that an operator raises apply on every node until they are cleared.
 
 use store_api::errors;
 use store_api::etcdserverpb::alarm_request::AlarmAction;
@@ -39,7 +39,7 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, Status>, expected: &Stat
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nospace_refuses_puts_on_every_node_until_it_is_cleared() {
+async fn nospace_rejects_puts_on_every_node_until_it_is_cleared() {
     let mesh = Mesh::form(3).await;
     let follower = mesh.follower().await;
     let raised = AlarmMember {
@@ -72,7 +72,7 @@ async fn nospace_refuses_puts_on_every_node_until_it_is_cleared() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn corrupt_refuses_reads_and_writes_even_after_a_restart() {
+async fn corrupt_rejects_reads_and_writes_even_after_a_restart() {
     let mut mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let none = AlarmMember::default();

@@ -1,4 +1,4 @@
-//! Auth over real connections: who is asked for what, at every node, whatever happens.
+//! Authentication and authorization over real connections, on every node and across failures.
 
 mod certificates;
 
@@ -35,14 +35,13 @@ use crate::harness::{Mesh, Node, delete, get, put, until};
 
 const ROOT: (&str, &str) = ("root", "secret of root");
 const ANN: (&str, &str) = ("ann", "secret of ann");
-/// The method for those who have no token yet.
+/// The only etcd method that needs no token.
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 
 pub(crate) fn auth(node: &Node) -> AuthClient<Channel> {
     AuthClient::new(node.channel())
 }
 
-/// The request with a token.
 pub(crate) fn with_token<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     let token = token.parse().expect("a token is ASCII");
@@ -92,7 +91,7 @@ pub(crate) async fn revoke(node: &Node, token: &str, user: &str, role: &str) -> 
         .map(drop)
 }
 
-/// A role of its own for each kind of access to a prefix.
+/// Adds a role named `prefix` with this permission on the prefix.
 async fn allow(node: &Node, token: &str, kind: Type, prefix: &str) -> Result<(), Status> {
     let (key, range_end) = (prefix.to_owned().into(), prefix_end(prefix.as_bytes()));
     let name = prefix.to_owned();
@@ -111,7 +110,8 @@ async fn allow(node: &Node, token: &str, kind: Type, prefix: &str) -> Result<(),
     Ok(())
 }
 
-/// `root`, and `ann` who may read `r/`, write `w/` and both `b/`; auth is on. The tokens of both.
+/// Adds `root`, and `ann` who may read `r/`, write `w/` and do both on `b/`. Enables auth and
+/// returns the tokens of both.
 pub(crate) async fn enable_auth(node: &Node) -> (String, String) {
     for credentials in [ROOT, ANN] {
         add_user(node, "", credentials).await.unwrap();
@@ -170,7 +170,7 @@ pub(crate) async fn call_with(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_method_that_there_is_asks_who_calls() {
+async fn every_method_requires_authentication() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let (_, ann) = enable_auth(node).await;
@@ -188,7 +188,7 @@ async fn every_method_that_there_is_asks_who_calls() {
         assert_eq!(Proposed::of(&anonymous), Some(Proposed::No), "{path}");
         let invalid = call(node, path, Some("abc.7")).await.expect_err(path);
         assert_same(&invalid, &errors::invalid_auth_token());
-        // What would wait for more requests needs no root.
+        // Skip the streams that would wait for more requests; they do not need root.
         let (_, name) = path.rsplit_once('/').unwrap();
         if !["Watch", "Observe"].contains(&name)
             && let Err(status) = call(node, path, Some(&ann)).await
@@ -204,7 +204,7 @@ async fn every_method_that_there_is_asks_who_calls() {
         "UserGrantRole UserRevokeRole RoleAdd RoleGet RoleList RoleDelete RoleGrantPermission",
         "RoleRevokePermission MemberAdd MemberRemove MemberUpdate MemberPromote Defragment Hash",
         "HashKV Snapshot MoveLeader Downgrade Compact",
-        // By their keys, which are none of hers.
+        // These are denied because of their keys.
         "Lock Campaign Leader",
     ];
     let expected: BTreeSet<String> = expected
@@ -215,7 +215,7 @@ async fn every_method_that_there_is_asks_who_calls() {
     assert_eq!(roots, expected);
 }
 
-/// The methods of the client port that ask who calls.
+/// The methods of the client port that require authentication.
 pub(crate) fn methods() -> Vec<String> {
     let pool = DescriptorPool::decode(store_api::DESCRIPTORS).unwrap();
     let services = pool.services();
@@ -228,7 +228,7 @@ pub(crate) fn methods() -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_are_open_to_whom_they_were_granted_at_every_node() {
+async fn key_permissions_apply_on_every_node() {
     let mesh = Mesh::form(3).await;
     let (root, ann) = enable_auth(mesh.node(0)).await;
     let (root, ann) = (&*root, &*ann);
@@ -290,7 +290,7 @@ async fn keys_are_open_to_whom_they_were_granted_at_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_key_of_a_transaction_counts_at_every_node() {
+async fn every_key_of_a_transaction_is_authorized_on_every_node() {
     let mesh = Mesh::form(3).await;
     let (root, ann) = enable_auth(mesh.node(0)).await;
     let ann = &*ann;
@@ -325,7 +325,7 @@ async fn every_key_of_a_transaction_counts_at_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn chores_ask_for_a_user_or_for_root() {
+async fn cluster_and_maintenance_calls_require_a_user_or_root() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let (root, ann) = enable_auth(node).await;
@@ -370,7 +370,7 @@ async fn chores_ask_for_a_user_or_for_root() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_locks_and_elections_are_as_open_as_their_keys() {
+async fn leases_locks_and_elections_need_the_permissions_of_their_keys() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let (root, ann) = enable_auth(node).await;
@@ -438,7 +438,7 @@ async fn leases_locks_and_elections_are_as_open_as_their_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_counts_at_every_node_and_outlives_the_leader() {
+async fn a_token_is_valid_on_every_node_and_survives_a_leader_failure() {
     let mut mesh = Mesh::form(3).await;
     let leader = mesh.leader().await;
     let (_, ann) = enable_auth(mesh.node(leader)).await;
@@ -462,7 +462,7 @@ async fn a_token_counts_at_every_node_and_outlives_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn users_and_tokens_outlive_a_restart() {
+async fn users_and_tokens_survive_a_restart() {
     let mut mesh = Mesh::form(1).await;
     let (root, ann) = enable_auth(mesh.node(0)).await;
     mesh.node(0)
@@ -486,7 +486,7 @@ async fn users_and_tokens_outlive_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_end_by_time() {
+async fn unused_tokens_expire() {
     let limits = Limits {
         auth_token_ttl: Duration::from_millis(600),
         ..Limits::default()
@@ -494,8 +494,8 @@ async fn tokens_end_by_time() {
     let mesh = Mesh::form_with(1, limits).await;
     let node = mesh.node(0);
     let (_, ann) = enable_auth(node).await;
-    // Not used meanwhile.
-    until("the token to end", async || {
+    // Each attempt waits longer than the TTL.
+    until("the token to expire", async || {
         tokio::time::sleep(Duration::from_millis(800)).await;
         let refused = node.kv().range(with_token(&ann, get("b/1"))).await.err()?;
         assert_same(&refused, &errors::invalid_auth_token());
@@ -505,7 +505,7 @@ async fn tokens_end_by_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_end_by_what_becomes_of_their_user() {
+async fn a_password_change_or_re_enabling_auth_invalidates_tokens() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let (root, ann) = enable_auth(node).await;
@@ -553,7 +553,7 @@ async fn tokens_end_by_what_becomes_of_their_user() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_write_gets_through_once_a_revocation_is_answered() {
+async fn no_write_succeeds_after_a_revocation_is_acknowledged() {
     let mesh = Arc::new(Mesh::form(3).await);
     let (root, ann) = enable_auth(mesh.node(0)).await;
     let revoked = Arc::new(AtomicBool::new(false));
@@ -566,7 +566,7 @@ async fn no_write_gets_through_once_a_revocation_is_answered() {
             loop {
                 let too_late = revoked.load(Ordering::SeqCst);
                 match kv.put(with_token(&ann, put("b/1", "v"))).await {
-                    Ok(_) => assert!(!too_late, "it was told to be revoked"),
+                    Ok(_) => assert!(!too_late, "the revocation was already acknowledged"),
                     Err(status) => {
                         assert_same(&status, &errors::permission_denied());
                         return allowed;
@@ -586,7 +586,7 @@ async fn no_write_gets_through_once_a_revocation_is_answered() {
     for writer in writers {
         assert!(writer.await.unwrap() > 0);
     }
-    // And a right counts at every node as soon as it is answered.
+    // A grant also applies on every node as soon as it is acknowledged.
     for round in 0..10 {
         grant(mesh.node(round % 3), &root, "ann", "b/")
             .await
@@ -603,7 +603,7 @@ async fn no_write_gets_through_once_a_revocation_is_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_ends_with_its_right_on_every_node() {
+async fn revoking_a_permission_cancels_watches_on_every_node() {
     let mesh = Mesh::form(3).await;
     let (root, ann) = enable_auth(mesh.node(0)).await;
     let create = |key: &'static str| WatchRequest {
@@ -653,7 +653,7 @@ async fn a_watch_ends_with_its_right_on_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn users_and_roles_are_told_to_root_and_to_themselves() {
+async fn users_and_roles_are_visible_to_root_and_to_their_owners() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let refused = auth(node).auth_enable(AuthEnableRequest {}).await;
@@ -712,7 +712,7 @@ async fn users_and_roles_are_told_to_root_and_to_themselves() {
         .await;
     assert_eq!(roles.unwrap().into_inner().roles, ["b/", "r/", "w/"]);
 
-    // Without a password nobody signs in; an empty one is no password.
+    // A user without a password cannot authenticate, and an empty password is rejected.
     let passwordless = AuthUserAddRequest {
         name: "cert".to_owned(),
         options: Some(UserAddOptions { no_password: true }),

@@ -1,4 +1,4 @@
-//! A node whose state is damaged says so on its client port, and answers nothing else.
+//! A node with corrupt state reports it on its client port and rejects all other calls.
 
 use store_api::etcdserverpb::cluster_client::ClusterClient;
 use store_api::etcdserverpb::lease_client::LeaseClient;
@@ -14,7 +14,8 @@ use tonic::{Code, Status};
 
 use crate::harness::{Mesh, Node, get, put, until};
 
-/// A node of three that knows from before its restart that it is damaged, and that nobody heals.
+/// Node 0 of three restarts with a corruption marker, while the others are down and cannot repair
+/// it.
 async fn corrupt_node() -> Mesh {
     let mut mesh = Mesh::form(3).await;
     let leader = mesh.leader().await;
@@ -37,8 +38,8 @@ fn assert_refused<T: std::fmt::Debug>(response: Result<T, Status>) {
     let status = response.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable, "{status:?}");
     let text = status.message();
-    assert!(text.contains("found to differ"), "the fault: {text}");
-    assert!(text.contains("ask another"), "the remedy: {text}");
+    assert!(text.contains("found to differ"), "the cause: {text}");
+    assert!(text.contains("try another node"), "the remedy: {text}");
     assert_eq!(Proposed::of(&status), Some(Proposed::No));
 }
 
@@ -49,7 +50,7 @@ async fn alarms(node: &Node) -> Vec<AlarmMember> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_answers_nothing_from_its_state() {
+async fn a_corrupt_node_serves_nothing_from_its_state() {
     let mesh = corrupt_node().await;
     let node = mesh.node(0);
     let mut kv = node.kv();
@@ -72,7 +73,7 @@ async fn it_answers_nothing_from_its_state() {
     assert_refused(maintenance.hash_kv(HashKvRequest { revision: 0 }).await);
     let mut members = ClusterClient::new(node.channel());
     assert_refused(members.member_list(MemberListRequest::default()).await);
-    // By the way of the node's own services, too.
+    // The same applies to the node's own services.
     let leader_deadline = node
         .server
         .leader_deadline(&tonic::metadata::MetadataMap::new());
@@ -85,7 +86,7 @@ async fn it_answers_nothing_from_its_state() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_says_so() {
+async fn a_corrupt_node_reports_it_in_status_and_alarms() {
     let mesh = corrupt_node().await;
     let node = mesh.node(0);
     let mut maintenance = MaintenanceClient::new(node.channel());

@@ -1,4 +1,4 @@
-//! Calls that wait with their message until rights have changed.
+//! Calls that delay their message until permissions have changed.
 
 use store_api::errors;
 use store_api::etcdserverpb::kv_client::KvClient;
@@ -9,7 +9,7 @@ use tonic::{Request, Status};
 use crate::auth::{call_with, enable_auth, grant, methods, revoke, with_token};
 use crate::harness::{Mesh, Node, get};
 
-/// Calls whose message is still to come, on one connection, which the node has let in.
+/// Calls on one connection that have passed the guard but have not sent their message yet.
 struct DelayedCalls {
     release: watch::Sender<bool>,
     calls: Vec<(String, JoinHandle<Result<(), Status>>)>,
@@ -23,7 +23,7 @@ impl DelayedCalls {
             let (sent, is_sent) = oneshot::channel();
             let mut released = release.subscribe();
             let message = async move {
-                // Asked for when the head is on its way.
+                // This is first polled when the headers are being sent.
                 sent.send(()).unwrap();
                 released.wait_for(|released| *released).await.unwrap();
             };
@@ -34,7 +34,8 @@ impl DelayedCalls {
             calls.push((path.clone(), tokio::spawn(call)));
             is_sent.await.unwrap();
         }
-        // What comes later on a connection is answered when those before were judged.
+        // A later call on the same connection completes only after the earlier ones have been
+        // authorized.
         let mut later = KvClient::new(channel);
         let read = match token {
             None => Request::new(get("a")),
@@ -44,7 +45,7 @@ impl DelayedCalls {
         Self { release, calls }
     }
 
-    /// Sends the messages; those calls that were not refused so.
+    /// Sends the messages, and returns the calls that did not fail as `expected`.
     async fn not_refused(self, expected: impl Fn(&Status) -> bool) -> Vec<String> {
         self.release.send_replace(true);
         let mut others = Vec::new();
@@ -59,18 +60,18 @@ impl DelayedCalls {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_that_was_begun_before_auth_was_enabled_gets_nothing_after() {
+async fn a_call_started_before_auth_was_enabled_is_rejected() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let mut paths = methods();
-    // The first message would have to ask for something.
+    // An empty watch request is ignored, so it would get no response.
     paths.retain(|path| path != "/etcdserverpb.Watch/Watch");
     assert!(paths.len() > 40, "{}", paths.len());
     paths.push("/skein.v1.Mesh/Explain".to_owned());
     let delayed = DelayedCalls::open(node, &paths, None).await;
     enable_auth(node).await;
     let others = delayed.not_refused(|refused| {
-        // Some first look whether anything is asked, which is not.
+        // Some methods first reject the empty message as invalid.
         let text = refused.message();
         text == errors::user_empty().message() || text.ends_with("provided")
     });
@@ -78,7 +79,7 @@ async fn a_call_that_was_begun_before_auth_was_enabled_gets_nothing_after() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_that_was_begun_as_root_gets_nothing_once_that_was_taken() {
+async fn a_call_started_as_root_is_rejected_after_the_role_is_revoked() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let (root, ann) = enable_auth(node).await;

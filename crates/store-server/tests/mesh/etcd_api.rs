@@ -1,4 +1,4 @@
-//! etcd's interface, on one node: answers, limits, literal errors, garbage.
+//! etcd's API on a single node: responses, limits, exact error messages and malformed input.
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
@@ -79,7 +79,7 @@ async fn put_get_delete_and_their_headers() {
     assert_eq!(
         response.header.unwrap().revision,
         4,
-        "the header tells the present"
+        "the header has the current revision"
     );
 
     let response = kv.delete_range(delete("a")).await.unwrap().into_inner();
@@ -148,7 +148,7 @@ async fn transactions_compare_and_nest() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_wrong_is_said_in_etcds_words_and_surely_not_proposed() {
+async fn invalid_puts_get_etcds_errors_and_are_not_proposed() {
     let mesh = Mesh::form(1).await;
     let mut kv = mesh.node(0).kv();
     let puts = [
@@ -181,7 +181,7 @@ async fn what_is_wrong_is_said_in_etcds_words_and_surely_not_proposed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_only_the_store_can_tell_is_said_in_etcds_words_too() {
+async fn invalid_transactions_and_unknown_keys_get_etcds_errors() {
     let mesh = Mesh::form(1).await;
     let mut kv = mesh.node(0).kv();
     let twice = vec![
@@ -238,7 +238,7 @@ async fn what_only_the_store_can_tell_is_said_in_etcds_words_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn revisions_that_are_gone_or_to_come() {
+async fn compacted_and_future_revisions_are_errors() {
     let mesh = Mesh::form(1).await;
     let mut kv = mesh.node(0).kv();
     for _ in 0..4 {
@@ -270,7 +270,7 @@ async fn revisions_that_are_gone_or_to_come() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_streamed_range_is_the_range_in_pieces() {
+async fn a_streamed_range_returns_the_range_in_chunks() {
     let mesh = Mesh::form(1).await;
     let mut kv = mesh.node(0).kv();
     let value = "x".repeat(20_000);
@@ -319,7 +319,7 @@ async fn a_streamed_range_is_the_range_in_pieces() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_status_and_chores() {
+async fn member_list_status_and_hashes() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     node.kv().put(put("a", "v")).await.unwrap();
@@ -370,7 +370,7 @@ async fn members_status_and_chores() {
         &errors::future_revision(),
     );
 
-    // Nor does it matter who has taken a later write already, when the rest is compacted.
+    // A later write does not change the hash at a compacted revision either.
     node.kv().put(put("c", "v")).await.unwrap();
     let compaction = CompactionRequest {
         revision: 4,
@@ -384,10 +384,10 @@ async fn members_status_and_chores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_health_check_answers_as_grpcs_own() {
+async fn the_health_service_follows_the_grpc_protocol() {
     let mesh = Mesh::form(1).await;
     let mut raw = tonic::client::Grpc::new(mesh.node(0).channel());
-    // The two messages are made of a string 1 and a number 1, as these are.
+    // These types have the same encoding as the health messages: a string and a number in field 1.
     let codec = tonic_prost::ProstCodec::<AuthRoleAddRequest, LeaseGrantRequest>::default;
     let of = |name: &str| tonic::Request::new(AuthRoleAddRequest { name: name.into() });
     let path = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
@@ -420,7 +420,7 @@ async fn the_health_check_answers_as_grpcs_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_watches_the_health_does_not_hold_up_the_end() {
+async fn a_health_watch_does_not_delay_shutdown() {
     let mesh = Mesh::form(1).await;
     let mut raw = tonic::client::Grpc::new(mesh.node(0).channel());
     let codec = tonic_prost::ProstCodec::<AuthRoleAddRequest, LeaseGrantRequest>::default();
@@ -440,7 +440,7 @@ async fn who_watches_the_health_does_not_hold_up_the_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn garbage_ends_its_own_request_or_connection_only() {
+async fn garbage_fails_only_its_own_request_or_connection() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let mut kv = node.kv();
@@ -458,7 +458,7 @@ async fn garbage_ends_its_own_request_or_connection_only() {
         .await
         .unwrap();
 
-    // Valid gRPC around bytes that are no PutRequest: its field 1 is no number.
+    // Valid gRPC framing around an invalid `PutRequest`: field 1 has the wrong wire type.
     let mut raw = tonic::client::Grpc::new(node.channel());
     raw.ready().await.unwrap();
     let codec = tonic_prost::ProstCodec::<MemberListRequest, PutResponse>::default();
@@ -475,5 +475,5 @@ async fn garbage_ends_its_own_request_or_connection_only() {
     );
 
     let response = kv.range(get("a")).await.unwrap().into_inner();
-    assert_eq!(response.kvs[0].value, "1", "the same connection goes on");
+    assert_eq!(response.kvs[0].value, "1", "the connection still works");
 }

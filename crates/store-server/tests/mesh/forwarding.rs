@@ -1,4 +1,5 @@
-//! Any node answers: followers forward, and say what is known when the leader is lost.
+//! Every node serves requests: followers forward writes, and report whether a failed one was
+//! proposed.
 
 use futures_util::FutureExt;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use tonic::transport::Endpoint;
 use crate::harness::{Mesh, get, put, until};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_writes_and_every_node_reads_it_at_once() {
+async fn a_write_on_any_node_is_immediately_readable_on_every_node() {
     let mesh = Mesh::form(3).await;
     for (round, writer) in mesh.running().enumerate() {
         for n in 0..20 {
@@ -48,7 +49,7 @@ async fn every_node_writes_and_every_node_reads_it_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_readers_of_a_follower_share_few_calls_and_all_see_their_writes() {
+async fn concurrent_clients_of_a_follower_read_their_own_writes() {
     let mesh = Mesh::form(3).await;
     let follower = mesh.node(mesh.follower().await);
     let mut clients = tokio::task::JoinSet::new();
@@ -69,7 +70,7 @@ async fn many_readers_of_a_follower_share_few_calls_and_all_see_their_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_has_what_was_written_through_it_before_it_answers() {
+async fn a_follower_applies_a_forwarded_write_before_it_responds() {
     let mesh = Mesh::form(3).await;
     let follower = mesh.node(mesh.follower().await);
     let mut kv = follower.kv();
@@ -79,12 +80,12 @@ async fn a_follower_has_what_was_written_through_it_before_it_answers() {
         kv.put(put("k", &value)).await.unwrap();
         missed += usize::from(follower.value("k").is_none_or(|here| here != value));
     }
-    // One that stalls is not waited for.
+    // The wait is bounded, so a stalled follower may miss a few.
     assert!(missed < 4, "{missed}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_behind_waits_for_the_revision_that_it_is_asked_for() {
+async fn a_lagging_node_waits_for_the_requested_revision() {
     let mut mesh = Mesh::form(3).await;
     let (late, revision) = mesh.lagging_follower().await;
     let mut kv = mesh.node(late).kv();
@@ -110,7 +111,7 @@ async fn a_node_that_is_behind_waits_for_the_revision_that_it_is_asked_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_admits_what_a_follower_takes() {
+async fn the_leader_admits_forwarded_config_changes() {
     let mesh = Mesh::form(3).await;
     let (leader, follower) = (
         mesh.node(mesh.leader().await),
@@ -134,7 +135,7 @@ async fn the_leader_admits_what_a_follower_takes() {
     );
     assert_eq!(leader.store.image().config_revision(), ConfigRevision(1));
 
-    // What nobody may read on the way is sealed before it leaves; what stays is not.
+    // Secrets are sealed before they are forwarded, but not when the leader receives them directly.
     kv.put(put(key, "private")).await.unwrap();
     assert_eq!(leader.value(key).unwrap(), "concealed");
     leader.kv().put(put(key, "private")).await.unwrap();
@@ -152,7 +153,7 @@ async fn the_leader_admits_what_a_follower_takes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writing_goes_on_past_a_killed_leader_and_no_acknowledged_write_is_lost() {
+async fn writes_continue_after_the_leader_is_killed_and_none_is_lost() {
     let mut mesh = Mesh::form(3).await;
     let leader = mesh.leader().await;
     let client = mesh.client((leader + 1) % 3);
@@ -165,7 +166,7 @@ async fn writing_goes_on_past_a_killed_leader_and_no_acknowledged_write_is_lost(
                 let key = format!("k{}", acknowledged.len());
                 match client.put(put(&key, "v")).await {
                     Ok(_) => acknowledged.push(key),
-                    // Perhaps done: writing the same again is right for this test.
+                    // The put is idempotent, so it can be retried.
                     Err(ClientError::OutcomeUnknown { .. }) => {}
                     Err(error) => panic!("{error}"),
                 }
@@ -189,7 +190,7 @@ async fn writing_goes_on_past_a_killed_leader_and_no_acknowledged_write_is_lost(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_quorum_errors_come_in_time_and_say_what_is_known() {
+async fn without_quorum_requests_fail_in_time_as_not_proposed() {
     let limits = Limits {
         request_deadline: Duration::from_secs(1),
         leader_wait: Duration::from_secs(1),
@@ -212,7 +213,7 @@ async fn without_a_quorum_errors_come_in_time_and_say_what_is_known() {
     assert_eq!(Proposed::of(&error), Some(Proposed::No));
     let error = node.kv().range(get("a")).await.unwrap_err();
     assert_eq!(error.code(), Code::Unavailable);
-    // A transaction that only reads is a write to clients.
+    // Clients treat even a read-only transaction as a write.
     let reading = TxnRequest {
         success: vec![RequestOp {
             request: Some(request_op::Request::RequestRange(get("a"))),
@@ -222,7 +223,7 @@ async fn without_a_quorum_errors_come_in_time_and_say_what_is_known() {
     let error = node.kv().txn(reading).await.unwrap_err();
     assert_eq!(error.code(), Code::Unavailable);
     assert_eq!(Proposed::of(&error), Some(Proposed::No));
-    // One that only compares asks for the truth: a fencing token, for example.
+    // One that only compares is linearizable, because it may check a fencing token.
     let comparing = TxnRequest::default();
     let error = node.kv().txn(comparing).await.unwrap_err();
     assert_eq!(error.code(), Code::Unavailable);
@@ -235,7 +236,7 @@ async fn without_a_quorum_errors_come_in_time_and_say_what_is_known() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_forward_service_serves_its_own_mesh_and_points_to_the_leader() {
+async fn the_forward_service_checks_the_mesh_and_redirects_to_the_leader() {
     let mesh = Mesh::form(3).await;
     let (leader, follower) = (
         mesh.node(mesh.leader().await),
@@ -268,7 +269,7 @@ async fn the_forward_service_serves_its_own_mesh_and_points_to_the_leader() {
     let reply = reply.pop().unwrap();
     assert_eq!(reply.number, 7);
     let Some(pb::propose_reply::Result::Failure(failure)) = reply.reply.unwrap().result else {
-        panic!("no")
+        panic!("expected a failure")
     };
     assert_eq!(failure.proposed(), pb::failure::Proposed::No);
     assert_eq!(replies.message().await.unwrap(), None);
@@ -279,14 +280,14 @@ async fn the_forward_service_serves_its_own_mesh_and_points_to_the_leader() {
         .insert("skein-mesh-id", "00000000000005ee".parse().unwrap());
     let reply = forward.read_index(request).await.unwrap().into_inner();
     let Some(pb::read_index_reply::Result::Failure(failure)) = reply.result else {
-        panic!("no")
+        panic!("expected a failure")
     };
     assert_eq!(failure.leader_id, leader.store.id().0);
     assert_eq!(failure.leader_peer_addr, leader.peer.to_string());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_no_node_can_propose_is_refused_by_every_node_at_once() {
+async fn every_node_rejects_an_oversized_proposal_immediately() {
     let mesh = Mesh::form(2).await;
     let put = PutOp::new("k", vec![0; store_raft::PROPOSAL_BYTES_MAX]);
     for node in mesh.running() {
@@ -303,25 +304,26 @@ async fn what_no_node_can_propose_is_refused_by_every_node_at_once() {
     }
 }
 
-/// Readers share a call to the leader, which nobody holds once they are all gone.
+/// Reads share a call to the leader, which must be dropped with the last of them.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_that_was_given_up_does_not_keep_the_store_open() {
+async fn a_cancelled_read_does_not_keep_the_store_open() {
     let mut mesh = Mesh::form(2).await;
     let follower = mesh.follower().await;
     let server = &mesh.node(follower).server;
     let read = server.linearizable_image(server.leader_deadline(&MetadataMap::new()));
-    assert!(read.now_or_never().is_none(), "nobody was asked");
-    // It waits for its data directory.
+    assert!(read.now_or_never().is_none(), "the read must be pending");
+    // The restart waits until the data directory is unlocked.
     mesh.restart(follower).await;
 }
 
-/// Kills the follower of two nodes, and returns when the leader misses it. Tells their places.
+/// Kills the follower of two nodes and waits until the leader has lost quorum. Returns both
+/// indexes.
 async fn lose_quorum(mesh: &mut Mesh) -> (usize, usize) {
     let (leader, follower) = (mesh.leader().await, mesh.follower().await);
     mesh.kill(follower);
     let store = &mesh.node(leader).store;
     let put = Proposal::new(Command::Put(PutOp::new("k", "v")));
-    until("the leader to miss it", async || {
+    until("the leader to lose quorum", async || {
         let refused = !store.status().quorum && store.propose(&put).await.is_err();
         refused.then_some(())
     })
@@ -329,7 +331,7 @@ async fn lose_quorum(mesh: &mut Mesh) -> (usize, usize) {
     (leader, follower)
 }
 
-/// What an error told of a write that looked for a leader for so long.
+/// The `skein-proposed` value of a write that fails with this `leader_wait`.
 async fn proposed_of(writes: &Writer, command: Command, leader_wait: Duration) -> Option<Proposed> {
     let limits = Limits {
         leader_wait,
@@ -342,9 +344,9 @@ async fn proposed_of(writes: &Writer, command: Command, leader_wait: Duration) -
     Proposed::of(&written.unwrap_err())
 }
 
-/// It has steps, and whoever did not go on may have done some.
+/// A compaction runs in steps, and the leader may have committed some before it failed.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_compaction_that_a_leader_gave_up_is_never_told_as_not_done() {
+async fn an_interrupted_compaction_is_never_reported_as_not_proposed() {
     let (soon, late) = (Duration::from_millis(10), Duration::from_secs(30));
     let mut mesh = Mesh::form(2).await;
     let (leader, follower) = lose_quorum(&mut mesh).await;
@@ -360,7 +362,7 @@ async fn a_compaction_that_a_leader_gave_up_is_never_told_as_not_done() {
         Some(Proposed::Unknown)
     );
 
-    // Nor if it is refused when there is a leader again.
+    // The same holds if it is rejected once the quorum is back.
     let failed = store.counters().failed;
     let come_back = async {
         until("an attempt", async || {
@@ -379,7 +381,7 @@ async fn a_compaction_that_a_leader_gave_up_is_never_told_as_not_done() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nor_is_it_by_a_node_that_stops_before_there_is_another_leader() {
+async fn an_interrupted_compaction_is_unknown_when_the_node_stops() {
     let late = Duration::from_secs(30);
     let mut mesh = Mesh::form(2).await;
     let (leader, _) = lose_quorum(&mut mesh).await;

@@ -1,4 +1,4 @@
-//! The JSON gateway and the HTTP pages, over real sockets, spoken by hand.
+//! The JSON gateway and the HTTP pages, with raw HTTP over real sockets.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tonic::codegen::Service;
 
 use crate::harness::{Mesh, Node, get, put};
 
-/// What came back: the head and the body, as they were sent.
+/// A raw HTTP response.
 pub(crate) struct Reply {
     pub(crate) status: u16,
     head: String,
@@ -52,7 +52,7 @@ async fn get_page(node: &Node, path: &str) -> Reply {
     send(node, &request).await
 }
 
-/// A stream of lines, of which the request's body may go on.
+/// A streamed response of JSON lines, whose request body may still be open.
 struct Lines(BufReader<TcpStream>);
 
 impl Lines {
@@ -63,7 +63,7 @@ impl Lines {
         Self(BufReader::new(stream))
     }
 
-    /// Opens a stream whose body goes on by chunks.
+    /// Opens a stream with a chunked request body.
     async fn chunked(node: &Node, path: &str) -> Self {
         let head = format!("POST {path} HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n");
         Self::open(node, &head, "").await
@@ -93,7 +93,9 @@ impl Lines {
 }
 
 fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_else(|| panic!("no text: {value}"))
+    value
+        .as_str()
+        .unwrap_or_else(|| panic!("not a string: {value}"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -164,7 +166,7 @@ async fn keys_are_written_and_read_on_any_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn errors_are_etcds() {
+async fn errors_match_etcds() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     node.kv().put(put("a", "1")).await.unwrap();
@@ -221,7 +223,8 @@ async fn errors_are_etcds() {
         let expected = json!({ "error": message, "code": code, "message": message });
         assert_eq!(reply.json(), expected, "{path}");
     }
-    // More than is read at all: said before it is sent, and the connection ends.
+    // Above the JSON limit, the request is rejected before its body is sent, and the connection
+    // closes.
     let reply = send(node, &post_head("/v3/kv/put", "", 1 << 30)).await;
     assert_eq!(
         (reply.status, text(&reply.json()["error"])),
@@ -230,7 +233,7 @@ async fn errors_are_etcds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_no_call_is_turned_away_with_the_reason() {
+async fn rejects_unknown_paths_wrong_methods_and_web_pages() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     for path in [
@@ -273,9 +276,10 @@ async fn what_is_no_call_is_turned_away_with_the_reason() {
     assert!(reply.head.contains("grpc-status: 12"), "{}", reply.head);
 }
 
-/// A browser sends a form's text anywhere without asking; the bytes of a put may be in it.
+/// A browser posts a form to any host without a preflight, and its body can be a valid gRPC
+/// message.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_web_page_can_send_reaches_no_service_of_grpc() {
+async fn a_request_that_a_web_page_can_send_reaches_no_grpc_service() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let put = "\0\0\0\0\x06\x0a\x01a\x12\x01x";
@@ -284,18 +288,18 @@ async fn what_a_web_page_can_send_reaches_no_service_of_grpc() {
         let request = post_head("/etcdserverpb.KV/Put", &headers, put.len());
         let reply = send(node, &(request + put)).await;
         assert_eq!(reply.status, status, "{}", reply.head);
-        // That status of HTTP is all that gRPC has.
+        // gRPC always uses HTTP status 200.
         assert!(status == 404 || reply.head.contains("grpc-status: 12"));
     }
     assert_eq!(node.value("a"), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_goes_on_while_the_body_does_and_after_it_ended() {
+async fn a_watch_continues_during_and_after_its_request_body() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let create = r#"{"create_request":{"key":"YQ==","start_revision":"1"}}"#;
-    // As `curl -d` does it.
+    // Like `curl -d`.
     let head = post_head("/v3/watch", "", create.len());
     let mut ended = Lines::open(node, &head, create).await;
     let mut open = Lines::chunked(node, "/v3/watch").await;
@@ -333,22 +337,19 @@ async fn a_watch_goes_on_while_the_body_does_and_after_it_ended() {
         (&error["code"], &error["http_code"]),
         (&json!(3), &json!(400))
     );
-    assert!(text(&error["message"]).contains("not with `n`"), "{error}");
+    assert!(text(&error["message"]).contains("found `n`"), "{error}");
     assert_eq!(open.next().await, None);
 
     node.kv().put(put("a", "2")).await.unwrap();
     assert!(ended.next().await.unwrap()["result"]["events"].is_array());
-    assert!(
-        node.stop().await,
-        "a watch over JSON does not hold the node up"
-    );
+    assert!(node.stop().await, "a JSON watch does not delay shutdown");
     let error = &ended.next().await.unwrap()["error"];
     assert_eq!(error["message"], "etcdserver: server stopped");
     assert_eq!(ended.next().await, None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn json_is_spoken_over_http_2_too() {
+async fn serves_json_over_http2() {
     let mesh = Mesh::form(1).await;
     let mut channel = mesh.node(0).channel();
     std::future::poll_fn(|context| channel.poll_ready(context))
@@ -374,7 +375,7 @@ async fn json_is_spoken_over_http_2_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_pages_are_etcds() {
+async fn http_pages_match_etcds() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let pages = [
@@ -430,7 +431,7 @@ async fn the_pages_are_etcds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_quorum_a_node_lives_but_is_not_ready() {
+async fn without_quorum_a_node_is_live_but_not_ready() {
     let limits = Limits {
         leader_wait: Duration::from_millis(200),
         ..Limits::default()
@@ -487,7 +488,7 @@ async fn without_a_quorum_a_node_lives_but_is_not_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn garbage_ends_its_connection_and_nothing_else() {
+async fn garbage_closes_only_its_own_connection() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let garbage: [&[u8]; 5] = [
@@ -499,13 +500,13 @@ async fn garbage_ends_its_connection_and_nothing_else() {
     ];
     for bytes in garbage {
         let mut stream = TcpStream::connect(node.client).await.unwrap();
-        // The server may end the connection before it has read all.
+        // The server may close the connection before it has read everything.
         let _ = stream.write_all(bytes).await;
         let mut rest = Vec::new();
         let _ = stream.read_to_end(&mut rest).await;
         node.kv().put(put("a", "1")).await.unwrap();
     }
-    // A body that breaks off is no request.
+    // A truncated body is not executed.
     let mut stream = TcpStream::connect(node.client).await.unwrap();
     let head = post_head("/v3/kv/put", "", 100);
     stream

@@ -1,4 +1,4 @@
-//! Starts and kills nodes, and decides for them what admission and gossip would.
+//! Starts and kills nodes, with fake admission and gossip.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -30,17 +30,17 @@ use tonic::{Request, Response};
 use crate::files::Files;
 
 pub(crate) const MESH: MeshId = MeshId(0x5ee);
-/// Far above what anything takes on an idle machine; tests run beside others.
+/// Generous, because tests run in parallel on loaded machines.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How "wrapped" travels.
+/// The forwarded form of the value "wrapped".
 const WRAPPING: &str = "wrapped up, which is longer";
 
-/// What a test does at every judgement.
+/// A callback that runs at every admission check.
 type Hook = Box<dyn Fn(&Image, usize) + Send + Sync>;
 
-/// Refuses every put of the value "bad" to config, conceals "private", wraps "wrapped" up on its way, and
-/// counts its judgements.
+/// Rejects config puts of the value "bad", and counts its checks. For forwarding, it replaces
+/// "private" with "concealed" and "wrapped" with a longer value.
 #[derive(Default)]
 pub(crate) struct FakeAdmission {
     checks: Mutex<usize>,
@@ -102,7 +102,7 @@ impl DataKeyStore for NoKeys {
     }
 }
 
-/// Stands for what a node tells of its config.
+/// Stands in for the node's `skein.v1.Mesh` service.
 struct FakeMeshService;
 
 impl Service for FakeMeshService {
@@ -127,7 +127,7 @@ fn has_bad(command: &Command) -> bool {
     }
 }
 
-/// Everybody lives unless a test says otherwise.
+/// Every member is alive unless a test sets another state.
 #[derive(Default)]
 pub(crate) struct FakeGossip {
     states: Mutex<HashMap<NodeId, MemberState>>,
@@ -139,12 +139,11 @@ impl FakeGossip {
         self.states.lock().unwrap().insert(id, state);
     }
 
-    /// What a node runs.
     pub(crate) fn set_version(&self, id: NodeId, version: Version) {
         self.versions.lock().unwrap().insert(id, version);
     }
 
-    /// Nobody heard of a node.
+    /// Makes a node's version unknown.
     pub(crate) fn forget(&self, id: NodeId) {
         self.versions.lock().unwrap().remove(&id);
     }
@@ -274,7 +273,7 @@ impl Node {
             .map(|kv| kv.value.clone())
     }
 
-    /// Asks everything to stop; true if the client port has ended its connections in time.
+    /// Requests shutdown, and returns whether the client port closed in time.
     pub(crate) async fn stop(&self) -> bool {
         self.shutdown.request();
         let closed = async {
@@ -308,7 +307,7 @@ fn serve(
 }
 
 impl Drop for Node {
-    /// As `kill -9` would: every task, connection and listener of the node is gone at once.
+    /// Like `kill -9`: drops every task, connection and listener of the node at once.
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -326,13 +325,12 @@ pub(crate) struct Mesh {
     pub(crate) dirs: Vec<TempDir>,
 }
 
-/// How a node is set up.
 #[derive(Clone)]
 pub(crate) struct NodeSettings {
     pub(crate) gossip: Arc<FakeGossip>,
     pub(crate) limits: Limits,
     pub(crate) version: Version,
-    /// What gossip says instead of it.
+    /// A version to gossip instead of the real one.
     pub(crate) gossiped_version: Option<Version>,
 }
 
@@ -376,7 +374,7 @@ impl Mesh {
         mesh.node(0).store.initialize(members, MESH).await.unwrap();
         mesh.leader().await;
         mesh.settle().await;
-        // The last thing that a mesh does to its log by itself.
+        // This is the last entry that a new cluster writes by itself.
         until("all to know a version", async || {
             mesh.running()
                 .all(|node| node.store.image().meta().version.is_some())
@@ -386,13 +384,12 @@ impl Mesh {
         mesh
     }
 
-    /// Starts a node that is no member yet; returns its place.
+    /// Starts a node that is not a member yet, and returns its index.
     pub(crate) async fn add(&mut self, name: &str) -> usize {
         let version = self.settings.version;
         self.add_with_version(name, version).await
     }
 
-    /// The same, and the node is of this version.
     pub(crate) async fn add_with_version(&mut self, name: &str, version: Version) -> usize {
         let dir = tempfile::tempdir().unwrap();
         let settings = NodeSettings {
@@ -408,7 +405,7 @@ impl Mesh {
     }
 
     pub(crate) fn node(&self, index: usize) -> &Node {
-        self.nodes[index].as_ref().expect("this node runs")
+        self.nodes[index].as_ref().expect("this node is running")
     }
 
     pub(crate) fn running(&self) -> impl Iterator<Item = &Node> {
@@ -416,19 +413,19 @@ impl Mesh {
     }
 
     pub(crate) fn kill(&mut self, index: usize) {
-        self.nodes[index].take().expect("this node runs");
+        self.nodes[index].take().expect("this node is running");
     }
 
-    /// Kills a node and starts it again on its data, at other addresses.
+    /// Kills a node and restarts it on its data directory, with new addresses.
     pub(crate) async fn restart(&mut self, index: usize) {
         self.kill(index);
         self.start_again(index).await;
     }
 
-    /// The second half of that.
+    /// Starts a node that was killed.
     pub(crate) async fn start_again(&mut self, index: usize) {
         let name = self.names[index].clone();
-        // Its threads let go of the files one after the other.
+        // The old node's threads release their files one by one.
         until("the data directory to be free", async || {
             DataDir::open(self.dirs[index].path()).ok().map(drop)
         })
@@ -437,8 +434,8 @@ impl Mesh {
         self.nodes[index] = Some(node);
     }
 
-    /// Kills a follower, and has it back when the others have written much and it has just found them again. Tells its
-    /// place, and the newest revision then.
+    /// Kills a follower, writes a lot, and restarts it. Returns its index and the newest revision
+    /// as soon as it has found the leader.
     pub(crate) async fn lagging_follower(&mut self) -> (usize, i64) {
         let late = self.follower().await;
         self.kill(late);
@@ -482,7 +479,7 @@ impl Mesh {
             .expect("a follower runs")
     }
 
-    /// Waits until every running node knows a leader that all of them know.
+    /// Waits until all running nodes know the same leader.
     pub(crate) async fn settle(&self) {
         until("all to know the leader", async || {
             let mut leaders = self.running().map(|node| node.store.status().leader);
@@ -494,7 +491,7 @@ impl Mesh {
         .await;
     }
 
-    /// A client that begins with the node at `first`.
+    /// A client whose first endpoint is the node at `first`.
     pub(crate) fn client(&self, first: usize) -> Client {
         let (before, from) = self.nodes.split_at(first);
         let endpoints = from
@@ -528,7 +525,7 @@ pub(crate) fn delete(key: &str) -> DeleteRangeRequest {
     }
 }
 
-/// Polls until `check` gives something.
+/// Polls until `check` returns `Some`.
 pub(crate) async fn until<T, F>(what: &str, mut check: impl FnMut() -> F) -> T
 where
     F: Future<Output = Option<T>>,
@@ -538,7 +535,7 @@ where
         if let Some(found) = check().await {
             return found;
         }
-        assert!(start.elapsed() < TIMEOUT, "waited in vain for {what}");
+        assert!(start.elapsed() < TIMEOUT, "timed out waiting for {what}");
         sleep(Duration::from_millis(10)).await;
     }
 }

@@ -1,4 +1,5 @@
-//! Nodes that come: as learners, then with a vote, perhaps in the place of a dead namesake.
+//! Joining: a node starts as a learner and is promoted, possibly replacing a dead voter of its
+//! name.
 
 use model::{MeshId, Version};
 use store_raft::Member;
@@ -19,7 +20,7 @@ async fn voters(mesh: &Mesh, expected: &[u64]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_joins_catches_up_and_gets_a_vote() {
+async fn a_joining_node_catches_up_and_is_promoted() {
     let mut mesh = Mesh::form(1).await;
     for n in 0..50 {
         mesh.node(0)
@@ -39,14 +40,14 @@ async fn a_node_that_joins_catches_up_and_gets_a_vote() {
     voters(&mesh, &[old.store.id().0, new.store.id().0]).await;
     let read = new.kv().range(get("k49")).await.unwrap().into_inner();
     assert_eq!(read.count, 1);
-    // Asking again changes nothing.
+    // Joining is idempotent.
     request_join(None, &seeds, &new.member(), Version::CURRENT, Some(MESH))
         .await
         .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_points_a_joining_node_to_the_leader() {
+async fn a_follower_redirects_a_joining_node_to_the_leader() {
     let mut mesh = Mesh::form(3).await;
     let index = mesh.add("newcomer").await;
     let follower = mesh.node(mesh.follower().await).peer.to_string();
@@ -63,7 +64,7 @@ async fn a_follower_points_a_joining_node_to_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_successor_replaces_its_namesake_once_that_is_dead() {
+async fn a_successor_replaces_the_voter_of_its_name_once_that_is_dead() {
     let mut mesh = Mesh::form(3).await;
     let lost = mesh.follower().await;
     let lost_member = mesh.node(lost).member();
@@ -93,7 +94,7 @@ async fn a_successor_replaces_its_namesake_once_that_is_dead() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn meshes_do_not_merge_and_a_node_without_one_takes_nobody_in() {
+async fn meshes_do_not_merge_and_a_node_without_a_mesh_accepts_no_joins() {
     let mut mesh = Mesh::form(1).await;
     let index = mesh.add("stranger").await;
     let (member, outsider) = (mesh.node(0), mesh.node(index));
@@ -114,10 +115,10 @@ async fn meshes_do_not_merge_and_a_node_without_one_takes_nobody_in() {
     let empty = outsider.peer.to_string();
     let error = request_rejoin(None, std::slice::from_ref(&empty), &member.member(), MESH).await;
     assert!(
-        matches!(&error, Err(JoinError::Unavailable(text)) if text.contains("no mesh yet")),
+        matches!(&error, Err(JoinError::Unavailable(text)) if text.contains("has not joined a mesh yet")),
         "{error:?}"
     );
-    // It does not keep anybody from asking the next one.
+    // The search continues with the next address.
     let both = [empty, member.peer.to_string()];
     request_rejoin(None, &both, &member.member(), MESH)
         .await
@@ -134,7 +135,7 @@ async fn meshes_do_not_merge_and_a_node_without_one_takes_nobody_in() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_has_its_new_address_recorded_and_keeps_its_vote() {
+async fn a_member_updates_its_address_and_stays_a_voter() {
     let mesh = Mesh::form(3).await;
     let moved = mesh.follower().await;
     let seeds: Vec<String> = mesh.running().map(|node| node.peer.to_string()).collect();
@@ -146,14 +147,14 @@ async fn a_member_has_its_new_address_recorded_and_keeps_its_vote() {
     assert!(joined.members.contains(&me));
     let status = mesh.node(mesh.leader().await).store.status();
     assert!(status.voters.contains(&me) && status.voters.len() == 3);
-    // Asking again changes nothing.
+    // Repeating the request writes nothing.
     let log = status.last_log;
     request_rejoin(None, &seeds, &me, MESH).await.unwrap();
     assert_eq!(mesh.node(mesh.leader().await).store.status().last_log, log);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_address_is_one_members_until_that_is_dead() {
+async fn an_address_cannot_be_reused_until_its_member_is_dead() {
     let mut mesh = Mesh::form(3).await;
     let (claimed, claimant) = (mesh.node(mesh.leader().await), mesh.follower().await);
     let (claimed, claimant) = (claimed.member(), mesh.node(claimant).member());
@@ -185,7 +186,7 @@ async fn an_address_is_one_members_until_that_is_dead() {
             "{text}"
         );
     }
-    // A new node is told the same, and gets the place of a dead one.
+    // The same applies to a new node, until the member is dead.
     let index = mesh.add("newcomer").await;
     let new = Member {
         peer_addr: claimed.peer_addr.clone(),
@@ -202,7 +203,7 @@ async fn an_address_is_one_members_until_that_is_dead() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_was_removed_is_told_and_not_taken_back() {
+async fn a_removed_member_cannot_rejoin() {
     let mesh = Mesh::form(3).await;
     let leader = mesh.node(mesh.leader().await);
     let gone = mesh.node(mesh.follower().await).member();

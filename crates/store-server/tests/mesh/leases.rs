@@ -1,4 +1,4 @@
-//! Leases over real connections: any node, a change of leader, slow and broken clients.
+//! Leases over real connections: on any node, across leader changes, and with slow clients.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -53,7 +53,7 @@ fn leased(key: &str, lease: i64) -> PutRequest {
     }
 }
 
-/// A stream of keep-alives; the sender is the client's half of it.
+/// Opens a keep-alive stream and returns both halves.
 async fn keep_alive(
     node: &Node,
 ) -> (
@@ -80,7 +80,7 @@ fn assert_same(got: &Status, expected: &Status) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_node_grants_tells_and_revokes() {
+async fn any_node_grants_reports_and_revokes_leases() {
     let mesh = Mesh::form(3).await;
     for (n, node) in mesh.running().enumerate() {
         let granted = grant(node, 0, 60).await.unwrap();
@@ -120,7 +120,7 @@ async fn current_revision(node: &Node) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_etcd_refuses_is_refused_in_its_words() {
+async fn invalid_lease_requests_get_etcds_errors() {
     let mesh = Mesh::form(3).await;
     for node in mesh.running() {
         let too_long = grant(node, 0, 9_000_000_001).await.unwrap_err();
@@ -146,7 +146,7 @@ async fn what_etcd_refuses_is_refused_in_its_words() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_config_key_gets_no_lease_and_an_endpoint_does() {
+async fn an_endpoint_key_can_have_a_lease_but_a_config_key_cannot() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     grant(node, 7, 60).await.unwrap();
@@ -163,7 +163,7 @@ async fn a_config_key_gets_no_lease_and_an_endpoint_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lease_nobody_keeps_ends_and_watchers_see_its_keys_go() {
+async fn an_unrenewed_lease_expires_and_watchers_see_its_keys_deleted() {
     let mesh = Mesh::form(3).await;
     let node = mesh.node(mesh.follower().await);
     grant(node, 7, 2).await.unwrap();
@@ -181,7 +181,7 @@ async fn a_lease_nobody_keeps_ends_and_watchers_see_its_keys_go() {
     let response = crate::watching::next(&mut events).await;
     assert!(
         started.elapsed() >= Duration::from_secs(2),
-        "it ended early"
+        "the lease expired early"
     );
     let gone = response.events.iter().map(|event| {
         assert_eq!(event.r#type, 1, "a delete");
@@ -193,7 +193,7 @@ async fn a_lease_nobody_keeps_ends_and_watchers_see_its_keys_go() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_stream_keeps_many_leases_alive_and_tells_which_are_gone() {
+async fn one_stream_keeps_many_leases_alive_and_reports_missing_ones() {
     let mesh = Mesh::form(3).await;
     let node = mesh.node(mesh.follower().await);
     let (count, ttl) = (100, 4);
@@ -229,15 +229,15 @@ async fn one_stream_keeps_many_leases_alive_and_tells_which_are_gone() {
         responses.message().await.unwrap().is_none(),
         "the stream ends"
     );
-    until("them to end", async || {
+    until("the leases to expire", async || {
         leases(node).await.is_empty().then_some(())
     })
     .await;
 }
 
-/// However slowly they come in: a proposal for each would cost all members as much as a put does.
+/// Even when they arrive slowly: a proposal for each would cost every member as much as a put.
 #[tokio::test(flavor = "multi_thread")]
-async fn keep_alives_of_some_time_share_a_proposal() {
+async fn keep_alives_within_an_interval_share_a_proposal() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     grant(node, 7, 600).await.unwrap();
@@ -256,7 +256,7 @@ async fn keep_alives_of_some_time_share_a_proposal() {
         assert_eq!(next(responses).await.ttl, 600);
     }
     let entries = u128::from(node.store.status().last_log - before);
-    // Four a second, the first and the last, and two ticks of the clock each second.
+    // Four rounds and two clock ticks per second, plus the first and the last.
     let most = started.elapsed().as_millis() * 6 / 1000 + 4;
     assert!(
         entries <= most,
@@ -265,7 +265,7 @@ async fn keep_alives_of_some_time_share_a_proposal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lease_that_is_about_to_end_does_not_wait_for_the_next_turn() {
+async fn an_expiring_lease_does_not_wait_for_the_next_round() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     grant(node, 7, 600).await.unwrap();
@@ -274,15 +274,15 @@ async fn a_lease_that_is_about_to_end_does_not_wait_for_the_next_turn() {
         requests.send(LeaseKeepAliveRequest { id }).await.unwrap();
         next(&mut responses).await.ttl
     };
-    // Where others take the time of this machine it may be too late now and then, but not always.
+    // On a loaded machine an attempt may be too late, but not all of them.
     for _ in 0..10 {
         let late = grant(node, 0, 2).await.unwrap().id;
-        until("the lease to be about to end", async || {
+        until("the lease to be about to expire", async || {
             (time_to_live(node, late).await.ttl < 1).then_some(())
         })
         .await;
         let sent_at = Instant::now();
-        // The next turn is half a second after this.
+        // The next regular round is half a second after this one.
         renew(7).await;
         if renew(late).await == 2 && sent_at.elapsed() < Duration::from_millis(500) {
             return;
@@ -292,12 +292,12 @@ async fn a_lease_that_is_about_to_end_does_not_wait_for_the_next_turn() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_does_not_read_its_keep_alives_stops_itself_only() {
+async fn a_client_that_does_not_read_its_keep_alives_blocks_only_itself() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     grant(node, 7, 60).await.unwrap();
     let (requests, _unread) = keep_alive(node).await;
-    // The flood comes to a stand when the buffers of the connection are full.
+    // Sending blocks once the connection's buffers are full.
     let send = || {
         let sending = requests.send(LeaseKeepAliveRequest { id: 7 });
         tokio::time::timeout(Duration::from_secs(2), sending)
@@ -311,20 +311,17 @@ async fn a_client_that_does_not_read_its_keep_alives_stops_itself_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn streams_of_keep_alives_end_when_the_node_stops() {
+async fn keep_alive_streams_fail_when_the_node_stops() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let (_requests, mut responses) = keep_alive(node).await;
     assert!(node.stop().await);
     let end = tokio::time::timeout(Duration::from_secs(20), responses.message()).await;
-    assert!(
-        end.unwrap().is_err(),
-        "it is told that this is no regular end"
-    );
+    assert!(end.unwrap().is_err(), "the stream must end with an error");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lease_time_goes_on_under_a_new_leader() {
+async fn the_lease_clock_continues_under_a_new_leader() {
     let mut mesh = Mesh::form(3).await;
     let leader = mesh.leader().await;
     grant(mesh.node(leader), 7, 3_600).await.unwrap();
@@ -346,25 +343,25 @@ async fn lease_time_goes_on_under_a_new_leader() {
     let (seven, eight) = (expiry(&mesh, leader, 7), expiry(&mesh, leader, 8));
     mesh.kill(leader);
     let successor = mesh.leader().await;
-    until("time to go on", async || {
+    until("the clock to advance", async || {
         (clock(&mesh, successor) > before).then_some(())
     })
     .await;
     assert_eq!(expiry(&mesh, successor, 7), seven, "no silent reset");
     assert_eq!(expiry(&mesh, successor, 8), eight);
-    until("the shorter one to end", async || {
+    until("the shorter lease to expire", async || {
         expiry(&mesh, successor, 8).is_none().then_some(())
     })
     .await;
     assert!(
         started.elapsed() >= Duration::from_secs(12),
-        "it ended early"
+        "the lease expired early"
     );
     assert!(expiry(&mesh, successor, 7).is_some());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_quorum_lease_time_stands_still() {
+async fn the_lease_clock_pauses_without_quorum() {
     let limits = Limits {
         request_deadline: Duration::from_secs(1),
         leader_wait: Duration::from_secs(1),
@@ -381,7 +378,7 @@ async fn without_a_quorum_lease_time_stands_still() {
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert!(
         node.value("a").is_some(),
-        "its owner may have been unable to say that it lives"
+        "its owner could not have renewed it"
     );
     let (requests, mut responses) = keep_alive(node).await;
     requests
@@ -393,14 +390,14 @@ async fn without_a_quorum_lease_time_stands_still() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn while_there_is_no_lease_nothing_is_proposed() {
+async fn no_ticks_are_proposed_without_leases() {
     let mesh = Mesh::form(1).await;
     let store = &mesh.node(0).store;
     grant(mesh.node(0), 7, 60).await.unwrap();
     let clock = || store.image().meta().lease_clock_ms;
     until("ticks", async || (clock() > 0).then_some(())).await;
     revoke(mesh.node(0), 7).await.unwrap();
-    // One tick may be under way.
+    // One tick may be in flight.
     until("quiet", async || {
         let before = store.status().last_log;
         tokio::time::sleep(Duration::from_secs(2)).await;
@@ -410,7 +407,7 @@ async fn while_there_is_no_lease_nothing_is_proposed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_client_keeps_a_lease_over_the_death_of_a_leader() {
+async fn the_client_keeps_a_lease_alive_across_a_leader_failure() {
     let mut mesh = Mesh::form(3).await;
     let leader = mesh.leader().await;
     let client = mesh.client(leader);
@@ -424,7 +421,7 @@ async fn the_client_keeps_a_lease_over_the_death_of_a_leader() {
     let survivor = mesh.node(mesh.leader().await);
     let clock = || survivor.store.image().meta().lease_clock_ms;
     let started = clock();
-    until("twice its time", async || {
+    until("twice the TTL", async || {
         (clock() > started + 8_000).then_some(())
     })
     .await;
@@ -436,10 +433,10 @@ async fn the_client_keeps_a_lease_over_the_death_of_a_leader() {
     assert_eq!(client.lease_time_to_live(request).await.unwrap().ttl, -1);
 }
 
-/// As etcd's Go client does it: one stream, and a DATA frame for each keep-alive. The frames are more
-/// than the stream's window holds. `SKEIN_LEASES=100000` gives each a lease of its own.
+/// Like etcd's Go client: one stream, and one DATA frame per keep-alive. The frames exceed the
+/// stream's window. With `SKEIN_LEASES=100000`, each has its own lease.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hundred_thousand_keep_alives_in_short_frames_on_one_stream_are_all_answered() {
+async fn acknowledges_a_hundred_thousand_keep_alives_in_short_frames_on_one_stream() {
     const KEEP_ALIVES: i64 = 100_000;
     let count = std::env::var("SKEIN_LEASES").map_or(500, |count| count.parse().unwrap());
     let mesh = Mesh::form(1).await;

@@ -1,4 +1,4 @@
-//! The bounds of a store: history, quota, sizes.
+//! The limits of a store: history, quota and request sizes.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ fn large(key: &str, bytes: usize) -> PutRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn history_is_compacted_by_itself_and_watchers_behind_it_are_told() {
+async fn history_is_compacted_automatically_and_older_watches_are_canceled() {
     let history = HistoryLimits {
         retention: Duration::ZERO,
         min_revisions: 5,
@@ -90,7 +90,7 @@ async fn alarms(node: &Node, action: AlarmAction) -> Vec<AlarmMember> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_store_takes_what_makes_room_and_recovers_by_itself() {
+async fn a_full_store_accepts_writes_that_free_space_and_recovers_automatically() {
     let limits = Limits {
         quota_bytes: 100_000,
         ..Limits::default()
@@ -112,13 +112,13 @@ async fn a_full_store_takes_what_makes_room_and_recovers_by_itself() {
         let refused = node.kv().put(config).await.unwrap_err();
         assert_same(&refused, &errors::no_space());
     }
-    // What stays as long as it is passes, however long it is on its way.
+    // A write that keeps its stored size passes, even if its forwarded form is larger.
     follower.kv().put(wrapped()).await.unwrap();
     let alarm = AlarmMember {
         member_id: leader.store.id().0,
         alarm: AlarmType::Nospace.into(),
     };
-    // Disarming neither clears it nor does harm.
+    // Disarming succeeds but does not clear the alarm.
     assert!(alarms(leader, AlarmAction::Deactivate).await.is_empty());
     assert_eq!(alarms(leader, AlarmAction::Get).await, [alarm]);
     let mut maintenance = MaintenanceClient::new(leader.channel());
@@ -131,7 +131,7 @@ async fn a_full_store_takes_what_makes_room_and_recovers_by_itself() {
         status.errors
     );
 
-    // It still reads, and what makes room passes.
+    // Reads still work, and so do writes that free space.
     assert_eq!(
         follower
             .kv()
@@ -150,7 +150,7 @@ async fn a_full_store_takes_what_makes_room_and_recovers_by_itself() {
             .await
             .unwrap();
     }
-    until("room", async || {
+    until("free space", async || {
         follower.kv().put(put("new", "v")).await.ok().map(drop)
     })
     .await;
@@ -194,7 +194,7 @@ async fn a_long_history_is_compacted_in_steps_on_request() {
     );
     compact(4_501).await.unwrap();
     assert_eq!(node.store.image().compact_revision(), 4_501);
-    until("one refused, then three steps", async || {
+    until("one rejected entry and three steps", async || {
         (node.store.status().last_log >= log + 4).then_some(())
     })
     .await;
@@ -213,7 +213,7 @@ fn txn_of(ops: usize) -> TxnRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sizes_are_limited_as_they_are_set() {
+async fn enforces_the_configured_request_and_transaction_limits() {
     let small = Limits {
         request_bytes: 2_000,
         txn_ops: 3,
@@ -239,7 +239,7 @@ async fn sizes_are_limited_as_they_are_set() {
     assert_same(&refused, &errors::request_too_large());
 }
 
-/// What a node's metrics say now.
+/// Scrapes a node and returns a lookup of its metrics.
 pub(crate) fn metrics(node: &Node) -> impl Fn(&str) -> f64 {
     let mut registry = telemetry::Registry::default();
     node.server.register(&mut registry);
@@ -255,9 +255,9 @@ pub(crate) fn metrics(node: &Node) -> impl Fn(&str) -> f64 {
     }
 }
 
-/// As in etcd, whose alerts ask for it.
+/// etcd's alert rules depend on this.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_hears_no_quorum_is_told_as_none() {
+async fn a_leader_without_quorum_is_reported_as_no_leader() {
     let mut mesh = Mesh::form(3).await;
     let leader = mesh.leader().await;
     for index in (0..3).filter(|place| *place != leader) {
@@ -280,7 +280,7 @@ async fn a_leader_that_hears_no_quorum_is_told_as_none() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_metrics_are_etcds_by_name() {
+async fn metrics_have_etcds_names() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     for n in 0..3 {

@@ -1,4 +1,4 @@
-//! Locks and elections over real connections: one after the other, whoever dies or gives up.
+//! Locks and elections over real connections: their order, and waiters that fail or give up.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ async fn revoke(node: &Node, id: i64) {
         .unwrap();
 }
 
-/// Waits for the lock `door` beside the test.
+/// Waits for the lock `door` in a background task.
 fn wait_for_lock(node: &Node, lease: i64) -> JoinHandle<Result<Bytes, Status>> {
     let (mut client, name) = (lock(node), Bytes::from("door"));
     tokio::spawn(async move {
@@ -50,9 +50,8 @@ fn wait_for_lock(node: &Node, lease: i64) -> JoinHandle<Result<Bytes, Status>> {
     })
 }
 
-/// Until a place in line is taken.
 async fn wait_until_queued(node: &Node, key: &str) {
-    until("a place in line", async || node.value(key).map(drop)).await;
+    until("the key to be queued", async || node.value(key).map(drop)).await;
 }
 
 async fn finished<T>(task: JoinHandle<Result<T, Status>>) -> Result<T, Status> {
@@ -63,7 +62,7 @@ async fn finished<T>(task: JoinHandle<Result<T, Status>>) -> Result<T, Status> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_goes_through_the_line_in_its_order() {
+async fn a_lock_is_granted_in_queue_order() {
     let mesh = Mesh::form(3).await;
     let node = mesh.node(0);
     for id in [0xa1, 0xb2, 0xc3] {
@@ -71,7 +70,7 @@ async fn a_lock_goes_through_the_line_in_its_order() {
     }
     let first = finished(wait_for_lock(mesh.node(0), 0xa1)).await.unwrap();
     assert_eq!(first, "door/a1");
-    // Who holds it already gets it again.
+    // The holder can acquire it again.
     assert_eq!(
         finished(wait_for_lock(mesh.node(1), 0xa1)).await.unwrap(),
         first
@@ -91,13 +90,13 @@ async fn a_lock_goes_through_the_line_in_its_order() {
     assert!(unlocked.header.unwrap().revision > 0);
     assert_eq!(finished(second).await.unwrap(), "door/b2");
     assert!(!third.is_finished());
-    // The holder's lease ends, and with it its hold.
+    // Revoking the holder's lease releases the lock.
     revoke(node, 0xb2).await;
     assert_eq!(finished(third).await.unwrap(), "door/c3");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_who_stops_to_wait_leaves_the_line() {
+async fn a_cancelled_waiter_leaves_the_queue() {
     let mesh = Mesh::form(3).await;
     let node = mesh.node(0);
     for id in [0xa1, 0xb2, 0xc3] {
@@ -109,7 +108,7 @@ async fn one_who_stops_to_wait_leaves_the_line() {
     let third = wait_for_lock(mesh.node(2), 0xc3);
     wait_until_queued(node, "door/c3").await;
     second.abort();
-    until("its place to be free", async || {
+    until("its key to be deleted", async || {
         node.value("door/b2").is_none().then_some(())
     })
     .await;
@@ -122,7 +121,7 @@ async fn one_who_stops_to_wait_leaves_the_line() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_call_of_the_same_lease_does_not_give_up_the_place_of_the_first() {
+async fn cancelling_a_second_call_of_a_lease_keeps_the_entry_of_the_first() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     for id in [0xa1, 0xb2] {
@@ -141,14 +140,14 @@ async fn a_second_call_of_the_same_lease_does_not_give_up_the_place_of_the_first
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_place_whose_call_is_gone_is_given_up_by_the_next_one() {
+async fn an_orphaned_entry_is_deleted_when_the_next_call_is_cancelled() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     for id in [0xa1, 0xb2] {
         lease(node, id).await;
     }
     finished(wait_for_lock(node, 0xa1)).await.unwrap();
-    // As a node leaves it that is killed while its client waits.
+    // A node that is killed while its client waits leaves such a key behind.
     let left = PutRequest {
         lease: 0xb2,
         ..put("door/b2", "")
@@ -158,7 +157,7 @@ async fn a_place_whose_call_is_gone_is_given_up_by_the_next_one() {
     let mut again = tonic::Request::new(LockRequest { name, lease });
     again.set_timeout(Duration::from_secs(1));
     lock(node).lock(again).await.unwrap_err();
-    until("its place to be free", async || {
+    until("its key to be deleted", async || {
         node.value("door/b2").is_none().then_some(())
     })
     .await;
@@ -166,7 +165,7 @@ async fn a_place_whose_call_is_gone_is_given_up_by_the_next_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_place_that_was_taken_again_is_not_given_up_by_a_node_that_is_late() {
+async fn a_late_cleanup_does_not_delete_an_entry_that_was_reused() {
     let mesh = Mesh::form(2).await;
     let (slow, node) = (mesh.node(0), mesh.node(1));
     for id in [0xa1, 0xb2, 0xc3] {
@@ -176,22 +175,23 @@ async fn a_place_that_was_taken_again_is_not_given_up_by_a_node_that_is_late() {
     let first = wait_for_lock(slow, 0xb2);
     wait_until_queued(node, "door/b2").await;
     let created = node.store.image().get(b"door/b2").unwrap().create_revision;
-    // Its client lost patience, and asks another node.
+    // The client times out and retries on another node.
     let again = wait_for_lock(node, 0xb2);
-    until("the place to be taken again", async || {
+    until("the key to be rewritten", async || {
         let image = node.store.image();
         let kv = image.get(b"door/b2").unwrap();
         (kv.version > 1).then_some(())
     })
     .await;
-    // Only now the first node hears of it; what it then does is over when a later one has left.
+    // Only now does the first node see the cancellation. Its cleanup is done once a later waiter
+    // has left.
     let later = wait_for_lock(slow, 0xc3);
     wait_until_queued(node, "door/c3").await;
     for call in [first, later] {
         call.abort();
         let _ = call.await;
     }
-    until("the later place to be free", async || {
+    until("the later key to be deleted", async || {
         node.value("door/c3").is_none().then_some(())
     })
     .await;
@@ -203,7 +203,7 @@ async fn a_place_that_was_taken_again_is_not_given_up_by_a_node_that_is_late() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_whose_lease_ends_in_line_is_told_and_one_without_gets_a_lease() {
+async fn a_waiter_fails_if_its_lease_ends_and_gets_a_lease_if_it_has_none() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let unknown = finished(wait_for_lock(node, 0xdead)).await.unwrap_err();
@@ -236,7 +236,7 @@ async fn one_whose_lease_ends_in_line_is_told_and_one_without_gets_a_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn locks_that_wait_end_when_the_node_stops() {
+async fn waiting_locks_fail_when_the_node_stops() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     lease(node, 0xa1).await;
@@ -271,7 +271,7 @@ async fn next_value(responses: &mut Streaming<LeaderResponse>) -> Bytes {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_election_is_won_spoken_for_observed_and_resigned() {
+async fn campaign_proclaim_observe_and_resign() {
     let mesh = Mesh::form(3).await;
     let node = mesh.node(0);
     lease(node, 0xa1).await;
@@ -294,7 +294,7 @@ async fn an_election_is_won_spoken_for_observed_and_resigned() {
     for node in mesh.running() {
         assert_eq!(leader(node).await.unwrap(), "anna");
     }
-    // The same lease again, with other words.
+    // The same lease again, with another value.
     let again = campaign(mesh.node(1), 0xa1, "anna II").await.unwrap();
     assert_eq!(again, first);
     assert_eq!(next_value(&mut observing).await, "anna II");
@@ -330,7 +330,7 @@ async fn an_election_is_won_spoken_for_observed_and_resigned() {
         .await
         .unwrap_err();
     assert_eq!(late.message(), "election: not leader");
-    // Resigning twice is no error, and does not unseat the next.
+    // Resigning twice is not an error, and does not affect the next leader.
     election(node).resign(resign(&first)).await.unwrap();
     assert_eq!(leader(node).await.unwrap(), "berta");
     assert_eq!(
@@ -342,7 +342,7 @@ async fn an_election_is_won_spoken_for_observed_and_resigned() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_speaks_without_its_lease_still_ends_with_it() {
+async fn proclaim_without_a_lease_keeps_the_key_on_its_lease() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     lease(node, 0xa1).await;

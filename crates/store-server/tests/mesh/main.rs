@@ -1,4 +1,4 @@
-//! Real servers of real stores on loopback, each node on a runtime of its own.
+//! Store clusters on loopback, with each node on its own runtime.
 
 #[cfg(test)]
 mod admission;

@@ -1,4 +1,4 @@
-//! Changes of the members that somebody asks for, through etcd's Cluster service of any node.
+//! Membership changes through etcd's Cluster service, on any node.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ fn assert_same(error: &Status, expected: &Status) {
     );
 }
 
-/// Waits until exactly the nodes at these places vote.
+/// Waits until exactly the nodes at these indexes are voters.
 async fn voters(mesh: &Mesh, indexes: &[usize]) {
     let mut expected: Vec<_> = indexes.iter().map(|at| mesh.node(*at).store.id()).collect();
     expected.sort_unstable();
@@ -73,7 +73,7 @@ async fn a_running_node_is_added_by_its_address_and_becomes_a_voter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_is_added_who_is_not_there_or_belongs_elsewhere() {
+async fn member_add_rejects_unreachable_nodes_former_members_and_bad_urls() {
     let mesh = Mesh::form(1).await;
     let other = Mesh::form(1).await;
     let mut cluster = cluster(&mesh, 0);
@@ -84,14 +84,14 @@ async fn nobody_is_added_who_is_not_there_or_belongs_elsewhere() {
         anonymous.message().contains("skein node --join"),
         "{anonymous}"
     );
-    // A client port is no peer port.
+    // A client port does not serve `Forward`.
     let wrong = format!("http://{}", mesh.node(0).client);
     let wrong = cluster.member_add(add(wrong)).await.unwrap_err();
     assert_eq!(wrong.code(), Code::FailedPrecondition);
-    // Nor is one whose disk says that it is of this mesh, and who is no member.
+    // This node has the same mesh id on its disk but is not a member, so it counts as removed.
     let removed = format!("http://{}", other.node(0).peer);
     let removed = cluster.member_add(add(removed)).await.unwrap_err();
-    assert!(removed.message().contains("used once"), "{removed}");
+    assert!(removed.message().contains("never reused"), "{removed}");
     for bad in ["127.0.0.1:2380", "ftp://127.0.0.1:2380", ""] {
         let refused = cluster.member_add(add(bad.to_owned())).await.unwrap_err();
         assert_same(&refused, &errors::member_bad_urls());
@@ -102,7 +102,7 @@ async fn nobody_is_added_who_is_not_there_or_belongs_elsewhere() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_is_removed_unless_that_costs_the_quorum() {
+async fn a_member_is_removed_unless_that_loses_the_quorum() {
     let mut mesh = Mesh::form(3).await;
     let leader = mesh.leader().await;
     let (contacted, gone) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -113,7 +113,7 @@ async fn a_member_is_removed_unless_that_costs_the_quorum() {
 
     let lost = mesh.node(gone).store.id();
     mesh.kill(gone);
-    until("the leader to miss it", async || {
+    until("the leader to notice", async || {
         let status = mesh.node(leader).store.status();
         (!status.responsive.contains(&lost)).then_some(())
     })
@@ -127,18 +127,18 @@ async fn a_member_is_removed_unless_that_costs_the_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_removals_at_a_time_are_judged_one_after_the_other() {
+async fn concurrent_removals_are_validated_one_at_a_time() {
     let mut mesh = Mesh::form(4).await;
     let leader = mesh.leader().await;
     let [one, two, gone] = [1, 2, 3].map(|step| (leader + step) % 4);
     let lost = mesh.node(gone).store.id();
     mesh.kill(gone);
-    until("the leader to miss it", async || {
+    until("the leader to notice", async || {
         let status = mesh.node(leader).store.status();
         (!status.responsive.contains(&lost)).then_some(())
     })
     .await;
-    // Each alone leaves two of three.
+    // Either removal alone leaves two of three voters alive.
     let [one, two] = [one, two].map(|at| remove(mesh.node(at).store.id()));
     let (mut first, mut second) = (cluster(&mesh, leader), cluster(&mesh, leader));
     let (first, second) = tokio::join!(first.member_remove(one), second.member_remove(two));
@@ -147,7 +147,7 @@ async fn two_removals_at_a_time_are_judged_one_after_the_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_hands_over_before_it_is_removed() {
+async fn a_leader_transfers_leadership_before_it_is_removed() {
     let mesh = Mesh::form(3).await;
     let leader = mesh.leader().await;
     let gone = mesh.node(leader).store.id();
@@ -157,7 +157,7 @@ async fn a_leader_hands_over_before_it_is_removed() {
     let successor = mesh.leader().await;
     assert_ne!(successor, leader);
     mesh.node(successor).kv().put(put("a", "1")).await.unwrap();
-    // The last of them stays.
+    // The last member cannot be removed.
     let alone = Mesh::form(1).await;
     let last = remove(alone.node(0).store.id());
     let refused = cluster(&alone, 0).member_remove(last).await.unwrap_err();
@@ -165,7 +165,7 @@ async fn a_leader_hands_over_before_it_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_address_is_changed_and_a_vote_given_as_etcd_does() {
+async fn member_update_and_promote_behave_like_etcd() {
     let mut mesh = Mesh::form(3).await;
     let contacted = mesh.follower().await;
     let mut cluster = cluster(&mesh, contacted);
@@ -197,7 +197,7 @@ async fn an_address_is_changed_and_a_vote_given_as_etcd_does() {
     assert_same(&unknown, &errors::member_not_found());
     let voter = cluster.member_promote(promote(id)).await.unwrap_err();
     assert_same(&voter, &errors::member_not_learner());
-    // A learner that nobody can reach is never in sync.
+    // An unreachable learner never catches up.
     let index = mesh.add("silent").await;
     let silent = mesh.node(index).member();
     mesh.kill(index);
@@ -208,7 +208,7 @@ async fn an_address_is_changed_and_a_vote_given_as_etcd_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_been_dead_for_long_is_removed_and_nobody_else() {
+async fn the_autopilot_removes_only_long_dead_members() {
     let limits = Limits {
         remove_dead_after: Some(Duration::from_secs(1)),
         ..Limits::default()
@@ -216,7 +216,7 @@ async fn who_has_been_dead_for_long_is_removed_and_nobody_else() {
     let mut mesh = Mesh::form_with(4, limits).await;
     let lost = mesh.follower().await;
     let id = mesh.node(lost).store.id();
-    // Gossip errs about one that answers Raft.
+    // Gossip is wrong about a member that responds to Raft.
     let misjudged = mesh.node((lost + 1) % 4).store.id();
     mesh.gossip.set_state(misjudged, MemberState::Dead);
     mesh.kill(lost);
@@ -225,9 +225,9 @@ async fn who_has_been_dead_for_long_is_removed_and_nobody_else() {
     voters(&mesh, &left).await;
 }
 
-/// Gossip does not call the predecessor dead here, so the autopilot leaves both as they are.
+/// Gossip does not report the predecessor dead here, so the autopilot does nothing.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_successor_that_somebody_promotes_gets_the_vote_of_its_predecessor() {
+async fn a_manually_promoted_successor_replaces_its_predecessor() {
     let mut mesh = Mesh::form(3).await;
     let leader = mesh.leader().await;
     let (lost, other) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -239,7 +239,7 @@ async fn a_successor_that_somebody_promotes_gets_the_vote_of_its_predecessor() {
         .add_learner(successor)
         .await
         .unwrap();
-    until("it is refused for its namesake", async || {
+    until("a rejection because of the duplicate name", async || {
         let refused = cluster(&mesh, leader)
             .member_promote(request)
             .await

@@ -1,4 +1,4 @@
-//! Snapshots that clients take away: whole, while writes go on, and no burden when they stall.
+//! Snapshot downloads: complete and consistent during writes, and bounded when clients stall.
 
 use serde_json::json;
 use store_api::etcdserverpb::lease_client::LeaseClient;
@@ -10,7 +10,7 @@ use tonic::{Code, Status, Streaming};
 
 use crate::harness::{Mesh, Node, put, until};
 
-/// More than all windows and queues on the way hold.
+/// MiB of data: more than all windows and buffers on the way can hold.
 const LARGE: usize = 12;
 
 async fn fill(node: &Node) {
@@ -27,7 +27,7 @@ async fn open(channel: Channel) -> Result<Streaming<SnapshotResponse>, Status> {
     Ok(responses.into_inner())
 }
 
-/// The rest of a stream, after what was taken of it.
+/// Reads the rest of a stream and appends it to `taken`.
 async fn rest(
     mut taken: Vec<u8>,
     mut responses: Streaming<SnapshotResponse>,
@@ -46,7 +46,7 @@ fn read(bytes: &[u8]) -> (store_raft::ArchiveInfo, store_mvcc::Image) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_holds_everything_and_tells_its_length() {
+async fn a_snapshot_is_complete_and_reports_its_length() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let grant = LeaseGrantRequest { ttl: 600, id: 77 };
@@ -65,7 +65,7 @@ async fn a_snapshot_holds_everything_and_tells_its_length() {
     let all = first.remaining_bytes + first.blob.len() as u64;
     let bytes = rest(first.blob.to_vec(), responses).await.unwrap();
     assert_eq!(bytes.len() as u64, all);
-    // By this etcd's clients tell a whole file.
+    // etcd's clients check this to detect a truncated file.
     assert_eq!(bytes.len() % 512, 32);
     let (info, image) = read(&bytes);
     assert_eq!((info.node_id, info.bytes), (node.store.id(), all));
@@ -78,7 +78,7 @@ async fn a_snapshot_holds_everything_and_tells_its_length() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_go_on_beside_a_slow_reader_and_are_not_in_its_snapshot() {
+async fn writes_continue_during_a_slow_download_and_are_not_in_it() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     fill(node).await;
@@ -95,12 +95,12 @@ async fn writes_go_on_beside_a_slow_reader_and_are_not_in_its_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn readers_have_turns_and_one_that_went_away_gives_its_back() {
+async fn concurrent_downloads_are_limited_and_a_dropped_one_frees_its_permit() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     fill(node).await;
     let mut readers = Vec::new();
-    // Each over a connection of its own.
+    // Each uses its own connection.
     let refused = loop {
         match open(node.channel()).await {
             Ok(reader) => readers.push(reader),
@@ -110,12 +110,12 @@ async fn readers_have_turns_and_one_that_went_away_gives_its_back() {
     };
     assert_eq!(refused.code(), Code::ResourceExhausted);
     drop(readers.pop());
-    let next = until("a turn is free", async || open(node.channel()).await.ok()).await;
+    let next = until("a free permit", async || open(node.channel()).await.ok()).await;
     readers.push(next);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stop_in_the_middle_is_no_quiet_end() {
+async fn shutdown_during_a_download_is_an_error() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     fill(node).await;
@@ -128,7 +128,7 @@ async fn a_stop_in_the_middle_is_no_quiet_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn json_gets_it_line_by_line() {
+async fn the_json_gateway_streams_a_snapshot_as_lines() {
     use base64::Engine;
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);

@@ -1,4 +1,4 @@
-//! Members of different versions: what the mesh agrees on, and whom it takes in.
+//! Members of different versions: the cluster version, joins and downgrades.
 
 use model::Version;
 use store_api::errors;
@@ -35,7 +35,7 @@ async fn agreed(mesh: &Mesh, version: Version, downgrade: bool) {
     .await;
 }
 
-/// Asks for a version as any command does that needs it.
+/// Submits a command that needs this cluster version.
 async fn request_version(node: &Node, version: Version) -> Result<(), Status> {
     let command = Command::SetClusterVersion(SetVersionOp {
         version,
@@ -61,7 +61,7 @@ async fn downgrade(node: &Node, action: DowngradeAction, version: &str) -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_mesh_rises_when_the_last_member_did() {
+async fn the_cluster_version_rises_once_the_last_member_is_upgraded() {
     let settings = NodeSettings {
         version: v(3),
         gossiped_version: Some(v(2)),
@@ -69,7 +69,7 @@ async fn the_mesh_rises_when_the_last_member_did() {
     };
     let mesh = Mesh::form_with_settings(3, settings).await;
     agreed(&mesh, v(2), false).await;
-    // Of the last one, nobody heard since the others are newer.
+    // The other members are upgraded, and the last one's version is unknown.
     let last = mesh.node(mesh.follower().await);
     mesh.gossip.forget(last.store.id());
     for node in mesh
@@ -81,8 +81,8 @@ async fn the_mesh_rises_when_the_last_member_did() {
     let refused = request_version(last, v(3)).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
     let expected = format!(
-        "skein: a change of the cluster version needs every node at version 0.3 or newer; the mesh \
-         is at 0.2: upgrade {}",
+        "skein: a change of the cluster version needs every node at version 0.3 or newer; the \
+         cluster version is 0.2: upgrade {}",
         last.member().name
     );
     assert_eq!(refused.message(), expected);
@@ -95,15 +95,15 @@ async fn the_mesh_rises_when_the_last_member_did() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_neighbours_of_the_version_are_taken_in() {
+async fn only_the_same_or_the_next_minor_version_can_join() {
     let mut mesh = mesh_of(1, v(2)).await;
     agreed(&mesh, v(2), false).await;
     let seeds = [mesh.node(0).peer.to_string()];
     for (version, remedy) in [
-        (v(1), "run version 0.2 or the one after it"),
+        (v(1), "run version 0.2 or the next minor version"),
         (
             v(4),
-            "upgrade the members by one minor version at a time first",
+            "first upgrade the members, one minor version at a time",
         ),
     ] {
         let index = mesh.add_with_version("newcomer", version).await;
@@ -111,7 +111,7 @@ async fn only_neighbours_of_the_version_are_taken_in() {
         let Err(JoinError::Refused(text)) = refused else {
             panic!("{refused:?}")
         };
-        assert!(text.contains("the mesh is at version 0.2"), "{text}");
+        assert!(text.contains("the cluster version is 0.2"), "{text}");
         assert!(text.contains(remedy), "{text}");
         mesh.kill(index);
     }
@@ -168,9 +168,9 @@ async fn a_node_that_is_too_old_or_too_new_does_not_start() {
     Store::start(config).await.unwrap();
 }
 
-/// Its rows are unfinished after a kill at a bad moment, and its snapshot may be from before.
+/// After a crash the backend may be incomplete, and the snapshot may predate the downgrade.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_node_finds_the_way_back_in_its_log() {
+async fn an_older_node_finds_the_downgrade_in_its_log() {
     let mut mesh = mesh_of(1, v(2)).await;
     agreed(&mesh, v(2), false).await;
     let store = mesh.node(0).store.clone();
@@ -201,7 +201,7 @@ async fn an_older_node_finds_the_way_back_in_its_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_downgrade_closes_the_gate_until_it_is_cancelled() {
+async fn a_downgrade_blocks_newer_commands_until_it_is_cancelled() {
     let mut mesh = mesh_of(3, v(3)).await;
     agreed(&mesh, v(3), false).await;
     let follower = mesh.follower().await;
@@ -251,21 +251,22 @@ async fn a_downgrade_closes_the_gate_until_it_is_cancelled() {
     let info = status.into_inner().downgrade_info.unwrap();
     assert_eq!((info.enabled, info.target_version.as_str()), (true, "0.2"));
 
-    // The gate is closed though all members are newer.
+    // Newer commands are rejected although all members support them.
     let refused = request_version(node, v(3)).await.unwrap_err();
     assert!(
-        refused
-            .message()
-            .ends_with("the mesh is at 0.2: try again in a moment, or cancel the downgrade"),
+        refused.message().ends_with(
+            "the cluster version is 0.2: try again in a moment, or cancel the downgrade"
+        ),
         "{refused}"
     );
-    // Its log would stop an older node; members that are older start again from what they applied.
+    // A new node of the older version could not replay the log. Downgraded members restart from
+    // their applied state.
     let seeds = [node.peer.to_string()];
     let index = mesh.add_with_version("newcomer", v(2)).await;
     let newcomer = mesh.node(index);
     let refused = request_join(None, &seeds, &newcomer.member(), v(2), None).await;
     assert!(
-        matches!(&refused, Err(JoinError::Refused(text)) if text.contains("is under way")),
+        matches!(&refused, Err(JoinError::Refused(text)) if text.contains("is in progress")),
         "{refused:?}"
     );
     mesh.kill(index);
@@ -273,12 +274,12 @@ async fn a_downgrade_closes_the_gate_until_it_is_cancelled() {
     downgrade(mesh.node(follower), DowngradeAction::Cancel, "")
         .await
         .unwrap();
-    // All are newer, so the version rises again at once.
+    // All members are newer, so the version rises again immediately.
     agreed(&mesh, v(3), false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_downgrade_strands_nobody() {
+async fn a_downgrade_is_rejected_while_a_member_is_too_new() {
     let settings = NodeSettings {
         version: v(2),
         gossiped_version: Some(v(3)),
@@ -296,7 +297,7 @@ async fn a_downgrade_strands_nobody() {
         refused.message().contains("within one minor version") && refused.message().contains(named),
         "{refused}"
     );
-    // It is the others that are newer.
+    // The leader uses its real version for itself, so only the others are too new.
     assert!(!refused.message().contains(&mesh.node(leader).member().name));
 
     for node in mesh.running() {

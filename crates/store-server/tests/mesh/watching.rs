@@ -31,7 +31,7 @@ pub(crate) async fn watch(node: &Node, create: WatchCreateRequest) -> Streaming<
     let create = WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(create)),
     };
-    // Half closed after the one request: that is no reason to end the watch.
+    // The stream is half-closed after this request, which must not end the watch.
     let requests = tokio_stream::once(create);
     let endpoint = Endpoint::from_shared(format!("http://{}", node.client)).unwrap();
     let mut client = WatchClient::new(endpoint.connect().await.unwrap());
@@ -73,12 +73,12 @@ async fn a_watch_on_any_node_sees_writes_by_any_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_does_not_read_holds_nobody_up_and_misses_nothing() {
+async fn a_client_that_does_not_read_delays_no_other_and_misses_nothing() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let mut idle = watch(node, all(2)).await;
     let mut active = watch(node, all(2)).await;
-    // Far more than the sockets, the windows and the mailbox take together.
+    // Far more than the sockets, windows and mailbox hold together.
     let value = "x".repeat(200_000);
     let mut kv = node.kv();
     for n in 0..100 {
@@ -134,7 +134,7 @@ async fn garbage_on_a_watch_ends_that_stream_only() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let mut good = watch(node, all(0)).await;
-    // A request of no kind is ignored; one that is no message at all ends its stream.
+    // A request of an unknown kind is ignored. One that does not decode ends its stream.
     let requests = tokio_stream::iter([WatchRequest {
         request_union: None,
     }]);
@@ -145,7 +145,10 @@ async fn garbage_on_a_watch_ends_that_stream_only() {
         .unwrap()
         .into_inner();
     let short = tokio::time::timeout(Duration::from_millis(100), quiet.message());
-    assert!(short.await.is_err(), "no answer, and no end");
+    assert!(
+        short.await.is_err(),
+        "the stream stays open without a response"
+    );
 
     let mut raw = tonic::client::Grpc::new(node.channel());
     raw.ready().await.unwrap();
@@ -179,7 +182,7 @@ async fn a_node_that_stops_does_not_wait_for_its_watchers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_that_vanish_cost_nothing_later() {
+async fn disconnected_watchers_do_not_affect_later_ones() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     for _ in 0..20 {
@@ -191,7 +194,7 @@ async fn clients_that_vanish_cost_nothing_later() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_from_now_has_nothing_from_before_on_a_node_that_is_behind() {
+async fn a_watch_from_now_on_a_lagging_node_gets_no_older_events() {
     let mut mesh = Mesh::form(3).await;
     let (late, newest) = mesh.lagging_follower().await;
     let mut watching = watch(mesh.node(late), all(0)).await;
@@ -199,7 +202,7 @@ async fn a_watch_from_now_has_nothing_from_before_on_a_node_that_is_behind() {
     kv.put(put("a", "now")).await.unwrap();
     assert_eq!(revisions(&next(&mut watching).await), [newest + 1]);
 
-    // Without a leader it begins where the node is.
+    // Without a leader, the watch starts at the node's current revision.
     for index in (0..3).filter(|place| *place != late) {
         mesh.kill(index);
     }
@@ -207,14 +210,14 @@ async fn a_watch_from_now_has_nothing_from_before_on_a_node_that_is_behind() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_on_one_stream_are_answered_in_their_order() {
+async fn requests_on_one_stream_are_handled_in_order() {
     let mesh = Mesh::form(2).await;
     let node = mesh.node(mesh.follower().await);
     node.kv().put(put("a", "v")).await.unwrap();
     let create = |watch_id| {
         RequestUnion::CreateRequest(WatchCreateRequest {
             watch_id,
-            // Every other one asks for what this node knows already.
+            // Every other request has a start revision, so it would not need to be deferred.
             ..all(watch_id % 2 * 1_000_000)
         })
     };

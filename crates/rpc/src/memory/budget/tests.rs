@@ -1,4 +1,4 @@
-//! Who is ended when clients leave too much unread.
+//! Reservations, and which client is evicted when a port is over its limits.
 
 use futures_util::FutureExt;
 use tokio::time::timeout;
@@ -7,24 +7,24 @@ use super::*;
 
 async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
     let limit = SWEEP_INTERVAL * 30;
-    timeout(limit, future).await.expect("it comes in time")
+    timeout(limit, future).await.expect("timed out")
 }
 
 #[test]
-fn answers_wait_while_earlier_ones_are_unread() {
+fn responses_wait_while_earlier_ones_are_unread() {
     let connection = ConnectionBudget::new(&Arc::default());
     let try_reserve = |bytes| connection.polling(|| reserve(bytes).now_or_never());
     let half = UNREAD_BYTES_MAX as usize / 2;
     let first = try_reserve(half + 1)
-        .expect("there is room")
-        .expect("it counts");
+        .expect("capacity is available")
+        .expect("it needs a reservation");
     assert!(try_reserve(half).is_none(), "it has to wait");
     assert!(
         matches!(try_reserve(RESERVED_BYTES_MIN - 1), Some(None)),
-        "small ones pass"
+        "small responses need no reservation"
     );
     drop(first);
-    let all = try_reserve(usize::MAX).expect("one of any size passes alone");
+    let all = try_reserve(usize::MAX).expect("a single response of any size fits");
     assert!(try_reserve(RESERVED_BYTES_MIN).is_none());
     drop(all);
     assert!(try_reserve(half).is_some());
@@ -35,11 +35,16 @@ fn answers_wait_while_earlier_ones_are_unread() {
 }
 
 #[tokio::test]
-async fn who_does_not_read_on_is_ended_when_others_wait_for_the_room() {
+async fn evicts_stalled_readers_when_others_wait_for_capacity() {
     let port = Arc::<PortBudget>::default();
     let take = |connection: &ConnectionBudget| {
         let reservation = CONNECTION.scope(connection.clone(), reserve(usize::MAX));
-        async { reservation.await.expect("it counts").attach(b"all") }
+        async {
+            reservation
+                .await
+                .expect("it needs a reservation")
+                .attach(b"all")
+        }
     };
     let many = PORT_UNREAD_BYTES_MAX / UNREAD_BYTES_MAX;
     let holders: Vec<ConnectionBudget> = (0..many).map(|_| ConnectionBudget::new(&port)).collect();
@@ -66,7 +71,10 @@ async fn who_does_not_read_on_is_ended_when_others_wait_for_the_room() {
         () = with_timeout(ended) => {}
         () = reading => {}
     }
-    assert!(reader.evicted().now_or_never().is_none(), "it reads on");
+    assert!(
+        reader.evicted().now_or_never().is_none(),
+        "it is still reading"
+    );
     assert!(!waiting.is_finished());
     assert!(
         waits.evicted().now_or_never().is_none(),
@@ -78,7 +86,7 @@ async fn who_does_not_read_on_is_ended_when_others_wait_for_the_room() {
 }
 
 #[tokio::test]
-async fn who_has_much_unread_leaves_room_to_others() {
+async fn a_slow_reader_leaves_capacity_to_others() {
     let port = Arc::<PortBudget>::default();
     let take = |connection: &ConnectionBudget, part| {
         let reservation = reserve(UNREAD_BYTES_MAX as usize / part);
@@ -99,11 +107,11 @@ async fn who_has_much_unread_leaves_room_to_others() {
 }
 
 #[tokio::test]
-async fn who_waits_to_leave_room_has_those_ended_who_do_not_read_on() {
+async fn waiting_for_a_fair_share_evicts_stalled_readers() {
     let port = Arc::<PortBudget>::default();
     let take = async |connection: &ConnectionBudget, bytes| {
         let reservation = CONNECTION.scope(connection.clone(), reserve(bytes)).await;
-        reservation.expect("it counts").attach(b"all")
+        reservation.expect("it needs a reservation").attach(b"all")
     };
     let most = UNREAD_BYTES_MAX as usize;
     let others = PORT_UNREAD_BYTES_MAX / UNREAD_BYTES_MAX - 1;
@@ -115,7 +123,7 @@ async fn who_waits_to_leave_room_has_those_ended_who_do_not_read_on() {
     }
     let reader = ConnectionBudget::new(&port);
     held.push(take(&reader, most / 4 * 3).await);
-    // There is room for this, but less than the reader has.
+    // This would fit, but the reader already holds more than the port has left.
     let reserving = take(&reader, most / 8);
     let ended = async {
         for connection in &stalled {
@@ -124,12 +132,12 @@ async fn who_waits_to_leave_room_has_those_ended_who_do_not_read_on() {
     };
     tokio::select! {
         () = with_timeout(ended) => {}
-        _ = reserving => panic!("it leaves room to others"),
+        _ = reserving => panic!("it must leave capacity to others"),
     }
 }
 
 #[tokio::test]
-async fn who_does_not_go_on_is_ended_when_too_much_waits_and_the_one_with_the_most_first() {
+async fn evicts_the_largest_stalled_backlog_above_the_soft_limit() {
     let port = Arc::<PortBudget>::default();
     let [less, active, stalled] = [2, 4, 3].map(|parts| {
         let connection = ConnectionBudget::new(&port);
@@ -139,7 +147,7 @@ async fn who_does_not_go_on_is_ended_when_too_much_waits_and_the_one_with_the_mo
     let progressing = async {
         loop {
             active.record_progress(BACKLOG_SOFT_LIMIT / 256);
-            // Whatever comes to wait is a reason to look.
+            // Adding to the backlog triggers a sweep.
             active.add_backlog(1);
             active.remove_backlog(1);
             sleep(SWEEP_INTERVAL / 10).await;
@@ -149,15 +157,18 @@ async fn who_does_not_go_on_is_ended_when_too_much_waits_and_the_one_with_the_mo
         () = with_timeout(stalled.evicted()) => {}
         () = progressing => {}
     }
-    assert!(active.evicted().now_or_never().is_none(), "it goes on");
+    assert!(
+        active.evicted().now_or_never().is_none(),
+        "it makes progress"
+    );
     assert!(
         less.evicted().now_or_never().is_none(),
-        "there is room again"
+        "the port is below the limit again"
     );
 }
 
 #[test]
-fn who_has_the_most_is_ended_at_once_when_far_too_much_waits() {
+fn evicts_the_largest_backlog_immediately_above_the_hard_limit() {
     let port = Arc::<PortBudget>::default();
     let [less, most] = [1, 2].map(|parts| {
         let connection = ConnectionBudget::new(&port);
@@ -170,18 +181,18 @@ fn who_has_the_most_is_ended_at_once_when_far_too_much_waits() {
     less.add_backlog(8);
     assert!(
         !is_evicted(&less),
-        "what waits for the other is as good as free"
+        "the backlog of an evicted client does not count"
     );
     let third = ConnectionBudget::new(&port);
     third.add_backlog(BACKLOG_HARD_LIMIT / 4 * 3);
     assert!(
         is_evicted(&third),
-        "there is too much without the other, too"
+        "the remaining backlog is over the limit again"
     );
 }
 
 #[test]
-fn who_does_not_go_on_is_ended_before_one_that_has_somewhat_more() {
+fn evicts_a_stalled_client_before_a_slightly_larger_active_one() {
     let port = Arc::<PortBudget>::default();
     let [stalled, more] = [2, 3].map(|parts| {
         let connection = ConnectionBudget::new(&port);
@@ -195,7 +206,7 @@ fn who_does_not_go_on_is_ended_before_one_that_has_somewhat_more() {
 }
 
 #[test]
-fn who_has_read_everything_has_its_time_again() {
+fn reading_everything_resets_the_stall_count() {
     let connection = ConnectionBudget::new(&Arc::default());
     connection.add_backlog(1);
     assert!((1..STALLED_SWEEPS_MAX).all(|_| !connection.check_stalled()));
@@ -206,7 +217,7 @@ fn who_has_read_everything_has_its_time_again() {
 }
 
 #[test]
-fn who_has_the_most_calls_is_ended_when_there_are_too_many() {
+fn evicts_the_client_with_the_most_calls_above_the_limit() {
     let port = Arc::<PortBudget>::default();
     let is_evicted = |connection: &ConnectionBudget| connection.evicted().now_or_never().is_some();
     let [few, most, more] = [10, PORT_CALLS_MAX / 2, PORT_CALLS_MAX / 4].map(|count| {
@@ -224,7 +235,7 @@ fn who_has_the_most_calls_is_ended_when_there_are_too_many() {
     more.set_open_calls(PORT_CALLS_MAX - 10);
     assert!(
         !is_evicted(&few) && !is_evicted(&more),
-        "there is room again"
+        "the port is below the limit again"
     );
     drop((few, more));
     assert_eq!(port.calls.load(Ordering::Relaxed), 0);

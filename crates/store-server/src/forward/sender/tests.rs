@@ -1,4 +1,4 @@
-//! What a relay sends, and what it knows of it when a caller, a connection or a leader is gone.
+//! What the sender reports when the caller, the connection or the leader is lost.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::*;
 use crate::fixture::leading_status;
 use crate::forward::client::{client, connect};
 
-/// In a proposal, to be found in the bytes that arrive.
+/// A value that the test can find in the received bytes.
 const MARK: &[u8] = b"a value that can be found again";
 
 fn proposal() -> pb::Proposal {
@@ -39,7 +39,7 @@ fn far_deadline() -> Instant {
 }
 
 #[tokio::test]
-async fn where_nobody_listens_nothing_was_sent() {
+async fn a_refused_connection_means_not_sent() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer_addr = listener.local_addr().unwrap().to_string();
     drop(listener);
@@ -55,7 +55,7 @@ async fn where_nobody_listens_nothing_was_sent() {
 }
 
 #[tokio::test]
-async fn what_was_sent_before_the_connection_broke_may_be_proposed() {
+async fn a_connection_lost_after_sending_means_unknown() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer_addr = listener.local_addr().unwrap().to_string();
     let status = status_with_leader(&peer_addr);
@@ -73,7 +73,7 @@ async fn what_was_sent_before_the_connection_broke_may_be_proposed() {
 }
 
 #[tokio::test]
-async fn a_node_that_leads_no_longer_is_sent_nothing() {
+async fn sends_nothing_to_a_former_leader() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer_addr = listener.local_addr().unwrap().to_string();
     let status = status_with_leader(&peer_addr);
@@ -89,7 +89,7 @@ async fn a_node_that_leads_no_longer_is_sent_nothing() {
 }
 
 #[tokio::test]
-async fn a_caller_who_gives_up_takes_its_proposal_back() {
+async fn a_caller_that_times_out_withdraws_its_proposal() {
     let (queue, mut waiting) = mpsc::channel(1);
     let sender = ProposalSender { queue };
     let long_ago = Instant::now();

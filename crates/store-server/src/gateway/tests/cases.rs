@@ -1,4 +1,4 @@
-//! A request and an answer for each route, as JSON and as the generated types have them.
+//! A request and a response for each route, as JSON and as generated types.
 
 use bytes::Bytes;
 use prost::Message;
@@ -37,7 +37,7 @@ fn case(
     }
 }
 
-/// Numbers that no double holds.
+/// Includes numbers that a double cannot represent.
 fn header() -> Option<pb::ResponseHeader> {
     Some(pb::ResponseHeader {
         cluster_id: u64::MAX,
@@ -54,7 +54,7 @@ fn header_json() -> Value {
     })
 }
 
-/// The answer that is only a header, whatever it is called.
+/// Stands in for any response that has only a header.
 fn only_header() -> (pb::PutResponse, Value) {
     let response = pb::PutResponse {
         header: header(),

@@ -1,7 +1,7 @@
-//! Since when this leader has seen which members dead.
+//! Tracks how long this leader has seen each member dead.
 //!
-//! Owns the times, by the clock that its caller reads. A new leader begins anew, since it cannot
-//! know what happened before; so does one that lost its quorum: perhaps it is the one cut off.
+//! A new leader starts from zero, because it cannot know what happened before. So does a leader
+//! that lost its quorum, because it may be the one that is partitioned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,16 +12,16 @@ use tokio::time::Instant;
 
 use super::{MemberState, is_responsive};
 
-/// The members that are dead now, and since when that is known.
+/// The members that are currently dead, and when each was first seen dead.
 #[derive(Debug, Default)]
 pub(super) struct DeadMembers {
-    /// The term in which this node leads.
+    /// The term of these observations.
     term: u64,
     since: BTreeMap<NodeId, Instant>,
 }
 
 impl DeadMembers {
-    /// Takes note of who is dead at `now`. A sign of life, or doubt, ends a death.
+    /// Records which members are dead at `now`. Any other state resets a member's timer.
     pub(super) fn observe(
         &mut self,
         status: &RaftStatus,
@@ -43,7 +43,7 @@ impl DeadMembers {
         self.since = since.collect();
     }
 
-    /// Who has been dead for at least `long`.
+    /// The members that have been dead for at least `duration`.
     pub(super) fn dead_for(&self, duration: Duration, now: Instant) -> BTreeSet<NodeId> {
         let long_dead = |since: &Instant| now.saturating_duration_since(*since) >= duration;
         let dead = self.since.iter().filter(|(_, since)| long_dead(since));

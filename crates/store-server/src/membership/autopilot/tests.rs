@@ -1,4 +1,4 @@
-//! What the leader does about its members.
+//! The autopilot's decisions.
 
 use proptest::collection::btree_set;
 use proptest::prelude::*;
@@ -17,7 +17,7 @@ fn member(id: u64, name: &str) -> Member {
     }
 }
 
-/// The leader is node 1; everybody has the log up to 1000.
+/// The leader is node 1, and every member has the log up to index 1000.
 fn mesh(voters: &[(u64, &str)], learners: &[(u64, &str)]) -> RaftStatus {
     let members = |list: &[(u64, &str)]| list.iter().map(|(id, name)| member(*id, name)).collect();
     RaftStatus {
@@ -37,7 +37,7 @@ fn mesh(voters: &[(u64, &str)], learners: &[(u64, &str)]) -> RaftStatus {
     }
 }
 
-/// What is done when nobody has been dead for long.
+/// The plan when no member has been dead for a long time.
 fn decide(status: &RaftStatus, state_of: impl Fn(NodeId) -> MemberState) -> Option<Change> {
     plan(status, &BTreeSet::new(), state_of)
 }
@@ -55,7 +55,7 @@ fn dead(ids: &'static [u64]) -> impl Fn(NodeId) -> MemberState {
 }
 
 #[test]
-fn a_learner_gets_a_vote_when_it_caught_up() {
+fn promotes_a_learner_once_it_has_caught_up() {
     let mut status = mesh(THREE, &[(4, "d")]);
     assert_eq!(decide(&status, dead(&[])), Some(Change::Promote(NodeId(4))));
     status.matched.retain(|(id, _)| id.0 != 4);
@@ -65,13 +65,13 @@ fn a_learner_gets_a_vote_when_it_caught_up() {
     assert_eq!(
         decide(&status, dead(&[])),
         None,
-        "nothing is known of its log"
+        "its log position is unknown"
     );
 }
 
 #[test]
-fn a_learner_that_was_never_reached_gets_no_vote() {
-    // So short a log that even one who has nothing of it is not far behind.
+fn does_not_promote_a_learner_that_was_never_reached() {
+    // The log is so short that even an empty learner is within the allowed lag.
     let short = RaftStatus {
         last_log: 5,
         matched: vec![(NodeId(2), 5)],
@@ -82,7 +82,7 @@ fn a_learner_that_was_never_reached_gets_no_vote() {
     assert_eq!(
         decide(&short, |_| MemberState::Unknown),
         None,
-        "nobody saw it alive"
+        "gossip has not seen it alive"
     );
     let matching = |matched| RaftStatus {
         matched,
@@ -94,7 +94,7 @@ fn a_learner_that_was_never_reached_gets_no_vote() {
         responsive: vec![],
         ..short
     };
-    assert_eq!(decide(&silent, dead(&[])), None, "it answers no more");
+    assert_eq!(decide(&silent, dead(&[])), None, "it no longer responds");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn an_interrupted_change_is_finished_before_another_begins() {
 }
 
 #[test]
-fn nothing_is_done_without_leading_a_quorum() {
+fn does_nothing_unless_leader_with_quorum() {
     let status = mesh(THREE, &[(4, "d")]);
     let follower = RaftStatus {
         role: Role::Follower,
@@ -127,38 +127,42 @@ fn nothing_is_done_without_leading_a_quorum() {
 }
 
 #[test]
-fn a_successor_takes_the_vote_of_its_dead_namesake_only() {
+fn a_successor_replaces_only_a_dead_voter_of_the_same_name() {
     let status = mesh(THREE, &[(4, "c")]);
     let change = Change::Replace {
         dead: NodeId(3),
         successor: NodeId(4),
     };
     assert_eq!(decide(&status, dead(&[3])), Some(change));
-    assert_eq!(decide(&status, dead(&[])), None, "its namesake lives");
+    assert_eq!(
+        decide(&status, dead(&[])),
+        None,
+        "the voter of that name is alive"
+    );
     assert_eq!(
         decide(&status, dead(&[2])),
         None,
-        "another one's death is no reason"
+        "a different voter is dead"
     );
     assert_eq!(
         decide(&status, |_| MemberState::Unknown),
         None,
-        "no evidence is no reason"
+        "the voter's state is unknown"
     );
 }
 
 #[test]
-fn the_dead_get_no_vote_and_the_leader_is_not_dead() {
+fn never_promotes_a_dead_learner_or_replaces_the_leader() {
     assert_eq!(decide(&mesh(THREE, &[(4, "d")]), dead(&[4])), None);
     assert_eq!(
         decide(&mesh(THREE, &[(4, "a")]), dead(&[1])),
         None,
-        "gossip errs: I lead"
+        "gossip is wrong about the leader"
     );
 }
 
 #[test]
-fn a_dead_learner_is_forgotten_when_its_successor_is_there() {
+fn removes_a_dead_learner_once_it_has_a_successor() {
     let status = mesh(THREE, &[(4, "d"), (5, "d")]);
     assert_eq!(
         decide(&status, dead(&[4])),
@@ -169,7 +173,7 @@ fn a_dead_learner_is_forgotten_when_its_successor_is_there() {
 }
 
 #[test]
-fn votes_end_at_the_maximum_but_a_successor_still_replaces() {
+fn stops_promoting_at_the_voter_limit_but_still_replaces() {
     let full: Vec<(u64, &str)> = [1, 2, 3, 4, 5, 6, 7]
         .into_iter()
         .zip(["a", "b", "c", "d", "e", "f", "g"])
@@ -188,7 +192,7 @@ fn votes_end_at_the_maximum_but_a_successor_still_replaces() {
 
 const FIVE: &[(u64, &str)] = &[(1, "a"), (2, "b"), (3, "c"), (4, "d"), (5, "e")];
 
-/// `gone` are dead by gossip and silent to Raft, and have been for long.
+/// The members in `gone` have long been dead in gossip and unresponsive in Raft.
 fn plan_with_long_dead(
     voters: &[(u64, &str)],
     learners: &[(u64, &str)],
@@ -201,7 +205,7 @@ fn plan_with_long_dead(
 }
 
 #[test]
-fn the_long_dead_go_while_three_voters_and_a_living_quorum_remain() {
+fn removes_long_dead_members_while_three_voters_and_a_quorum_remain() {
     assert_eq!(
         plan_with_long_dead(FIVE, &[], &[5]),
         Some(Change::RemoveVoter(NodeId(5)))
@@ -217,31 +221,35 @@ fn the_long_dead_go_while_three_voters_and_a_living_quorum_remain() {
     );
     let learner = plan_with_long_dead(THREE, &[(4, "d")], &[4]);
     assert_eq!(learner, Some(Change::RemoveLearner(NodeId(4))));
-    // Of the four that remain two live, and they need three.
+    // Only two of the remaining four are alive, and the quorum is three.
     assert_eq!(plan_with_long_dead(FIVE, &[], &[3, 4, 5]), None);
 }
 
 #[test]
-fn whoever_answers_or_may_live_is_not_buried() {
+fn never_removes_a_member_that_responds_or_may_be_alive() {
     let status = mesh(FIVE, &[]);
     let long_dead = BTreeSet::from([NodeId(5)]);
     assert_eq!(
         plan(&status, &long_dead, dead(&[5])),
         None,
-        "it answers Raft"
+        "it responds to Raft"
     );
     let mut silent = status;
     silent.responsive.retain(|id| id.0 != 5);
     assert_eq!(plan(&silent, &long_dead, dead(&[])), None, "gossip sees it");
     let unknown = |_| MemberState::Unknown;
-    assert_eq!(plan(&silent, &long_dead, unknown), None, "nobody knows");
+    assert_eq!(
+        plan(&silent, &long_dead, unknown),
+        None,
+        "its state is unknown"
+    );
     let removed = Some(Change::RemoveVoter(NodeId(5)));
     assert_eq!(plan(&silent, &long_dead, dead(&[5])), removed);
     assert_eq!(decide(&silent, dead(&[5])), None, "it died just now");
 }
 
 #[test]
-fn a_death_counts_from_when_this_leader_saw_it() {
+fn dead_time_counts_from_this_leaders_first_observation() {
     let (start, hour) = (Instant::now(), Duration::from_secs(3600));
     let mut status = mesh(FIVE, &[]);
     status.responsive.retain(|id| id.0 != 5);
@@ -251,12 +259,12 @@ fn a_death_counts_from_when_this_leader_saw_it() {
     dead_members.observe(&status, dead(&[5]), start + hour / 2);
     assert_eq!(long_dead(&dead_members, start + hour / 2), 0);
     assert_eq!(long_dead(&dead_members, start + hour), 1);
-    // A moment of doubt, and it begins anew.
+    // A single unknown state resets the timer.
     dead_members.observe(&status, |_| MemberState::Unknown, start + hour);
     dead_members.observe(&status, dead(&[5]), start + hour);
     assert_eq!(long_dead(&dead_members, start + hour), 0);
     assert_eq!(long_dead(&dead_members, start + hour * 2), 1);
-    // So it does with another leadership, and without a quorum.
+    // So does a new term, or the loss of quorum.
     let elected = RaftStatus {
         term: status.term + 1,
         ..status.clone()
@@ -272,7 +280,7 @@ fn a_death_counts_from_when_this_leader_saw_it() {
     assert_eq!(long_dead(&dead_members, start + hour * 4), 0);
 }
 
-/// Who votes after the change.
+/// The voters after the change.
 fn voters_after(status: &RaftStatus, change: Change) -> BTreeSet<NodeId> {
     let mut voters: BTreeSet<NodeId> = status.voters.iter().map(|voter| voter.id).collect();
     match change {
@@ -299,10 +307,10 @@ fn ids(max: u64) -> impl Strategy<Value = BTreeSet<NodeId>> {
 }
 
 proptest! {
-    /// Whatever gossip says, and however the members came to be: where a quorum lives before a
-    /// change, one lives after it, and nobody goes who lives or may live.
+    /// For any membership and gossip state: a change keeps a working quorum if there was one, and
+    /// removes only members that are known to be dead.
     #[test]
-    fn no_plan_costs_the_quorum_or_a_living_member(
+    fn no_plan_loses_the_quorum_or_removes_a_live_member(
         voters in ids(9), learners in ids(12), responding in ids(12), dead in ids(12),
         unknown in ids(12), long_dead in ids(12), names in 1..13_u64,
     ) {

@@ -1,4 +1,4 @@
-//! What an operator may ask of the members, and what is refused.
+//! The validation of membership changes.
 
 use super::*;
 use crate::fixture::leading_status;
@@ -12,7 +12,7 @@ fn member(id: u64) -> Member {
     }
 }
 
-/// Node 1 leads; `silent` do not answer.
+/// Node 1 is the leader; the members in `silent` do not respond.
 fn mesh(voters: &[u64], learners: &[u64], silent: &[u64]) -> RaftStatus {
     let members = |ids: &[u64]| ids.iter().map(|id| member(*id)).collect();
     let others = || {
@@ -33,7 +33,7 @@ fn message<T: std::fmt::Debug>(result: Result<T, Status>) -> String {
 }
 
 #[test]
-fn a_member_goes_only_if_those_that_remain_keep_a_quorum() {
+fn removal_requires_a_quorum_of_the_remaining_voters() {
     let not_enough = errors::member_not_enough_started().message().to_owned();
     let healthy = mesh(&[1, 2, 3], &[4], &[]);
     for id in [1, 2, 3, 4] {
@@ -43,19 +43,20 @@ fn a_member_goes_only_if_those_that_remain_keep_a_quorum() {
         message(check_remove(&healthy, NodeId(9))),
         errors::member_not_found().message()
     );
-    // The dead one may go; a living one may not, for the dead one would be needed then.
+    // The dead voter can be removed. A live one cannot, because the quorum would then need the dead
+    // one.
     let one_dead = mesh(&[1, 2, 3], &[4], &[3]);
     assert!(check_remove(&one_dead, NodeId(3)).is_ok());
     assert_eq!(message(check_remove(&one_dead, NodeId(2))), not_enough);
     assert_eq!(message(check_remove(&one_dead, NodeId(1))), not_enough);
     assert!(check_remove(&one_dead, NodeId(4)).is_ok(), "it has no vote");
-    // The last voter stays, whatever learners there are.
+    // The last voter cannot be removed, even if there are learners.
     let alone = mesh(&[1], &[2], &[]);
     assert_eq!(message(check_remove(&alone, NodeId(1))), not_enough);
 }
 
 #[test]
-fn a_vote_is_for_a_learner_that_is_in_sync() {
+fn promotion_requires_a_learner_that_has_caught_up() {
     let status = mesh(&[1], &[2, 3], &[3]);
     assert!(check_promote(&status, NodeId(2)).is_ok());
     for (id, expected) in [
@@ -71,7 +72,7 @@ fn a_vote_is_for_a_learner_that_is_in_sync() {
 }
 
 #[test]
-fn a_members_address_is_one_url() {
+fn a_peer_address_is_exactly_one_url() {
     let address = |urls: &[&str]| {
         let urls: Vec<String> = urls.iter().map(|url| (*url).to_owned()).collect();
         peer_address(&urls)
@@ -99,7 +100,7 @@ fn a_members_address_is_one_url() {
 }
 
 #[test]
-fn only_a_node_without_a_mesh_is_taken_in() {
+fn only_a_node_without_a_mesh_can_be_added() {
     let reply = |mesh_id: u64, promised: bool| pb::IntroduceReply {
         node: Some(pb::Member {
             node_id: 4,
@@ -117,13 +118,13 @@ fn only_a_node_without_a_mesh_is_taken_in() {
         member(4)
     );
     for (node, address, expected) in [
-        (reply(9, false), address, "before"),
+        (reply(9, false), address, "former member"),
         (reply(8, false), address, "never merge"),
-        (reply(0, true), address, "promised"),
+        (reply(0, true), address, "bootstrapping"),
         (
             reply(0, false),
             "10.0.0.5:2380",
-            "calls itself 10.0.0.4:2380",
+            "advertises the address 10.0.0.4:2380",
         ),
     ] {
         let error = joinable(node, address, MeshId(9)).unwrap_err();

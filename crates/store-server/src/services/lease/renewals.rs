@@ -1,9 +1,8 @@
-//! Keep-alives of this node, gathered.
+//! Batches the keep-alives of all streams on this node into few proposals.
 //!
-//! Owns the gathering: while one proposal is under way, and some time after the last one, the leases
-//! of all streams that ask gather for the next, so that thousands of keep-alives a second are a few
-//! proposals, here or forwarded. A lease that is about to end cuts that time short. Never answers before the renewal
-//! is applied.
+//! While one proposal is in flight, and for an interval after it, new keep-alives collect in the
+//! next round. Thousands per second thus need only a few proposals. A lease that is about to expire
+//! shortens the interval. A keep-alive is acknowledged only after it has been applied.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,11 +25,12 @@ use crate::request::deadline::LeaderDeadline;
 use crate::request::response::{CommandResponse, WriteOutcome};
 use crate::write::Writer;
 
-/// A lease that has less time left, as far as this node knows, may not live until the next round: the clock that it
-/// sees may stand still for half a second, and so may the round, which has to get to the leader and to be committed then.
+/// A lease with less time left might not survive until the next round. This node's view of the
+/// lease clock can lag by half a second, the round can wait as long, and it must then reach the
+/// leader and commit.
 const EXPIRING_MS: u64 = 1_500;
 
-/// The way of keep-alives into the log. A clone is another handle.
+/// Renews leases in batched rounds. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Renewals {
     inner: Arc<Inner>,
@@ -39,15 +39,15 @@ pub(crate) struct Renewals {
 struct Inner {
     writer: Writer,
     limits: Limits,
-    /// Who comes first, joins first; others wait here while there is no room.
+    /// Keeps callers in order while the pending round is full.
     join_order: tokio::sync::Mutex<()>,
-    /// Those who wait for the proposal that is still to be made.
+    /// The round that has not been proposed yet.
     next: Mutex<Option<PendingRound>>,
-    /// One proposal is under way at a time. The last one.
+    /// Held while a proposal is in flight, so that there is only one at a time.
     last_round: tokio::sync::Mutex<Option<LastRound>>,
 }
 
-/// The last proposal, which the next one keeps a distance from.
+/// When the last round started, and how long the next one waits from then.
 #[derive(Clone, Copy)]
 struct LastRound {
     started: Instant,
@@ -56,33 +56,33 @@ struct LastRound {
 
 struct PendingRound {
     ids: Vec<i64>,
-    /// Told when one of them is about to end, or there is no room for more.
+    /// Notified when a lease is about to expire, or the round is full.
     urgent: Arc<Notify>,
     round: Round,
 }
 
-/// An outcome that many wait for.
+/// The result of a round, shared by all its callers.
 type Round = Shared<BoxFuture<'static, Result<Arc<RoundResult>, Status>>>;
 
-/// What became of the leases of a whole round.
+/// The new TTLs of all leases in a round.
 struct RoundResult {
     ttls: Vec<i64>,
     revision: i64,
 }
 
-/// What became of the leases that somebody asked for.
+/// One caller's part of a round's result.
 pub(crate) struct Renewal {
     round: Arc<RoundResult>,
     range: Range<usize>,
 }
 
 impl Renewal {
-    /// The seconds that each lives from now on, in the order of the request; 0 if there is none.
+    /// The new TTL of each lease in seconds, in request order; 0 if the lease does not exist.
     pub(crate) fn ttls(&self) -> &[i64] {
         &self.round.ttls[self.range.clone()]
     }
 
-    /// The newest revision then.
+    /// The store's revision after the round.
     pub(crate) fn revision(&self) -> i64 {
         self.round.revision
     }
@@ -101,33 +101,34 @@ impl Renewals {
         }
     }
 
-    /// Gives leases their whole time again. Where [`KEEP_ALIVES_MAX`] gather already, it is one of the next round:
-    /// nobody loses a lease because others ask a lot.
+    /// Resets the leases to their full TTL. If the pending round already has [`KEEP_ALIVES_MAX`]
+    /// leases, waits for the next one instead of failing, so that a busy client cannot cost another
+    /// its lease.
     ///
     /// # Errors
-    /// `Unavailable` for lack of a leader.
+    /// `Unavailable` if there is no leader.
     pub(crate) async fn keep_alive(&self, ids: &[i64]) -> Result<Renewal, Status> {
         let (round, range) = {
             let _first = self.inner.join_order.lock().await;
             loop {
                 match self.join(ids) {
                     Ok(joined) => break joined,
-                    // What becomes of it is told those whose it is.
+                    // The full round reports its result to its own callers.
                     Err(full) => drop(full.await),
                 }
             }
         };
         let round = round.await?;
-        // The leader's version would be at fault; no range of it may be trusted then.
+        // Only an incompatible leader sends too few TTLs, and then none of them can be trusted.
         if round.ttls.len() < range.end {
             return Err(Status::internal(
-                "skein: the leader left out leases; run the same version everywhere",
+                "skein: the leader's response omits leases; run the same version on all nodes",
             ));
         }
         Ok(Renewal { round, range })
     }
 
-    /// A place in the round that gathers, or the round, if it has none.
+    /// Adds the leases to the pending round. If it is full, returns that round as the error.
     fn join(&self, ids: &[i64]) -> Result<(Round, Range<usize>), Round> {
         let is_urgent = any_expiring(&self.inner.writer.local_image(), ids);
         let mut next = self
@@ -136,8 +137,8 @@ impl Renewals {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         let pending_round = next.get_or_insert_with(|| {
-            // A task of its own, because a stream whose client does not read is not polled, and
-            // must not hold up the round that it is part of, nor those behind.
+            // A separate task: a stream whose client does not read is not polled, and must not
+            // block its own round or later ones.
             let urgent = Arc::new(Notify::new());
             let round = tokio::spawn(self.inner.clone().round(urgent.clone()));
             let round = round.map(|result| {
@@ -158,7 +159,7 @@ impl Renewals {
 }
 
 impl PendingRound {
-    /// The place of these leases, if there is room.
+    /// Adds the leases and returns their range in the round; `None` if it is full.
     fn add(&mut self, ids: &[i64], is_urgent: bool) -> Option<Range<usize>> {
         let start = self.ids.len();
         let is_full = start > 0 && start + ids.len() > KEEP_ALIVES_MAX;
@@ -184,7 +185,7 @@ impl Inner {
             started,
             interval: KEEP_ALIVE_INTERVAL_MAX,
         });
-        // From here on nobody can join.
+        // From here on, new keep-alives go into the next round.
         let pending_round = self
             .next
             .lock()
@@ -207,8 +208,8 @@ impl Inner {
         }
     }
 
-    /// Has leases renewed by whoever leads. Twice does no harm, so nobody waits for one that leads no longer: leases
-    /// may be shorter than that takes to notice.
+    /// Renews the leases through the current leader. Renewal is idempotent, so it is retried as
+    /// soon as the leader changes: a lease may be shorter than the timeout of the first attempt.
     async fn renew(&self, ids: Vec<i64>) -> Result<WriteOutcome, Status> {
         let command = Command::KeepAlive(KeepAliveOp { ids, age_ms: 0 });
         let leader_deadline = LeaderDeadline::internal(&self.limits);
@@ -245,7 +246,7 @@ fn any_expiring(image: &Image, ids: &[i64]) -> bool {
     leases.any(|lease| lease.remaining_ms(clock_ms) < EXPIRING_MS)
 }
 
-/// What comes of `work`, unless another node gets to lead before.
+/// Runs `work`, or returns `None` as soon as another node becomes the leader.
 async fn until_leader_changes<T>(
     mut status: watch::Receiver<RaftStatus>,
     work: impl Future<Output = T>,
@@ -259,7 +260,7 @@ async fn until_leader_changes<T>(
     }
 }
 
-/// The time between two proposals, when the last one gave leases these seconds, 0 for one that is gone.
+/// The interval until the next round, given the TTLs of the last one (0 for a missing lease).
 fn round_interval(ttls: &[i64]) -> Duration {
     let shortest = ttls.iter().filter(|ttl| **ttl > 0).min();
     shortest.map_or(KEEP_ALIVE_INTERVAL_MAX, |ttl| {
@@ -281,12 +282,12 @@ mod tests {
     use crate::fixture::{leading_status, single_member};
 
     #[tokio::test]
-    async fn who_finds_a_round_full_is_in_the_next_one() {
+    async fn keep_alives_that_overflow_a_round_go_into_the_next() {
         let dir = tempfile::tempdir().unwrap();
         let (_stop, shutdown) = ShutdownTrigger::new();
         let (store, server) = single_member(dir.path(), shutdown).await;
         let renewals = Renewals::new(server.writer(), Limits::default());
-        // On this one thread both ask before the round's task runs.
+        // On a single thread, both join before the round's task runs.
         let most = vec![7; KEEP_ALIVES_MAX];
         let (first, second) = tokio::join!(renewals.keep_alive(&most), renewals.keep_alive(&[8]));
         assert_eq!(first.unwrap().round.ttls.len(), KEEP_ALIVES_MAX);
@@ -295,12 +296,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_waits_for_one_that_leads_no_longer() {
+    async fn stops_waiting_when_another_node_becomes_leader() {
         let status = watch::Sender::new(leading_status());
         let waits = tokio::spawn(until_leader_changes(status.subscribe(), pending::<()>()));
         tokio::task::yield_now().await;
         status.send_modify(|now| now.committed += 1);
-        // There may be an answer still, as long as there is no other one.
+        // The reply may still arrive as long as there is no new leader.
         let leader = status.send_replace(RaftStatus {
             leader: None,
             ..leading_status()
@@ -319,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_waits_for_more_unless_it_is_full_or_one_is_about_to_end() {
+    fn a_round_is_urgent_when_full_or_a_lease_is_expiring() {
         let mut round = PendingRound {
             ids: Vec::new(),
             urgent: Arc::default(),
@@ -335,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_is_about_to_end_when_it_has_less_than_a_second_and_a_half() {
+    fn a_lease_is_expiring_below_a_second_and_a_half() {
         let mut machine = Machine::new();
         for (id, ttl) in [(1, 3), (2, 60)] {
             let grant = Command::Grant(GrantOp { id, ttl, age_ms: 0 });
@@ -359,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn short_leases_wait_less_and_none_waits_longer_than_the_limit() {
+    fn the_round_interval_follows_the_shortest_ttl_up_to_the_limit() {
         assert_eq!(round_interval(&[300, 2, 0, 60]), Duration::from_millis(100));
         assert_eq!(round_interval(&[300, 5]), Duration::from_millis(250));
         assert_eq!(round_interval(&[10]), KEEP_ALIVE_INTERVAL_MAX);

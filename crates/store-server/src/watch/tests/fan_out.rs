@@ -1,4 +1,4 @@
-//! What an event costs each of many streams.
+//! The cost of delivering an event to many streams.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

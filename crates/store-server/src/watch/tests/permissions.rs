@@ -1,4 +1,4 @@
-//! Watchers whose rights come and go.
+//! Watches while permissions are granted and revoked.
 
 use store_mvcc::{Access, AuthOp, PasswordHash, Permission, TokenKey};
 
@@ -12,7 +12,8 @@ impl Fixture {
         self.apply(Command::Auth(op));
     }
 
-    /// A store in which `u` may read `a/` by one role and `b/` by another, and a session of `u`.
+    /// A store in which the user `u` may read `a/` through one role and `b/` through another, and a
+    /// session of that user.
     fn guarded() -> (Self, Client) {
         let mut fixture = Self::new();
         let user = |name: &str| AuthOp::AddUser {
@@ -67,7 +68,7 @@ fn below(prefix: &'static str) -> WatchCreateRequest {
 }
 
 #[tokio::test]
-async fn what_may_not_be_read_is_not_watched() {
+async fn a_watch_needs_read_permission() {
     let (fixture, mut client) = Fixture::guarded();
     for request in [key("c"), below("a"), everything(0), key("a0")] {
         let response = client.create(request).await;
@@ -84,14 +85,14 @@ async fn what_may_not_be_read_is_not_watched() {
 }
 
 #[tokio::test]
-async fn a_watcher_that_loses_its_right_is_ended_and_gets_nothing_more() {
+async fn revoking_a_permission_cancels_the_watcher_and_drops_its_events() {
     let (mut fixture, mut client) = Fixture::guarded();
     let first = client.create(below("a/")).await.watch_id;
     let second = client.create(below("b/")).await.watch_id;
     fixture.put("a/1", "seen");
     let seen = client.next().await;
     assert_eq!((seen.watch_id, seen.events.len()), (first, 1));
-    // Made and handed out before the right is gone, and not taken yet.
+    // Delivered to the mailbox before the permission is revoked, but not sent yet.
     fixture.put("a/2", "pending");
     fixture.published().await;
     fixture.change(revoke("a"));
@@ -104,11 +105,14 @@ async fn a_watcher_that_loses_its_right_is_ended_and_gets_nothing_more() {
     assert_eq!((other.watch_id, other.events.len()), (second, 1));
     assert!(client.is_quiet().await);
     fixture.change(grant("u", "a"));
-    assert!(!client.create(below("a/")).await.canceled, "it may again");
+    assert!(
+        !client.create(below("a/")).await.canceled,
+        "the permission is granted again"
+    );
 }
 
 #[tokio::test]
-async fn an_idle_watcher_hears_of_its_end_at_once_and_history_is_not_read_out() {
+async fn revocation_immediately_cancels_idle_and_catching_up_watchers() {
     let (mut fixture, mut client) = Fixture::guarded();
     client.create(below("a/")).await;
     let waits = tokio::spawn(async move {
@@ -134,7 +138,7 @@ async fn an_idle_watcher_hears_of_its_end_at_once_and_history_is_not_read_out() 
 }
 
 #[tokio::test]
-async fn a_password_that_changed_ends_the_watchers_of_its_user() {
+async fn a_password_change_cancels_the_users_watchers() {
     let (mut fixture, mut client) = Fixture::guarded();
     client.create(below("a/")).await;
     fixture.change(AuthOp::ChangePassword {

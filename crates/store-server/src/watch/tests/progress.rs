@@ -41,7 +41,7 @@ async fn cancelling_a_future_watcher_releases_the_progress_response() {
 }
 
 #[tokio::test]
-async fn periodic_notices_skip_a_watcher_until_it_has_reached_its_start() {
+async fn periodic_notifications_skip_a_watcher_until_it_has_reached_its_start() {
     let mut fixture = Fixture::with_limits(Limits {
         watch_progress_interval: Duration::from_millis(5),
         ..Limits::default()

@@ -77,7 +77,7 @@ fn assert_lockout<T: std::fmt::Debug>(result: Result<T, Status>) {
 }
 
 #[tokio::test]
-async fn a_certificate_has_the_rights_of_its_user_on_every_node_and_a_token_wins() {
+async fn a_certificate_has_its_users_permissions_on_every_node_and_a_token_wins() {
     let mesh = Mesh::form(3).await;
     let (root_token, ann_token) = enable_auth(mesh.node(0)).await;
     for node in mesh.running() {
@@ -128,7 +128,7 @@ async fn the_json_gateway_uses_the_certificate_except_for_web_pages() {
 }
 
 #[tokio::test]
-async fn streams_of_a_certificate_follow_its_rights_and_not_its_password() {
+async fn certificate_streams_survive_a_password_change_but_not_a_revocation() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let (root, _) = enable_auth(node).await;
