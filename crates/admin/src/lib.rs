@@ -1,7 +1,7 @@
-//! The admin address: metrics, readiness, the config in force and the mesh's status over HTTP.
+//! The admin HTTP server: metrics, readiness, the active config and the mesh status.
 //!
-//! Owns the HTTP of it. Never knows what it serves: the node answers through [`AdminSource`]. Read-only:
-//! nothing here changes anything, so a stray request cannot hurt.
+//! This crate handles HTTP only; the node supplies the content through [`AdminSource`]. Every
+//! endpoint is read-only.
 
 mod pages;
 mod server;

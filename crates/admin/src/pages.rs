@@ -1,6 +1,4 @@
-//! One request to one answer.
-//!
-//! Owns paths, methods and content types. Never touches a socket.
+//! Routes an admin request to its page and builds the response. Does no I/O.
 
 use bytes::Bytes;
 use http::{Method, Response, StatusCode, header};
@@ -8,38 +6,31 @@ use http_body_util::Full;
 use serde_json::{Value, json};
 use telemetry::Exposition;
 
-/// What the node tells about itself. Called where blocking is allowed, a few at a time.
+/// Supplies the content of the admin pages. The methods may block, and may be called concurrently.
 pub trait AdminSource: Send + Sync + 'static {
     /// All metrics in OpenMetrics text.
     fn metrics(&self) -> String;
     /// Whether this node should be sent traffic.
     fn readiness(&self) -> Readiness;
-    /// The compiled config in force.
+    /// The active config.
     fn config_dump(&self) -> Value;
-    /// Every node of the mesh as this node knows it.
+    /// The status of every node in the mesh, as seen from this node.
     fn status(&self) -> Value;
 }
 
 /// Whether this node should be sent traffic, and if not, why.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Readiness {
-    /// Traffic is welcome.
+    /// The node can serve traffic.
     Ready {
-        /// What is wrong with this node all the same.
+        /// A problem that does not affect readiness, such as a failed store.
         warning: Option<String>,
     },
-    /// Traffic should go elsewhere.
+    /// The node should not receive traffic, for this reason.
     NotReady(String),
 }
 
-const INDEX: &str = "\
-skein admin (read-only)
-
-/ready        200 when this node should be sent traffic, with what is wrong all the same; else 503 and why
-/metrics      Prometheus text or OpenMetrics, by the Accept header
-/config_dump  the compiled config in force, JSON
-/status       every node of the mesh as this node knows it, JSON
-";
+const INDEX: &str = "skein admin (read-only)\n\n/ready        200 if this node should receive traffic, otherwise 503 with the reason\n/metrics      Prometheus text or OpenMetrics, selected by the Accept header\n/config_dump  the active config, as JSON\n/status       the status of every node in the mesh, as JSON\n";
 
 /// The parts of a request that the response depends on.
 #[derive(Debug)]
@@ -51,18 +42,18 @@ pub(crate) struct Query {
     pub(crate) is_trusted: bool,
 }
 
-/// Answers one request.
+/// Builds the response to one request.
 pub(crate) fn respond(query: &Query, source: &dyn AdminSource) -> Response<Full<Bytes>> {
     let (method, path) = (&query.method, query.path.as_str());
     if !matches!(
         path,
         "/" | "/ready" | "/metrics" | "/config_dump" | "/status"
     ) {
-        let body = json!({ "error": format!("nothing is at {path}; see / for what is") });
+        let body = json!({ "error": format!("{path} not found; see / for the list of endpoints") });
         return build_response(StatusCode::NOT_FOUND, JSON, body.to_string());
     }
     if method != Method::GET && method != Method::HEAD {
-        let body = json!({ "error": "the admin address is read-only; use GET" });
+        let body = json!({ "error": "the admin port is read-only; use GET" });
         let mut response = build_response(StatusCode::METHOD_NOT_ALLOWED, JSON, body.to_string());
         response
             .headers_mut()
@@ -95,8 +86,8 @@ pub(crate) fn respond(query: &Query, source: &dyn AdminSource) -> Response<Full<
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
-const UNTRUSTED: &str = "off loopback only /ready and /metrics are served; to read this page, connect \
-    over loopback, or start the node with --admin-trusted-ca-file and present a client certificate";
+const UNTRUSTED: &str = "only /ready and /metrics are served to remote clients; connect over loopback, or start the \
+     node with --admin-trusted-ca-file and present a client certificate";
 
 fn metrics(exposition: Exposition, source: &dyn AdminSource) -> Response<Full<Bytes>> {
     let mut response = build_response(StatusCode::OK, TEXT, exposition.body(source.metrics()));
@@ -165,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn an_untrusted_client_gets_readiness_and_metrics_only() {
+    fn untrusted_clients_get_only_readiness_and_metrics() {
         let node = FixedSource(Readiness::Ready { warning: None });
         let status = |path| respond(&query(Method::GET, path, false), &node).status();
         assert_eq!(["/ready", "/metrics"].map(status), [200; 2]);
@@ -173,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn readiness_is_the_status_code() {
+    fn readiness_determines_the_status_code() {
         let ready = |warning: Option<&str>| {
             let warning = warning.map(str::to_owned);
             FixedSource(Readiness::Ready { warning })
@@ -188,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_can_be_changed_and_unknown_paths_are_named() {
+    fn rejects_writes_and_unknown_paths() {
         let node = FixedSource(Readiness::Ready { warning: None });
         for path in ["/", "/ready", "/metrics", "/config_dump", "/status"] {
             assert_eq!(status_of(Method::GET, path, &node), 200, "{path}");

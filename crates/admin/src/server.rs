@@ -1,7 +1,7 @@
-//! The accept loop of the admin address.
+//! The accept loop of the admin port, and its access control.
 //!
-//! Owns its connections, and who may read the config. Never lets a slow or hostile client hold more than
-//! its share: connections, head size and head time are bounded.
+//! The number of connections, the size of a request head and the time to send it are limited, so a
+//! slow or hostile client cannot exhaust the port.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -23,9 +23,9 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use crate::pages::{AdminSource, Query, respond};
 
-/// Connections served at one time. One more closes the oldest, so idle ones cannot block `/ready`.
+/// At this limit a new connection closes the oldest, so idle ones cannot block `/ready`.
 const CONNECTIONS_MAX: usize = 128;
-/// Answers that are put together at one time; more wait.
+/// Pages rendered concurrently; further requests wait.
 const CONCURRENT_RENDERS_MAX: usize = 2;
 /// Requests in flight on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 4;
@@ -33,30 +33,30 @@ const STREAMS_MAX: u32 = 4;
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// The time for a request head to arrive, and for an idle connection to send its next one.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// The whole life of a connection: scrapers reconnect, slow readers do not pile up.
+/// The maximum lifetime of a connection, so that slow readers do not pile up. Scrapers reconnect.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(120);
-/// The wait after a failed accept (no file descriptors, say), so that it does not spin.
+/// The delay after a failed accept (for example, out of file descriptors), to avoid spinning.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The admin server's settings. A clone serves another socket.
+/// The admin server. Clone it to serve another socket.
 #[derive(Clone)]
 pub struct AdminServer {
     /// The source of the pages.
     pub source: Arc<dyn AdminSource>,
-    /// The port's certificates; `None` for plain text.
+    /// The port's certificates; `None` for plaintext.
     pub tls: Option<Arc<Credentials>>,
-    /// Whether clients off loopback may read the config and the status.
+    /// Whether non-loopback clients may read the config and the status.
     pub trusts_remote_clients: bool,
     /// Counts connections that do not speak the port's protocol.
     pub protocol_mismatches: Counter,
 }
 
 impl AdminServer {
-    /// Answers requests until dropped.
+    /// Serves requests until the future is dropped.
     pub async fn serve(self, listener: TcpListener) {
         let mut by_age = VecDeque::<AbortHandle>::new();
         let permits = Arc::new(Semaphore::new(CONCURRENT_RENDERS_MAX));
-        // They end with this.
+        // Dropping the set aborts the connections.
         let mut connections = JoinSet::new();
         loop {
             while connections.try_join_next().is_some() {}
@@ -79,7 +79,7 @@ impl AdminServer {
                     }));
                 }
                 Err(error) => {
-                    tracing::warn!(fault = %error, "cannot accept on the admin address");
+                    tracing::warn!(fault = %error, "failed to accept a connection on the admin port");
                     tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
@@ -114,12 +114,12 @@ impl AdminServer {
             .header_read_timeout(HEAD_TIMEOUT)
             .max_buf_size(HEAD_BYTES_MAX);
         builder.http2().max_concurrent_streams(STREAMS_MAX);
-        // TLS offers HTTP/2. Detecting it has no timeout of its own, so plain text goes without.
+        // HTTP/2 is offered over TLS only, because protocol detection has no timeout of its own.
         if self.tls.is_none() {
             builder = builder.http1_only();
         }
         let connection = builder.serve_connection(TokioIo::new(stream), service);
-        // A broken or late client ends only itself.
+        // An error or timeout affects only this connection.
         if let Ok(Err(error)) = tokio::time::timeout(CONNECTION_TIMEOUT, connection).await
             && error.downcast_ref().is_some_and(hyper::Error::is_parse)
         {
@@ -128,7 +128,7 @@ impl AdminServer {
     }
 }
 
-/// A large config takes a while to write out: not on a thread that gossip waits for.
+/// Renders on the blocking pool: a large config takes a while, and this thread also runs gossip.
 async fn handle_request(
     query: Query,
     source: Arc<dyn AdminSource>,
@@ -139,7 +139,7 @@ async fn handle_request(
         "/ready" => None,
         _ => Some(permits.acquire_owned().await.map_err(|_| HandlerError)?),
     };
-    // The work goes on when nobody waits for it any more, and counts as long.
+    // Rendering continues if the client disconnects, so the closure holds the permit.
     let rendering = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         respond(&query, &*source)
@@ -147,9 +147,9 @@ async fn handle_request(
     rendering.await.map_err(|_| HandlerError)
 }
 
-/// Writing the answer ended in a panic; the connection is closed.
+/// Rendering the page panicked; the connection is closed.
 #[derive(Debug, thiserror::Error)]
-#[error("the answer was lost")]
+#[error("the admin request handler panicked")]
 struct HandlerError;
 
 #[cfg(test)]
@@ -187,7 +187,7 @@ mod tests {
         }
     }
 
-    /// Its metrics take until they have been waited for twice: as they begin, and to let them end.
+    /// `metrics` waits at the barrier twice: when it starts, and before it returns.
     struct Slow(Barrier);
 
     impl AdminSource for Slow {
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_counts_until_it_ends_though_its_caller_left() {
+    async fn a_cancelled_request_holds_its_permit_until_rendering_ends() {
         let (source, permits) = (Arc::new(Slow(Barrier::new(2))), Arc::new(Semaphore::new(1)));
         let query = Query {
             method: http::Method::GET,
@@ -217,7 +217,7 @@ mod tests {
             is_trusted: true,
         };
         let request = handle_request(query, source.clone(), permits.clone());
-        // It is asked once, and given up.
+        // Poll the request once, then drop it.
         assert!(tokio::time::timeout(Duration::ZERO, request).await.is_err());
         source.0.wait();
         let available = permits.available_permits();
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn garbage_closes_its_connection_and_the_next_one_is_served() {
+    async fn garbage_closes_only_its_own_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, admin) = (listener.local_addr().unwrap(), server());
         let protocol_mismatches = admin.protocol_mismatches.clone();
@@ -246,7 +246,7 @@ mod tests {
         let mut text = String::new();
         good.read_to_string(&mut text).await.unwrap();
         assert!(text.starts_with("HTTP/1.1 200 OK"), "{text}");
-        // It was counted before its answer ended, and whoever is served is not.
+        // Only the first connection counts as a mismatch.
         assert_eq!(protocol_mismatches.get(), 1);
         serving.abort();
     }

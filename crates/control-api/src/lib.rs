@@ -1,8 +1,7 @@
-//! Skein's own control interface (`skein.v1`): changing the config, and asking about the mesh.
+//! Skein's control API (`skein.v1`): applying config and inspecting the mesh.
 //!
-//! Owns the messages, the clients and the server traits that `proto/control.proto` declares, and
-//! the words that both sides must spell alike. Never decides: the node serves it, the command line
-//! asks.
+//! Contains the messages, clients and server traits generated from `proto/control.proto`, and the
+//! constants that both sides share. The node implements the services, and the CLI calls them.
 
 mod tolerance;
 
@@ -27,11 +26,12 @@ pub mod v1 {
     include!("generated/skein.v1.rs");
 }
 
-/// How the message of a refused config begins; resource, path, fault and remedy follow.
+/// The prefix of the error message for a rejected config. The resource, path, error and remedy
+/// follow.
 pub const REFUSAL_PREFIX: &str = "skein: config refused: ";
 
-/// The largest message either way, in bytes. A larger request is refused with `OUT_OF_RANGE` before
-/// it is read; set it on clients and servers, whose own default (4 MiB) is smaller.
+/// The maximum size of a request or response, in bytes. A larger request fails with `OUT_OF_RANGE`
+/// before it is read. Set it on clients and servers, whose default of 4 MiB is smaller.
 pub const MESSAGE_BYTES_MAX: usize = 32 << 20;
 
 #[cfg(test)]
@@ -41,20 +41,20 @@ mod tests {
     use super::v1;
 
     #[test]
-    fn an_answer_of_a_newer_node_is_still_read() {
+    fn ignores_unknown_fields_from_a_newer_node() {
         let response = v1::ApplyResponse {
             config_revision: 7,
             revision: 42,
             changes: Vec::new(),
         };
         let mut bytes = response.encode_to_vec();
-        // Field 99, a varint: what a later version may add.
+        // Field 99, a varint, as a later version might add.
         bytes.extend([0x98, 0x06, 0x01]);
         assert_eq!(v1::ApplyResponse::decode(&bytes[..]), Ok(response));
     }
 
     #[test]
-    fn a_state_that_this_version_does_not_know_reads_as_unspecified() {
+    fn an_unknown_state_decodes_as_unspecified() {
         let node = v1::NodeStatus {
             state: 77,
             ..Default::default()

@@ -1,4 +1,4 @@
-//! How many more failures the store survives, from a status and the ids of the voters.
+//! Computes how many more voter failures the store cluster can survive.
 
 use crate::v1::{ConfigState, NodeStatus, Role, StatusResponse};
 
@@ -19,7 +19,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dead_and_stopped_voters_use_up_the_tolerance_and_learners_add_none() {
+    fn dead_and_stopped_voters_reduce_the_tolerance_and_learners_do_not_count() {
         let node = |id, role: Role, state: ConfigState| NodeStatus {
             id,
             role: role.into(),

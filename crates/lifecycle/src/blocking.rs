@@ -1,12 +1,12 @@
-//! Computations that would hold others up.
+//! Runs long computations without stalling the other tasks on the thread.
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Runs `work`, which computes for long, while the other tasks of this thread go on elsewhere. A
-/// hundredth of a second is long: heartbeats wait behind it.
+/// Runs the CPU-bound `work` after moving this thread's other tasks to another thread. Use it for
+/// anything that may take 10 ms or more, which would delay heartbeats.
 ///
-/// Handing the others over wakes a thread, so what is short should just run. A runtime of one thread
-/// alone has nobody to hand them to.
+/// The handoff wakes a thread, so run short work directly. Unlike Tokio's function of the same
+/// name, this also works on a current-thread runtime, where it simply calls `work`.
 pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|handle| handle.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
@@ -21,9 +21,9 @@ mod tests {
 
     use super::*;
 
-    /// The work waits for what only another task can do.
+    /// The work blocks until another task has run.
     #[test]
-    fn the_other_tasks_of_the_only_thread_go_on() {
+    fn other_tasks_keep_running_on_a_single_worker() {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .build()
@@ -37,12 +37,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn where_nobody_can_take_them_it_just_runs() {
+    async fn runs_inline_on_a_current_thread_runtime() {
         assert_eq!(block_in_place(|| 7), 7);
     }
 
     #[test]
-    fn no_runtime_is_needed() {
+    fn runs_inline_without_a_runtime() {
         assert_eq!(block_in_place(|| 7), 7);
     }
 }

@@ -15,15 +15,15 @@ impl Executor {
     /// Starts a thread called `name`.
     ///
     /// # Errors
-    /// The system has no more threads or file descriptors.
+    /// The process is out of threads or file descriptors.
     pub fn start(name: &str) -> io::Result<Self> {
         Self::build(name, || {})
     }
 
-    /// Starts a thread called `name` with a lower priority than the others.
+    /// Starts a low-priority thread called `name`.
     ///
     /// # Errors
-    /// The system has no more threads or file descriptors.
+    /// The process is out of threads or file descriptors.
     pub fn start_low_priority(name: &str) -> io::Result<Self> {
         Self::build(name, crate::lower_thread_priority)
     }
@@ -41,7 +41,8 @@ impl Executor {
         })
     }
 
-    /// Calls `start` on this thread. The tasks and sockets that it creates belong to the executor.
+    /// Calls `start` on the current thread, in the executor's context: the tasks and sockets that
+    /// it creates belong to the executor.
     pub fn enter<T>(&self, start: impl FnOnce() -> T) -> T {
         let _entered = self.handle.enter();
         start()

@@ -1,7 +1,6 @@
-//! How a process runs and begins to end: signals, a shutdown that everybody can await, supervised tasks,
-//! long computations beside and behind them.
+//! Process lifecycle: signals, shutdown, supervised tasks, and running work off the hot path.
 //!
-//! Owns nothing of the product's meaning. Never decides what to drain or in which order.
+//! This crate knows nothing about Skein itself. The node decides what to drain, and in which order.
 
 mod blocking;
 mod executor;

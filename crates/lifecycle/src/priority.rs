@@ -1,28 +1,28 @@
-//! Work that nobody waits for, behind what somebody waits for.
+//! Runs background work at a lower scheduling priority.
 
 use std::panic::resume_unwind;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 
-/// How much this yields to others (`nice`): it gets a quarter of what an equal would get, so it goes
-/// on even where all cores are busy for ever.
+/// The `nice` value of background threads. They get about a quarter of the CPU time of a normal
+/// thread, so they make progress even when all cores are busy.
 const NICENESS: i32 = 5;
 
-/// From now on this thread yields to all others. It cannot take that back without special rights.
+/// Lowers the scheduling priority of the calling thread. Raising it again requires privileges.
 pub fn lower_thread_priority() {
-    // On Linux this is the calling thread alone. Where it is refused, all are equal, as before.
+    // On Linux this affects only the calling thread.
     if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
-        tracing::debug!(fault = %error, "background work runs as everything else does");
+        tracing::debug!(fault = %error, "failed to lower the priority of a background thread");
     }
 }
 
-/// Does `work` on a thread of its own that yields to all others; on this one, if the system has no
-/// more threads. Blocks until it is done.
+/// Runs `work` on a new low-priority thread and blocks until it returns. Falls back to the calling
+/// thread if no thread can be spawned.
 pub fn run_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     let slot = Mutex::new(Some(work));
     let run = || {
         let work = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
-        work.expect("it is run once")()
+        work.expect("the work runs only once")()
     };
     let run_niced = || {
         lower_thread_priority();
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_work_yields_and_its_caller_does_not() {
+    fn lowers_the_priority_of_the_work_but_not_of_the_caller() {
         let before = getpriority_process(None).unwrap();
         let during = run_low_priority(|| getpriority_process(None).unwrap());
         assert_eq!(during, before.max(NICENESS));
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "on purpose")]
-    fn a_panic_is_the_callers() {
+    fn a_panic_propagates_to_the_caller() {
         run_low_priority(|| panic!("on purpose"));
     }
 }

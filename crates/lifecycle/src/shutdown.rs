@@ -1,51 +1,51 @@
-//! One request to stop, seen by all who hold a [`Shutdown`].
+//! Shutdown notification and signal handling.
 //!
-//! Owns the request. Never forces anything: deadlines belong to those who drain.
+//! Shutdown is cooperative: each component enforces its own drain deadline.
 
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-/// Asks every holder of the paired [`Shutdown`] to stop; dropping it asks too.
+/// Notifies every paired [`Shutdown`], when requested or when dropped.
 #[derive(Debug)]
 pub struct ShutdownTrigger {
     requested: watch::Sender<bool>,
 }
 
-/// A cheap handle that knows whether stopping was requested.
+/// A cheap handle for observing a shutdown request.
 #[derive(Debug, Clone)]
 pub struct Shutdown {
     requested: watch::Receiver<bool>,
 }
 
 impl ShutdownTrigger {
-    /// A trigger with its first handle.
+    /// Creates a trigger and its first handle.
     pub fn new() -> (Self, Shutdown) {
         let (tx, rx) = watch::channel(false);
         (Self { requested: tx }, Shutdown { requested: rx })
     }
 
-    /// Another handle.
+    /// Creates another handle.
     pub fn handle(&self) -> Shutdown {
         Shutdown {
             requested: self.requested.subscribe(),
         }
     }
 
-    /// Requests the stop; a second call changes nothing.
+    /// Requests shutdown. Idempotent.
     pub fn request(&self) {
         self.requested.send_replace(true);
     }
 }
 
 impl Shutdown {
-    /// Whether the stop was requested.
+    /// Whether shutdown has been requested.
     pub fn is_requested(&self) -> bool {
         *self.requested.borrow()
     }
 
-    /// Returns when the stop is requested, at once if it was.
+    /// Waits until shutdown has been requested.
     pub async fn requested(&mut self) {
-        // An error means that the trigger is gone: nobody could ask any more, so stop.
+        // An error means that the trigger was dropped, which counts as a request.
         let _ = self.requested.wait_for(|requested| *requested).await;
     }
 }
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_request_reaches_every_handle_early_and_late() {
+    async fn a_request_reaches_existing_and_new_handles() {
         let (trigger, shutdown) = ShutdownTrigger::new();
         let mut early = shutdown.clone();
         let waiting = tokio::spawn(async move { early.requested().await });
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lost_trigger_counts_as_a_request() {
+    async fn dropping_the_trigger_requests_shutdown() {
         let (trigger, mut shutdown) = ShutdownTrigger::new();
         drop(trigger);
         shutdown.requested().await;

@@ -1,6 +1,6 @@
 //! Notifications for a service manager such as systemd (`sd_notify`).
 //!
-//! Owns the messages. Does nothing unless `NOTIFY_SOCKET` is set.
+//! These functions do nothing unless `NOTIFY_SOCKET` is set.
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ pub fn ready() {
     send(NotifyState::Ready);
 }
 
-/// Reports that the process has begun to stop.
+/// Reports that the process is shutting down.
 pub fn stopping() {
     send(NotifyState::Stopping);
 }
 
 /// Sets the line that `systemctl status` shows.
 pub fn status(text: &str) {
-    // A line break would begin another assignment.
+    // A line break would start another assignment.
     send(NotifyState::Status(&text.replace(char::is_control, " ")));
 }
 
@@ -37,6 +37,6 @@ pub async fn feed_watchdog() {
 
 fn send(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
-        tracing::warn!(%error, "cannot notify the service manager");
+        tracing::warn!(%error, "failed to notify the service manager");
     }
 }

@@ -1,6 +1,7 @@
-//! Long-running tasks with names, whose death is noticed.
+//! Supervision of named long-running tasks.
 //!
-//! Owns the join handles. Never restarts a task: what a fault means is decided by the node.
+//! A task that exits or panics is recorded as a failure. It is never restarted: the node decides
+//! what to do.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -10,12 +11,12 @@ use tokio::sync::watch;
 
 use tokio::task::{AbortHandle, JoinHandle};
 
-/// A task that ended although it should have run on.
+/// A task that exited unexpectedly.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskFailure {
     /// The task's name.
     pub task: &'static str,
-    /// What it said: a panic message, or that it returned.
+    /// The cause: the panic message, or that the task returned.
     pub error: String,
 }
 
@@ -35,14 +36,14 @@ struct Inner {
 #[derive(Debug)]
 struct Running {
     work: AbortHandle,
-    /// Ends right after the work.
+    /// Records a failure, and exits right after the task does.
     watcher: JoinHandle<()>,
 }
 
 impl Tasks {
-    /// Runs `task` under `name` on the current runtime. Its end before [`Tasks::stop`] is a fault.
+    /// Spawns `task` on the current runtime. If it exits before [`Tasks::stop`], that is a failure.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        // The runtime's own part is then compiled once, and not for each task.
+        // Boxing keeps Tokio's spawn code from being monomorphized for each task.
         self.spawn_boxed(name, Box::pin(task));
     }
 
@@ -63,17 +64,17 @@ impl Tasks {
         self.lock().running.push(Running { work, watcher });
     }
 
-    /// The faults so far, oldest first.
+    /// The failures so far, oldest first.
     pub fn failures(&self) -> Vec<TaskFailure> {
         self.lock().failures.borrow().clone()
     }
 
-    /// The faults, whenever there is one more.
+    /// Subscribes to the list of failures.
     pub fn watch_failures(&self) -> watch::Receiver<Vec<TaskFailure>> {
         self.lock().failures.subscribe()
     }
 
-    /// Waits for the first fault; for ever if there is none until [`Tasks::stop`].
+    /// Waits for the first failure. Never returns if there is none.
     pub async fn first_failure(&self) -> TaskFailure {
         let mut failures = self.watch_failures();
         let found = failures.wait_for(|errors| !errors.is_empty()).await;
@@ -83,20 +84,20 @@ impl Tasks {
         }
     }
 
-    /// From now on the end of a task is no fault.
+    /// From now on, a task that exits is not a failure.
     pub fn expect_exits(&self) {
         self.lock().stopping = true;
     }
 
-    /// Ends every task; does not wait for the moment at which each lets go of what it holds.
+    /// Aborts every task, without waiting for them to release their resources.
     pub fn stop(&self) {
         self.abort();
     }
 
-    /// Ends every task, and waits until all are gone.
+    /// Aborts every task and waits until all have been dropped.
     pub async fn stop_and_wait(&self) {
         for watcher in self.abort() {
-            // Only a runtime that ends cancels a watcher, and then the work is gone as well.
+            // A watcher is cancelled only by runtime shutdown, which drops its task too.
             let _ = watcher.await;
         }
     }
@@ -111,11 +112,11 @@ impl Tasks {
         running.into_iter().map(abort).collect()
     }
 
-    /// Takes note that a task ended which somebody else ran, as for those of this set.
+    /// Records a failure. Also used for tasks that were spawned elsewhere.
     pub fn record(&self, failure: TaskFailure) {
         let inner = self.lock();
         if !inner.stopping {
-            tracing::error!(task = failure.task, fault = %failure.error, "a task of this node ended");
+            tracing::error!(task = failure.task, fault = %failure.error, "a task exited unexpectedly");
             inner.failures.send_modify(|errors| errors.push(failure));
         }
     }
@@ -144,13 +145,16 @@ mod tests {
     async fn until(condition: impl Fn() -> bool) {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(5);
         while !condition() {
-            assert!(tokio::time::Instant::now() < deadline, "waited 5 s in vain");
+            assert!(
+                tokio::time::Instant::now() < deadline,
+                "timed out after 5 s"
+            );
             tokio::task::yield_now().await;
         }
     }
 
     #[tokio::test]
-    async fn a_panic_and_a_return_are_both_faults() {
+    async fn a_panic_and_a_return_are_both_failures() {
         let tasks = Tasks::default();
         tasks.spawn("first", async { panic!("out of luck") });
         until(|| tasks.failures().len() == 1).await;
@@ -161,10 +165,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_fault_is_waited_for_and_stays() {
+    async fn the_first_failure_can_be_awaited_and_persists() {
         let tasks = Tasks::default();
         let (end, signal) = tokio::sync::oneshot::channel::<()>();
-        tasks.spawn("sound", std::future::pending());
+        tasks.spawn("healthy", std::future::pending());
         tasks.spawn("doomed", async {
             let _ = signal.await;
             panic!("out of {}", "luck");
@@ -182,7 +186,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_stops_may_wait_until_all_is_let_go() {
+    async fn stop_and_wait_returns_after_tasks_are_dropped() {
         let tasks = Tasks::default();
         let held = Arc::new(());
         let holding = Arc::clone(&held);
@@ -196,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stopping_ends_the_work_without_a_fault() {
+    async fn stopping_aborts_tasks_without_a_failure() {
         let tasks = Tasks::default();
         let (alive, ended) = tokio::sync::oneshot::channel::<()>();
         tasks.spawn("held", async move {

@@ -1,10 +1,10 @@
-//! Who probes what: rendezvous hashing of endpoints over the live nodes.
+//! Assigns each endpoint's health checks to nodes by rendezvous hashing over the live nodes.
 //!
-//! Owns the choice of probers. Every node computes it for itself and gets the same answer from the
-//! same live set; never talks to anybody about it.
+//! Every node computes the assignment independently; the same live set gives the same result. When
+//! a node leaves, only its own endpoints move.
 //!
 //! Source: Thaler and Ravishankar, "Using name-based mappings to increase hit rates", 1998 (highest
-//! random weight). A node that leaves moves only the share that it had.
+//! random weight).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use model::NodeId;
 
 use crate::EndpointKey;
 
-/// So many nodes probe each endpoint; all of them when fewer are alive.
+/// The number of nodes that probe each endpoint. If fewer are alive, all of them do.
 pub const PROBERS: usize = 3;
 
 /// The probers of every probed endpoint, for one live set.
@@ -37,13 +37,15 @@ impl Assignment {
         Self { clusters }
     }
 
-    /// Leaves an endpoint to this node alone: what is there is not what others see.
+    /// Assigns an endpoint to `node` only, because its address means something different on each
+    /// node.
     pub fn assign_locally(&mut self, node: NodeId, endpoint: EndpointKey) {
         let endpoints = self.clusters.entry(endpoint.cluster).or_default();
         endpoints.insert(endpoint.address, vec![node]);
     }
 
-    /// Chooses for one cluster alone, which has these endpoints now; none: it is not probed.
+    /// Replaces the endpoints of one cluster and chooses their probers. Without endpoints, the
+    /// cluster is removed.
     pub fn replace(
         &mut self,
         live: &BTreeSet<NodeId>,
@@ -114,8 +116,8 @@ fn choose(endpoint: &EndpointKey, live: &BTreeSet<NodeId>) -> Vec<NodeId> {
     nodes
 }
 
-/// FNV-1a over the endpoint's text. All nodes must agree on it for ever, so it is spelled here and
-/// not left to a hasher of the standard library.
+/// FNV-1a over the endpoint's text. It must be the same in every version, which the standard
+/// library's hashers do not guarantee.
 fn hash(endpoint: &EndpointKey) -> u64 {
     let address = endpoint.address.to_string();
     let bytes = endpoint.cluster.bytes().chain([0]).chain(address.bytes());
@@ -124,7 +126,7 @@ fn hash(endpoint: &EndpointKey) -> u64 {
     })
 }
 
-/// The finalizer of SplitMix64 (Steele, Lea and Flood, 2014): spreads every bit over all others.
+/// The SplitMix64 finalizer (Steele, Lea and Flood, 2014).
 fn mix(value: u64) -> u64 {
     let value = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -150,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn the_choice_is_pinned_because_versions_must_agree_on_it() {
+    fn the_assignment_is_stable_across_versions() {
         let live = nodes(1..=5);
         let chosen: Vec<Vec<u64>> = (1..=4)
             .map(|port| {
@@ -177,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_chosen_for_alone_is_as_if_all_were_chosen_for() {
+    fn replacing_one_cluster_equals_assigning_from_scratch() {
         let live = nodes(1..=5);
         let of = |cluster: &str, ports: std::ops::Range<u16>| -> Vec<EndpointKey> {
             let key = |port| EndpointKey {
@@ -197,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn few_nodes_probe_everything_and_no_node_nothing() {
+    fn with_few_nodes_all_are_probers() {
         let two = Assignment::new(&nodes([4, 9]), [endpoint(80)]);
         assert_eq!(
             two.probers("default/api", endpoint(80).address),

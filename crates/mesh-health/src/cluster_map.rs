@@ -1,7 +1,7 @@
-//! A map by cluster whose copies share their structure.
+//! A persistent map keyed by cluster.
 //!
-//! Reports and the health view are handed from task to task as snapshots. Taking one costs nothing,
-//! and comparing it with an earlier one costs what changed in between.
+//! Reports and the health view pass between tasks as snapshots. Cloning is O(1), and a diff against
+//! an earlier snapshot is proportional to the changes.
 
 use std::ops::Index;
 use std::sync::Arc;
@@ -18,9 +18,9 @@ pub struct ClusterMap<T>(OrdMap<Arc<str>, Arc<T>>);
 pub struct Change<'a, T> {
     /// The cluster's key.
     pub cluster: &'a Arc<str>,
-    /// `None`: it was added.
+    /// The old value; `None` if the cluster was added.
     pub before: Option<&'a T>,
-    /// `None`: it was removed.
+    /// The new value; `None` if the cluster was removed.
     pub now: Option<&'a T>,
 }
 
@@ -73,7 +73,7 @@ impl<T> ClusterMap<T> {
         Arc::make_mut(self.0.entry(Arc::clone(cluster)).or_default())
     }
 
-    /// The clusters that differ from `older`, ascending. Skips what the two share.
+    /// The clusters that differ from `older`, ascending. Shared subtrees are skipped.
     pub fn changed_since<'a>(&'a self, older: &'a Self) -> impl Iterator<Item = Change<'a, T>>
     where
         T: Eq,

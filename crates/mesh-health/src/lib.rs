@@ -1,6 +1,6 @@
-//! Shared health: observations, thresholds, who probes what, and the merge of reports.
+//! Shared health checking: thresholds, the assignment of probers, and merging of their reports.
 //!
-//! Pure: time and membership are arguments. Never opens a socket, never gossips.
+//! This crate does no I/O. Time and membership are arguments.
 
 mod assignment;
 mod cluster_map;

@@ -1,7 +1,7 @@
-//! Many nodes' reports, one view: the majority of fresh probers, own evidence first.
+//! Merges the health reports of all nodes into one view.
 //!
-//! Owns the rule, and applies it only to the clusters whose inputs changed. The order of reports does
-//! not matter, and missing or stale reports make an endpoint unknown, never unhealthy.
+//! Only clusters whose inputs changed are merged again. The order of reports does not matter, and
+//! missing or stale reports make an endpoint unknown, never unhealthy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -14,16 +14,16 @@ use crate::{Assignment, EndpointKey, Health, HealthView, PeerReports, Reports, V
 
 /// Keeps this node's health view up to date.
 ///
-/// Only assigned endpoints are judged, and only by their probers. What this node saw itself decides.
-/// Otherwise an endpoint is unhealthy when more than half of its probers with a fresh opinion say so
-/// (2 of 3, 2 of 2, 1 of 1), and unknown when none has one.
+/// Only assigned endpoints are in the view, and only their probers' reports count. This node's own
+/// verdict takes precedence. Otherwise an endpoint is unhealthy if more than half of its fresh
+/// verdicts are unhealthy (2 of 3, 2 of 2, 1 of 1), and unknown if there are none.
 #[derive(Debug)]
 pub struct Merger {
     local_id: NodeId,
     assignment: Assignment,
     local_reports: Reports,
     peers: BTreeMap<NodeId, PeerReports>,
-    /// The peers whose lease had run out at the last merge.
+    /// The peers whose lease had expired at the last merge.
     lapsed: BTreeSet<NodeId>,
     /// When each report of a peer without a lease expires.
     expiries: BTreeSet<(Instant, NodeId, Arc<str>)>,
@@ -32,7 +32,7 @@ pub struct Merger {
     view: HealthView,
 }
 
-/// An endpoint that has a probe.
+/// An endpoint that has a health check.
 #[derive(Debug, Clone, Copy)]
 pub struct Probed {
     /// Its address.
@@ -42,7 +42,7 @@ pub struct Probed {
 }
 
 impl Merger {
-    /// A merger for node `own`, without any endpoint.
+    /// Creates an empty merger for the node `local_id`.
     pub fn new(local_id: NodeId) -> Self {
         Self {
             local_id,
@@ -56,7 +56,7 @@ impl Merger {
         }
     }
 
-    /// Who probes what.
+    /// The current assignment of probers.
     pub fn assignment(&self) -> &Assignment {
         &self.assignment
     }
@@ -98,7 +98,7 @@ impl Merger {
             if old.renewed.is_some() == now.renewed.is_some() {
                 self.update_peer(node, &old, now);
             } else {
-                // Even its unchanged reports now expire by another rule.
+                // The peer gained or lost its lease, so even unchanged reports expire differently.
                 self.update_peer(node, &old, &none);
                 self.update_peer(node, &none, now);
             }
@@ -109,8 +109,8 @@ impl Merger {
         self.peers = peers;
     }
 
-    /// Brings the view up to `now`, which must not go back. Its version grows by one if anything in
-    /// it changed. Returns the number of clusters that had to be merged.
+    /// Updates the view as of `now`, which must be monotonic. The view's version increases by one
+    /// if anything changed. Returns the number of clusters merged.
     pub fn merge(&mut self, now: Instant) -> usize {
         self.expire(now);
         let dirty = std::mem::take(&mut self.dirty);
@@ -145,7 +145,7 @@ impl Merger {
         }
     }
 
-    /// Marks the clusters whose reports stopped counting, or count again.
+    /// Marks as dirty the clusters whose reports have expired or become fresh again.
     fn expire(&mut self, now: Instant) {
         while self.expiries.first().is_some_and(|first| first.0 < now) {
             self.dirty

@@ -1,4 +1,4 @@
-//! The reports of one peer, and how long they count.
+//! The reports received from one peer, and their expiry.
 //!
 //! A peer renews one lease for all its reports, so unchanged reports are never sent again. A 0.1
 //! peer has no lease: it resends each report, and each expires on its own.
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::{ClusterMap, Report};
 
-/// A peer's reports count for this long after the last renewal of its lease arrived.
+/// How long a peer's reports stay fresh after the last lease renewal arrived.
 pub const REPORT_LEASE: Duration = Duration::from_secs(15);
 
 /// A health report with the time of its arrival.
@@ -20,7 +20,7 @@ pub struct ReceivedReport {
 }
 
 impl ReceivedReport {
-    /// The last moment at which it counts without a lease.
+    /// When the report expires if the peer has no lease.
     pub(crate) fn expiry(&self) -> Instant {
         self.received + self.report.fresh_for
     }
@@ -36,7 +36,7 @@ pub struct PeerReports {
 }
 
 impl PeerReports {
-    /// The report on `cluster`, if it still counts at `now`.
+    /// The report on `cluster`, if it is fresh at `now`.
     pub fn fresh(&self, cluster: &str, now: Instant) -> Option<&Report> {
         let received = self.clusters.get(cluster)?;
         let expiry = self.lease_expiry().unwrap_or_else(|| received.expiry());

@@ -1,7 +1,7 @@
-//! What one node says about one cluster: the text that is gossiped.
+//! One node's health report on one cluster, and its gossip encoding.
 //!
-//! Owns the text form, `1 <stamp> <seconds fresh> -<address> ... +<address> ...`: one space between
-//! words, unhealthy endpoints first. Strict: anything else is an error. Never decides a verdict.
+//! The format is `1 <stamp> <seconds fresh> -<address> ... +<address> ...`, separated by single
+//! spaces, with unhealthy endpoints first. Decoding is strict.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -10,20 +10,20 @@ use std::time::Duration;
 
 use crate::{ClusterMap, Verdict};
 
-/// The version that begins the text.
+/// The format version, which is the first token.
 const FORMAT: &str = "1";
 
-/// The longest text, well below what one gossip message carries: about 1,600 IPv4 endpoints. At the
-/// limit the last healthy verdicts are left out, which makes them unknown to others: never wrong.
+/// The maximum size of an encoded report: about 1,600 IPv4 endpoints, well below the size of a
+/// gossip message. Verdicts beyond it are omitted, which makes those endpoints unknown to peers.
 pub const REPORT_BYTES_MAX: usize = 32 * 1024;
 
-/// The longest time for which a report may call itself fresh.
+/// The maximum value of [`Report::fresh_for`].
 pub const REPORT_FRESH_MAX: Duration = Duration::from_secs(3600);
 
-/// How long this node's reports count on a node that does not know of leases.
+/// How long this node's reports stay fresh on a node that does not support leases.
 pub const REPORT_FRESH: Duration = Duration::from_secs(60);
 
-/// What one node found: a report for each cluster of which it has any verdict.
+/// One node's reports, for each cluster on which it has a verdict.
 pub type Reports = ClusterMap<Report>;
 
 /// One node's verdicts on the endpoints of one cluster that it probes.
@@ -31,27 +31,27 @@ pub type Reports = ClusterMap<Report>;
 pub struct Report {
     /// Changes when the same verdicts are sent again, which restarts `fresh_for`.
     pub stamp: u64,
-    /// Without a lease, the report counts for this long after its arrival; whole seconds, from 1 s to
-    /// [`REPORT_FRESH_MAX`].
+    /// How long the report stays fresh after its arrival if there is no lease. Whole seconds, from
+    /// 1 s to [`REPORT_FRESH_MAX`].
     pub fresh_for: Duration,
-    /// The verdicts. An endpoint that is not here is unknown to this node.
+    /// The verdicts. An absent endpoint is unknown to the reporting node.
     pub verdicts: BTreeMap<SocketAddr, Verdict>,
 }
 
-/// The text is not a report; it counts for nothing.
+/// A report cannot be decoded, and is ignored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReportError {
     /// Longer than [`REPORT_BYTES_MAX`].
-    #[error("a report of {0} bytes is longer than {REPORT_BYTES_MAX}; drop it")]
+    #[error("report of {0} bytes exceeds the limit of {REPORT_BYTES_MAX}")]
     TooLong(usize),
-    /// Another version's text.
-    #[error("report format `{0}` is not known to this version; upgrade this node")]
+    /// An unknown format version.
+    #[error("unknown report format `{0}`; upgrade this node")]
     Format(String),
-    /// The stamp or the time is not a number in its range.
-    #[error("report header is damaged: `{0}` is not a number in range; drop it")]
+    /// The stamp or the freshness is not a number in range.
+    #[error("invalid report header: `{0}` is not a number in range")]
     Header(String),
-    /// Neither `+address` nor `-address`, or an address twice.
-    #[error("report verdict is damaged: `{0}` is not `+address` or `-address`, told once; drop it")]
+    /// A token is neither `+address` nor `-address`, or repeats an address.
+    #[error("invalid report verdict `{0}`: expected `+address` or `-address`, once per address")]
     Verdict(String),
 }
 
@@ -66,7 +66,7 @@ impl Default for Report {
 }
 
 impl Report {
-    /// The text. What would pass [`REPORT_BYTES_MAX`] is left out, healthy endpoints first.
+    /// Encodes the report. Verdicts beyond [`REPORT_BYTES_MAX`] are omitted, healthy ones first.
     pub fn encode(&self) -> String {
         let seconds = self
             .fresh_for
@@ -80,7 +80,7 @@ impl Report {
                 .filter(|(_, verdict)| **verdict == kind)
             {
                 let before = text.len();
-                write!(text, " {sign}{address}").expect("a String takes every write");
+                write!(text, " {sign}{address}").expect("writing to a String does not fail");
                 if text.len() > REPORT_BYTES_MAX {
                     text.truncate(before);
                     return text;
@@ -90,7 +90,7 @@ impl Report {
         text
     }
 
-    /// Reads a text strictly.
+    /// Decodes a report.
     pub fn decode(text: &str) -> Result<Self, ReportError> {
         if text.len() > REPORT_BYTES_MAX {
             return Err(ReportError::TooLong(text.len()));
@@ -123,7 +123,7 @@ impl Report {
     }
 }
 
-/// Digits only: the standard library would also take a leading `+`.
+/// Accepts digits only; `str::parse` would also accept a leading `+`.
 fn number(token: &str) -> Result<u64, ReportError> {
     let digits = token.bytes().all(|byte| byte.is_ascii_digit());
     let parsed = if digits { token.parse().ok() } else { None };
@@ -139,7 +139,7 @@ fn verdict(token: &str) -> Option<(SocketAddr, Verdict)> {
     Some((address.parse().ok()?, verdict))
 }
 
-/// The beginning of a foreign text, short enough for a log line.
+/// Truncates untrusted text for a log line.
 fn excerpt(text: &str) -> String {
     text.chars().take(48).collect()
 }
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_is_pinned_because_versions_must_agree_on_it() {
+    fn the_encoding_is_stable_across_versions() {
         let report = Report {
             stamp: 42,
             fresh_for: Duration::from_secs(15),
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_texts_are_errors() {
+    fn rejects_malformed_reports() {
         for text in [
             "", " ", "2 1 15", "1", "1 ", "1 1", "1 +1 15", "1 1 0", "1 1 3601", "1 x 15",
         ] {
@@ -192,7 +192,7 @@ mod tests {
         }
         assert!(
             Report::decode("1 1 15 +10.0.0.1:80 -10.0.0.1:80").is_err(),
-            "told twice"
+            "duplicate address"
         );
         assert!(
             Report::decode("1 99999999999999999999 15").is_err(),
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn at_the_limit_healthy_verdicts_are_left_out_first() {
+    fn truncation_drops_healthy_verdicts_first() {
         let mut verdicts: BTreeMap<SocketAddr, Verdict> = (0..4000)
             .map(|port| {
                 (
@@ -235,7 +235,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_report_survives_its_text(
+        fn reports_round_trip(
             stamp: u64,
             seconds in 1u64..=3600,
             verdicts in prop::collection::btree_map(

@@ -1,43 +1,42 @@
-//! From single observations to a verdict: so many equal ones in a row.
-//!
-//! Owns the counting for one endpoint on one node. Never probes, never knows the time.
+//! Healthy and unhealthy thresholds: turns consecutive probe results for one endpoint into a
+//! verdict.
 
 use std::num::NonZeroU32;
 
-/// What one probe found.
+/// The result of one probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Observation {
-    /// The endpoint answered as expected, in time.
+    /// The endpoint responded as expected within the timeout.
     Success,
-    /// It did not.
+    /// The probe failed or timed out.
     Failure,
 }
 
-/// One node's opinion of one endpoint.
+/// One node's verdict on one endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Verdict {
-    /// It may get traffic.
+    /// The endpoint may receive traffic.
     Healthy,
-    /// It must not.
+    /// The endpoint should not receive traffic.
     Unhealthy,
 }
 
 /// Turns observations into a verdict.
 ///
-/// An endpoint without a verdict becomes healthy by its first success (as Envoy does, so that a new
-/// node need not wait) but unhealthy only after the full run of failures.
+/// As in Envoy, an endpoint without a verdict becomes healthy on its first success, so that a new
+/// node need not wait. It becomes unhealthy only after `unhealthy_after` consecutive failures.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Threshold {
     unhealthy_after: NonZeroU32,
     healthy_after: NonZeroU32,
     verdict: Option<Verdict>,
-    /// Observations in a row that speak against the verdict.
+    /// Consecutive observations that contradict the verdict.
     streak: u32,
 }
 
 impl Threshold {
-    /// Begins from `verdict`, which a former prober of the same endpoint may have left. A count of
-    /// 0 is taken as 1.
+    /// Starts from `verdict`, which may be inherited from an earlier prober of the endpoint. A
+    /// threshold of 0 is treated as 1.
     pub fn new(unhealthy_after: u32, healthy_after: u32, verdict: Option<Verdict>) -> Self {
         let at_least_one = |count| NonZeroU32::new(count).unwrap_or(NonZeroU32::MIN);
         Self {
@@ -53,7 +52,7 @@ impl Threshold {
         self.verdict
     }
 
-    /// Counts one observation; the new verdict if it changed.
+    /// Records one observation. Returns the new verdict if it changed.
     pub fn observe(&mut self, observation: Observation) -> Option<Verdict> {
         let (target, needed) = match (observation, self.verdict) {
             (Observation::Success, None) => (Verdict::Healthy, NonZeroU32::MIN),
@@ -80,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_unbroken_run_changes_the_verdict() {
+    fn only_consecutive_results_change_the_verdict() {
         let mut threshold = Threshold::new(3, 2, None);
         assert_eq!(
             threshold.observe(Success),
@@ -91,7 +90,7 @@ mod tests {
             assert_eq!(threshold.observe(observation), None);
         }
         assert_eq!(threshold.observe(Failure), Some(Verdict::Unhealthy));
-        assert_eq!(threshold.observe(Failure), None, "told once");
+        assert_eq!(threshold.observe(Failure), None, "reported once");
         assert_eq!(threshold.observe(Success), None);
         assert_eq!(threshold.observe(Failure), None);
         assert_eq!(threshold.observe(Success), None);
@@ -99,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_endpoint_needs_all_failures() {
+    fn an_unknown_endpoint_needs_the_full_unhealthy_threshold() {
         let mut threshold = Threshold::new(2, 5, None);
         assert_eq!(threshold.observe(Failure), None);
         assert_eq!(threshold.verdict(), None);
@@ -107,14 +106,14 @@ mod tests {
     }
 
     #[test]
-    fn an_inherited_verdict_needs_the_full_run_to_change() {
+    fn an_inherited_verdict_needs_the_full_threshold_to_change() {
         let mut threshold = Threshold::new(1, 2, Some(Verdict::Unhealthy));
         assert_eq!(threshold.observe(Success), None);
         assert_eq!(threshold.observe(Success), Some(Verdict::Healthy));
     }
 
     #[test]
-    fn a_count_of_zero_is_one() {
+    fn a_threshold_of_zero_means_one() {
         let mut threshold = Threshold::new(0, 0, Some(Verdict::Healthy));
         assert_eq!(threshold.observe(Failure), Some(Verdict::Unhealthy));
         assert_eq!(threshold.observe(Success), Some(Verdict::Healthy));

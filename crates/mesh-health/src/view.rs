@@ -1,7 +1,7 @@
-//! The merged opinion of the mesh about every probed endpoint: what balancers read.
+//! The merged health of every probed endpoint, as load balancers read it.
 //!
-//! Owns the look-up. Never decides a verdict (that is `merge`) and never adds or removes endpoints:
-//! an endpoint that is not in the view is unknown, and unknown is eligible.
+//! The view never adds or removes endpoints. An endpoint that is not in it is unknown, and unknown
+//! endpoints are eligible for traffic.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::ClusterMap;
 
-/// One endpoint of one cluster, as health reports name it.
+/// Identifies an endpoint in health reports.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EndpointKey {
     /// The cluster as `namespace/name`.
@@ -18,29 +18,29 @@ pub struct EndpointKey {
     pub address: SocketAddr,
 }
 
-/// What the mesh thinks of an endpoint.
+/// The merged health of an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Health {
-    /// Nobody reported yet: eligible.
+    /// There is no fresh verdict. The endpoint is eligible for traffic.
     #[default]
     Unknown,
-    /// Enough fresh observers reach it.
+    /// The endpoint passes its health checks.
     Healthy,
-    /// Enough fresh observers fail to reach it.
+    /// The endpoint fails its health checks.
     Unhealthy,
 }
 
-/// The merged opinion of every probed endpoint, immutable, shared by all workers of a node.
+/// An immutable snapshot of the health of every probed endpoint, shared by all workers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HealthView {
-    /// Grows with every change, so that readers see that something moved.
+    /// Increases with every change.
     pub version: u64,
     /// By cluster (`namespace/name`), then by address.
     pub clusters: ClusterMap<BTreeMap<SocketAddr, Health>>,
 }
 
 impl HealthView {
-    /// The opinion about `address` in `cluster` (`namespace/name`).
+    /// The health of `address` in `cluster` (`namespace/name`).
     pub fn health(&self, cluster: &str, address: SocketAddr) -> Health {
         self.clusters
             .get(cluster)

@@ -1,6 +1,6 @@
-//! The address of a node's port: an IP address or a DNS name, and a port number.
+//! The address of a node's port: an IP address or DNS name, and a port number.
 //!
-//! Owns its text form, `HOST:PORT`. Never resolves a name.
+//! Parses and formats `HOST:PORT`. Names are not resolved here.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -31,24 +31,25 @@ pub enum HostPort {
     Name(Arc<str>, u16),
 }
 
-/// The text is not a host or an address.
+/// An invalid host or address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseAddressError {
     /// Not a [`Host`].
-    #[error("{0:?} is neither an IP address nor a host name")]
+    #[error("invalid host {0:?}: expected an IP address or a host name")]
     Host(String),
     /// Not a [`HostPort`].
     #[error(
-        "{0:?} is not HOST:PORT; write it as 10.0.0.1:2379, [::1]:2379 or node1.example.com:2379"
+        "invalid address {0:?}: expected HOST:PORT, such as 10.0.0.1:2379, [::1]:2379 or \
+         node1.example.com:2379"
     )]
     HostPort(String),
     /// A URL, as etcd's flags take.
-    #[error("{0:?} is a URL; give HOST:PORT without a scheme (the certificate flags enable TLS)")]
+    #[error("{0:?} is a URL; use HOST:PORT without a scheme (the certificate flags enable TLS)")]
     Url(String),
 }
 
 impl Host {
-    /// Whether only this machine can reach it. `localhost` is the one name known to be so.
+    /// Whether this is a loopback address or `localhost`. No other name counts as loopback.
     pub fn is_loopback(&self) -> bool {
         match self {
             Self::Ip(ip) => ip.to_canonical().is_loopback(),
@@ -188,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_and_names_print_as_they_parse() {
+    fn addresses_and_names_round_trip() {
         for text in [
             "10.0.0.1:2379",
             "[::1]:2379",
@@ -203,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_addresses_are_refused() {
+    fn rejects_malformed_addresses() {
         let long = format!("{}:1", "a".repeat(64));
         for text in [
             "",

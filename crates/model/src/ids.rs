@@ -1,6 +1,4 @@
-//! Identifiers of nodes and meshes, and the counter of accepted config changes.
-//!
-//! Owns their text forms (16 hex digits for ids, DNS-like labels for names). Never mints one.
+//! Node ids, mesh ids, node names and config revisions, with their text forms.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,9 +6,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// The text is not an id: ids are 1 to 16 hexadecimal digits.
+/// An invalid id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not an id: expected 1 to 16 hexadecimal digits")]
+#[error("invalid id `{0}`: expected 1 to 16 hexadecimal digits")]
 pub struct ParseIdError(String);
 
 macro_rules! hex_id {
@@ -47,7 +45,7 @@ macro_rules! hex_id {
             }
         }
 
-        // As text: JSON numbers lose the low bits of a u64 in most readers.
+        // Serialized as a string, because most JSON parsers lose the low bits of a u64.
         impl Serialize for $name {
             fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
                 out.collect_str(self)
@@ -63,16 +61,16 @@ macro_rules! hex_id {
 }
 
 hex_id! {
-    /// One node's data directory: minted at random with the directory and never reused, so an
-    /// emptied disk is a new node.
+    /// Identifies a node. It is generated at random with the data directory and never reused, so a
+    /// node with an emptied disk is a new node.
     NodeId
 }
 hex_id! {
-    /// One mesh, from its forming on. Nodes of different meshes refuse each other.
+    /// Identifies a mesh from its bootstrap on. Nodes of different meshes reject each other.
     MeshId
 }
 
-/// The replicated count of accepted config changes. 0 is a mesh that never had any.
+/// The replicated count of committed config changes; 0 before the first.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -85,14 +83,15 @@ impl fmt::Display for ConfigRevision {
     }
 }
 
-/// The text cannot name a node.
+/// An invalid node name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{0}` is not a name: use 1 to 63 letters, digits, `-`, `_` or `.`, and begin with a letter or digit"
+    "invalid name `{0}`: use 1 to 63 letters, digits, `-`, `_` or `.`, starting with a letter or \
+     digit"
 )]
 pub struct ParseNameError(String);
 
-/// A node's name, the word by which people call it: 1 to 63 letters, digits, `-`, `_`, `.`.
+/// A node's human-readable name: 1 to 63 letters, digits, `-`, `_` or `.`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(transparent)]
 pub struct NodeName(Arc<str>);
@@ -149,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn names_refuse_what_a_path_or_a_shell_would_mangle() {
+    fn rejects_names_that_are_unsafe_in_a_path_or_shell() {
         for good in ["a", "node-1", "eu.west_2", "7"] {
             assert!(good.parse::<NodeName>().is_ok(), "{good}");
         }

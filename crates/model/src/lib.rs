@@ -1,6 +1,5 @@
-//! Words that two or more families of crates share: identifiers, addresses, reserved keys.
-//!
-//! Owns their textual forms. Never does I/O, never knows Raft, gossip or HTTP.
+//! Types shared by the store, gossip and proxy crates: identifiers, addresses, versions and
+//! reserved key prefixes. This crate does no I/O.
 
 mod address;
 mod ids;

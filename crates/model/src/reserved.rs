@@ -1,12 +1,10 @@
-//! The key ranges of the store that Skein keeps for itself.
-//!
-//! Owns the prefixes. Never decides who may write there: that is admission.
+//! The key prefixes that Skein reserves in the store.
 
-/// Every key below this prefix belongs to Skein; writes there are admitted, whoever makes them.
+/// Every write below this prefix goes through admission, regardless of the caller.
 pub const RESERVED_PREFIX: &str = "/skein/";
 
 /// Config resources: `/skein/config/<namespace>/<kind>/<name>`, canonical JSON.
 pub const CONFIG_PREFIX: &str = "/skein/config/";
 
-/// Registered endpoints: `/skein/endpoints/<namespace>/<cluster>/<id>`.
+/// Registered endpoints: `/skein/endpoints/<namespace>/<service>/<id>`.
 pub const ENDPOINT_PREFIX: &str = "/skein/endpoints/";

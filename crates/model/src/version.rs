@@ -1,7 +1,7 @@
-//! The product's version, as far as nodes of two versions have to understand each other.
+//! Skein's version and the compatibility rule between versions.
 //!
-//! Owns the rule who can be together: a version and the one minor version before it. Patch levels
-//! never differ in what they write or read, so they are not told apart.
+//! A version can run together with the previous minor version. Patch releases never change a
+//! format, so the patch level is ignored.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,21 +9,21 @@ use std::str::FromStr;
 /// `MAJOR.MINOR`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version {
-    /// Moves when the version before cannot be read any more.
+    /// Increases when the previous version's data can no longer be read.
     pub major: u16,
-    /// Moves with each release that writes something that the one before does not know.
+    /// Increases with each release that writes something the previous one cannot read.
     pub minor: u16,
 }
 
-/// The text is no version.
+/// An invalid version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no version; write it as 1.2 or 1.2.3")]
+#[error("invalid version `{0}`: expected 1.2 or 1.2.3")]
 pub struct ParseVersionError(String);
 
 impl Version {
-    /// The first one: what is said of no version is its.
+    /// The first release. Data that carries no version belongs to it.
     pub const FIRST: Self = Self { major: 0, minor: 1 };
-    /// That of this build.
+    /// The version of this build.
     pub const CURRENT: Self = Self {
         major: number(env!("CARGO_PKG_VERSION_MAJOR")),
         minor: number(env!("CARGO_PKG_VERSION_MINOR")),
@@ -35,8 +35,8 @@ impl Version {
         Some(Self { minor, ..self }).filter(|before| *before >= Self::FIRST)
     }
 
-    /// Whether a node of this version can be in a mesh that agreed on `mesh`: it knows all that the
-    /// mesh may write, and the nodes at `mesh` are at most one minor version behind it.
+    /// Whether a node of this version can run at the cluster version `cluster`: it must understand
+    /// everything the cluster writes, and be at most one minor version ahead.
     pub fn is_compatible_with(self, cluster: Self) -> bool {
         self == cluster || self.previous() == Some(cluster)
     }
@@ -45,7 +45,7 @@ impl Version {
 const fn number(text: &str) -> u16 {
     match u16::from_str_radix(text, 10) {
         Ok(number) => number,
-        Err(_) => panic!("cargo checks that a version is made of numbers"),
+        Err(_) => panic!("cargo guarantees a numeric version"),
     }
 }
 
@@ -58,7 +58,7 @@ impl fmt::Display for Version {
 impl FromStr for Version {
     type Err = ParseVersionError;
 
-    /// Reads `1.2`; what follows a further point (`1.2.3-rc.1`) does not count.
+    /// Parses `1.2`, ignoring anything after a second dot (`1.2.3-rc.1`).
     fn from_str(text: &str) -> Result<Self, ParseVersionError> {
         let error = || ParseVersionError(text.to_owned());
         let mut parts = text.splitn(3, '.');
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_is_read_with_or_without_its_patch_level() {
+    fn parses_with_or_without_a_patch_level() {
         assert_eq!(version("0.1"), Version::FIRST);
         assert_eq!(version("0.1.7-rc.1+x"), Version::FIRST);
         assert_eq!(version("12.34").to_string(), "12.34");
@@ -95,16 +95,16 @@ mod tests {
     }
 
     #[test]
-    fn only_neighbours_are_together() {
+    fn only_adjacent_minor_versions_are_compatible() {
         assert!(version("0.2").is_compatible_with(version("0.1")));
         assert!(version("0.2").is_compatible_with(version("0.2")));
         assert!(
             !version("0.2").is_compatible_with(version("0.3")),
-            "it lacks what the mesh writes"
+            "it cannot read what the cluster writes"
         );
         assert!(
             !version("0.3").is_compatible_with(version("0.1")),
-            "it skips one"
+            "it skips a version"
         );
         assert!(!version("1.0").is_compatible_with(version("0.9")));
         assert_eq!(version("1.0").previous(), None);
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn this_build_is_the_packages_version() {
+    fn the_current_version_is_the_package_version() {
         assert_eq!(version(env!("CARGO_PKG_VERSION")), Version::CURRENT);
         assert!(Version::FIRST <= Version::CURRENT);
     }

@@ -1,8 +1,8 @@
-//! Snapshots that a node saves by itself, every so often, where it was told to.
+//! Scheduled snapshots: saves the store to a backup directory and prunes old files.
 //!
-//! Owns the schedule, the names of the files and how many are kept. Each node that is told to saves
-//! its own copy of the store: whichever machine is lost, the others have one. Never takes the room
-//! that the store needs, and never touches a file of another name.
+//! Each node with a schedule saves its own copy, so losing a machine does not lose the backups.
+//! Snapshots never use the disk space that the store needs, and other files in the directory are
+//! left alone.
 
 use std::fs;
 use std::io;
@@ -20,30 +20,31 @@ use store_raft::{PendingArchive, Store};
 use crate::options::SnapshotSchedule;
 use crate::runtime::parts::Parts;
 
-/// Where there would be less room afterwards, nothing is written: the store may need it.
+/// A snapshot is skipped if it would leave less free space than this, which the store may need.
 const RESERVED_BYTES: u64 = 256 << 20;
-/// The pause after a failure, unless the next snapshot is due before.
+/// The delay after a failure, unless the interval is shorter.
 const RETRY_DELAY: Duration = Duration::from_secs(300);
-/// The clock is looked at so often: it may be set meanwhile.
+/// The longest sleep, because the wall clock may be adjusted.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 const EXTENSION: &str = ".skein";
 
-/// How the snapshots went.
+/// The results of scheduled snapshots, for metrics.
 #[derive(Debug, Default)]
 pub(crate) struct BackupStats {
-    /// When the last one was saved, in seconds since the Unix epoch; 0 for none in this life.
+    /// When the last snapshot was saved, in seconds since the Unix epoch; 0 if none since the
+    /// start.
     pub(crate) saved_unix: AtomicI64,
     pub(crate) failures: AtomicI64,
 }
 
-/// Saves snapshots as long as this node runs, if it was told to.
+/// Saves snapshots if there is a schedule; never returns.
 pub(crate) async fn save(parts: Arc<Parts>) {
     let Some(schedule) = parts.options.snapshots.clone() else {
         return std::future::pending().await;
     };
     let store = parts.opened().await;
-    // What is on its way to this node when it starts is worth waiting for.
+    // Do not snapshot a state that is still catching up.
     store.caught_up().await;
     let backup_dir = BackupDir {
         dir: schedule.dir.clone(),
@@ -71,7 +72,8 @@ pub(crate) async fn save(parts: Arc<Parts>) {
             Err(error) => {
                 parts.snapshots.failures.fetch_add(1, Ordering::Relaxed);
                 let dir = backup_dir.dir.display();
-                tracing::error!(fault = %error, %dir, "no snapshot was saved; the store goes on: see to room and permissions there");
+                tracing::error!(fault = %error, %dir, "failed to save a scheduled snapshot; check the directory's free space and \
+                     permissions");
             }
         }
     }
@@ -88,7 +90,7 @@ async fn attempt(store: &Store, backup_dir: BackupDir, keep: usize) -> io::Resul
     done.map_err(io::Error::other)?
 }
 
-/// One node's files in a folder that others may use, too.
+/// One node's snapshots in a directory that other nodes may share.
 #[derive(Debug, Clone)]
 struct BackupDir {
     dir: PathBuf,
@@ -96,15 +98,15 @@ struct BackupDir {
 }
 
 impl BackupDir {
-    /// How long until the next one is due. So long ago one was saved in this life, by a clock that nobody sets; the
-    /// files' times may be of another one, as on a network drive.
+    /// The time until the next snapshot is due. File times are used only before the first attempt,
+    /// because they may come from another clock, as on a network drive.
     fn time_until_due(
         &self,
         schedule: &SnapshotSchedule,
         now: SystemTime,
         (saved, failed): (Option<Duration>, Option<SystemTime>),
     ) -> Duration {
-        // A time in the future is of a clock that was wrong, then or now.
+        // A time in the future means that a clock is or was wrong; treat it as overdue.
         let since = |then: SystemTime| now.duration_since(then).unwrap_or(schedule.interval);
         let retry = RETRY_DELAY.min(schedule.interval);
         if let Some(failed) = failed {
@@ -113,7 +115,7 @@ impl BackupDir {
         if let Some(saved) = saved {
             return schedule.interval.saturating_sub(saved);
         }
-        // A folder that cannot be read shows when it is written.
+        // If the directory is unreadable, the write reports that.
         let newest = self.files().ok().and_then(|mut files| files.pop());
         let saved = newest.and_then(|path| fs::metadata(path).ok()?.modified().ok());
         saved.map_or(Duration::ZERO, |saved| {
@@ -121,7 +123,7 @@ impl BackupDir {
         })
     }
 
-    /// Saves a snapshot, whole and checked, or nothing. Blocks.
+    /// Writes and verifies a snapshot atomically. Blocks.
     fn write(&self, outgoing: &PendingArchive, now: SystemTime) -> io::Result<PathBuf> {
         let mut builder = fs::DirBuilder::new();
         builder.recursive(true).mode(0o700).create(&self.dir)?;
@@ -131,17 +133,17 @@ impl BackupDir {
         let path = self.dir.join(format!("{}-{stamp}{EXTENSION}", self.name));
         let file = outgoing.write(PartialFile::create(&path)?)?;
         file.sync()?;
-        // What the disk kept, and not what was meant to be written.
+        // Verify the file by reading it back.
         Archive::open(file.path()).map_err(|error| io::Error::other(error.to_string()))?;
         file.finish(&path)?;
         Ok(path)
     }
 
-    /// Removes what an earlier life of this node was writing when it was killed.
+    /// Removes the partial files that this node left behind when it was killed.
     fn remove_leftovers(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.dir)? {
             let path = entry?.path();
-            // A hidden file: a dot, the name that it was to have, a process's id, an ending.
+            // They are named `.<final name>.<pid>.part`.
             let name = path.file_name().and_then(|name| name.to_str());
             let stem = name
                 .and_then(|name| name.strip_prefix('.')?.strip_suffix(".part"))
@@ -160,7 +162,7 @@ impl BackupDir {
         files[..surplus].iter().try_for_each(fs::remove_file)
     }
 
-    /// This node's snapshots, the oldest first.
+    /// This node's snapshots, oldest first.
     fn files(&self) -> io::Result<Vec<PathBuf>> {
         let mut files = Vec::new();
         for entry in fs::read_dir(&self.dir)? {
@@ -197,7 +199,7 @@ fn check_free_space(dir: &Path, bytes: u64) -> io::Result<()> {
         return Ok(());
     }
     let text = format!(
-        "{} MiB are free, the snapshot needs {}, and {} are left to the store",
+        "{} MiB are free, but the snapshot needs {} MiB and {} MiB are reserved for the store",
         free >> 20,
         bytes.div_ceil(1 << 20),
         RESERVED_BYTES >> 20
@@ -211,7 +213,7 @@ fn seconds(time: SystemTime) -> u64 {
         .as_secs()
 }
 
-/// A time as `20261121T170500Z`, which orders as times do.
+/// Formats a time as `20261121T170500Z`, which sorts chronologically.
 fn timestamp(unix: u64) -> String {
     let time = i64::try_from(unix)
         .ok()
@@ -245,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn stamps_are_dates() {
+    fn formats_timestamps() {
         assert_eq!(timestamp(0), "19700101T000000Z");
         assert_eq!(timestamp(951_782_399), "20000228T235959Z");
         assert_eq!(timestamp(951_782_400), "20000229T000000Z");
@@ -255,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_stay_and_what_is_anothers_too() {
+    fn pruning_keeps_the_newest_snapshots_and_unrelated_files() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("made");
         let backups = backup_dir(&dir);
@@ -290,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn one_is_due_so_long_after_the_last_one() {
+    fn a_snapshot_is_due_one_interval_after_the_last() {
         let temp = tempfile::tempdir().unwrap();
         let backups = backup_dir(temp.path());
         let schedule = SnapshotSchedule {
@@ -304,7 +306,7 @@ mod tests {
             backups.time_until_due(&schedule, now, never),
             Duration::ZERO
         );
-        // Also by an earlier life of the node.
+        // A snapshot from an earlier run counts too.
         backups.write(&outgoing(), now).unwrap();
         let delay = backups.time_until_due(&schedule, now + Duration::from_secs(600), never);
         assert!(
@@ -316,12 +318,12 @@ mod tests {
             backups.time_until_due(&schedule, later, never),
             Duration::ZERO
         );
-        // A failure is not tried again at once.
+        // A failure is not retried immediately.
         assert_eq!(
             backups.time_until_due(&schedule, later, (None, Some(later))),
             RETRY_DELAY
         );
-        // To a clock behind that of the files, the newest is always of tomorrow.
+        // If the clock is behind the file times, the newest file is in the future.
         let before = now - Duration::from_secs(60);
         assert_eq!(
             backups.time_until_due(&schedule, before, never),
@@ -335,11 +337,14 @@ mod tests {
     }
 
     #[test]
-    fn the_stores_room_is_left_alone() {
+    fn reserves_disk_space_for_the_store() {
         let temp = tempfile::tempdir().unwrap();
         let error = check_free_space(temp.path(), u64::MAX).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::StorageFull);
-        assert!(error.to_string().contains("left to the store"), "{error}");
+        assert!(
+            error.to_string().contains("reserved for the store"),
+            "{error}"
+        );
         check_free_space(temp.path(), 0).unwrap();
     }
 }

@@ -1,6 +1,6 @@
-//! What must hold for whatever a node finds on its disk, or is told by others: targets of `fuzz/`.
+//! Fuzz targets for the data that a node reads from its disk or receives from peers.
 //!
-//! Owns these claims; a claim that does not hold panics. Not part of the product.
+//! Each target panics if its invariant is violated. They are not part of a release.
 
 use crate::last_known_good::changes::{self, first_line, frame_line};
 use crate::last_known_good::{ConfigWriter, FILE, HEADER, LastKnownGood, framed};
@@ -8,14 +8,16 @@ use crate::secrets::data_keys::check_round_trip;
 
 type Feed = fn(&[u8]);
 
-/// By name.
+/// The targets by name.
 pub const TARGETS: &[(&str, Feed)] = &[
     ("last_known_good", last_known_good),
     ("data_keys", check_round_trip),
 ];
 
-/// The whole config, and after a byte of zero the lines of changes. Unless the first byte is odd, all of it
-/// gets good checksums, or little would come past these. What is read of it is there, and the same, when both were made one.
+/// Compacting the last-known-good files must not change the config that they hold.
+///
+/// The input is a flags byte, the base file, a zero byte and the journal. If the flags are even,
+/// valid checksums are added, as otherwise few inputs would reach the parser.
 fn last_known_good(bytes: &[u8]) {
     let Some((&flags, script)) = bytes.split_first() else {
         return;
@@ -23,7 +25,7 @@ fn last_known_good(bytes: &[u8]) {
     let split = script.iter().position(|&byte| byte == 0);
     let (whole, lines) = script.split_at(split.unwrap_or(script.len()));
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-    let dir = dir.expect("a folder");
+    let dir = dir.expect("a temporary directory");
     let lines = lines.get(1..).unwrap_or_default();
     let (file, changed) = if flags.is_multiple_of(2) {
         let (file, sum) = framed(HEADER, whole);
@@ -46,8 +48,8 @@ fn last_known_good(bytes: &[u8]) {
         return;
     };
     let copy = ConfigWriter::new(dir.path().to_owned());
-    copy.compact().expect("made one");
-    let again = LastKnownGood::load(dir.path()).expect("it was written so");
+    copy.compact().expect("compaction succeeds");
+    let again = LastKnownGood::load(dir.path()).expect("the compacted file loads");
     assert_eq!(again, Some(found));
 }
 
@@ -56,6 +58,6 @@ fn last_known_good(bytes: &[u8]) {
 mod replay;
 
 #[test]
-fn what_was_found_stays_mended() {
+fn replays_the_fuzz_corpus() {
     replay::replay(TARGETS);
 }

@@ -1,8 +1,7 @@
-//! The config this node last ran without fault, on its own disk: what it serves from at boot, before
-//! Raft or gossip are up, and when they never come up.
+//! The last-known-good config on the node's own disk. The proxy serves from it at boot, before Raft
+//! and gossip are up, or if they never come up.
 //!
-//! Owns the form of such a file: one header line with a format version and a checksum, then JSON; and
-//! when it is written whole: for most configs, what changed is added to a file beside it. Never compiles.
+//! It consists of a base file and a journal of changes since the base was written.
 
 pub(crate) mod changes;
 #[cfg(test)]
@@ -20,67 +19,54 @@ use changes::{Journal, JournalEntry};
 
 /// The file's name in the data directory.
 pub(crate) const FILE: &str = "last-known-good.json";
-/// The first words of the file; the number is the format.
+/// The file's header; the number is the format version.
 pub(crate) const HEADER: &str = "skein last-known-good 1 ";
-/// All is written whole again when the changes are larger than the whole file and than this. So each
-/// byte is written about twice, and a start reads at most twice as much as there is.
+/// The base is rewritten when the journal is larger than both the base and this. So each byte is
+/// written about twice, and a start reads at most twice the size of the config.
 const JOURNAL_BYTES_MIN: usize = 64 << 10;
 
-/// A config as resources, and where it comes from.
+/// The stored form of a config.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LastKnownGood {
-    /// The mesh whose config it is.
+    /// The mesh that the config belongs to.
     pub(crate) mesh_id: Option<MeshId>,
-    /// The accepted config change that it is.
     pub(crate) config_revision: ConfigRevision,
-    /// Each resource: its key in the store and its text.
+    /// The store key and canonical JSON of each resource.
     pub(crate) resources: Vec<(String, String)>,
 }
 
-/// The file is there and cannot be used.
+/// The file exists but cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LoadError {
-    /// The system cannot read it.
-    #[error("cannot read {path}: {source}")]
+    #[error("failed to read {path}: {source}")]
     Read {
-        /// The file.
         path: PathBuf,
-        /// What the system said.
         source: std::io::Error,
     },
-    /// Its content is not what was written.
-    #[error(
-        "{path} is damaged ({error}); this node does without it until the store tells it the \
-         same again"
-    )]
-    Corrupt {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong.
-        error: String,
-    },
+    #[error("{path} is corrupt ({error}); it is ignored, and will be rebuilt from live data")]
+    Corrupt { path: PathBuf, error: String },
 }
 
 impl LastKnownGood {
-    /// What `data_dir` holds; `None` on a node that never ran a config.
+    /// Loads the base and replays the journal. Returns `None` if the node has never run a config.
     pub(crate) fn load(data_dir: &Path) -> Result<Option<Self>, LoadError> {
         let loaded = read(data_dir.join(FILE), HEADER)?;
         Ok(loaded.map(|(base, checksum)| changes::replay(data_dir, checksum, base)))
     }
 }
 
-/// The copy in a data directory, kept up to date at the cost of what changes.
+/// Keeps the last-known-good config up to date, with writes proportional to each change.
 #[derive(Debug)]
 pub(crate) struct ConfigWriter {
     data_dir: PathBuf,
-    /// `None`: it is not known to be what this process wrote, so it is written whole next.
+    /// What this process has written. If `None`, the next save rewrites the base.
     written: Mutex<Option<Written>>,
 }
 
 #[derive(Debug)]
 struct Written {
     resources: ConfigSet,
-    /// The size of the whole file.
+    /// The size of the base file.
     bytes: usize,
     journal: Journal,
 }
@@ -93,8 +79,7 @@ impl ConfigWriter {
         }
     }
 
-    /// Makes it these resources, which are a config of that mesh and revision, durably. After a crash
-    /// at any moment it is either this config or the one before.
+    /// Durably saves a config. A crash at any point leaves either this config or the previous one.
     pub(crate) fn save(
         &self,
         resources: &ConfigSet,
@@ -123,7 +108,7 @@ impl ConfigWriter {
         }
         let all = resources.resources().map(|item| (item.key(), text(item)));
         let mut all: Vec<_> = all.collect();
-        // As changes leave them: the same config is the same file, however it came about.
+        // Sort as replay does, so that equal configs give equal files.
         all.sort_unstable();
         let base = LastKnownGood {
             mesh_id,
@@ -139,11 +124,11 @@ impl ConfigWriter {
         Ok(())
     }
 
-    /// Puts the changes into the whole file as well, which is all that an older version reads.
+    /// Merges the journal into the base file, which is the only one that older versions read.
     pub(crate) fn compact(&self) -> std::io::Result<()> {
         let mut guard = self.written.lock().unwrap_or_else(PoisonError::into_inner);
         let path = self.data_dir.join(FILE);
-        // One that cannot be read was told of at the start.
+        // An unreadable file was already reported at startup.
         let Ok(Some((base, sum))) = read::<LastKnownGood>(path.clone(), HEADER) else {
             return Ok(());
         };
@@ -156,7 +141,7 @@ impl ConfigWriter {
     }
 }
 
-/// What the file of this format holds; `None` if there is none.
+/// Loads a file; `None` if it does not exist.
 pub(crate) fn load<T: DeserializeOwned>(
     path: PathBuf,
     header: &str,
@@ -164,12 +149,12 @@ pub(crate) fn load<T: DeserializeOwned>(
     Ok(read(path, header)?.map(|(content, _)| content))
 }
 
-/// Replaces a file of this format, durably and whole.
+/// Replaces a file atomically and durably.
 pub(crate) fn save<T: Serialize>(path: &Path, header: &str, content: &T) -> std::io::Result<()> {
     write(path, header, content).map(drop)
 }
 
-/// What a file holds, and its checksum.
+/// Like [`load`], and also returns the checksum.
 fn read<T: DeserializeOwned>(path: PathBuf, header: &str) -> Result<Option<(T, u32)>, LoadError> {
     let bytes = match std::fs::read(&path) {
         Ok(bytes) => bytes,
@@ -182,14 +167,14 @@ fn read<T: DeserializeOwned>(path: PathBuf, header: &str) -> Result<Option<(T, u
     }
 }
 
-/// As [`save`]; the checksum and the size of what was written.
+/// Like [`save`], and returns the checksum and size of the file.
 fn write<T: Serialize>(path: &Path, header: &str, content: &T) -> std::io::Result<(u32, usize)> {
     let (bytes, sum) = framed(header, &serde_json::to_vec(content)?);
     store_disk::replace_file(path, &bytes)?;
     Ok((sum, bytes.len()))
 }
 
-/// A file with this body, and its checksum.
+/// The bytes of a file with this body, and its checksum.
 pub(crate) fn framed(header: &str, body: &[u8]) -> (Vec<u8>, u32) {
     let sum = crc32fast::hash(body);
     let header = format!("{header}{sum:08x}\n");

@@ -1,6 +1,4 @@
-//! What a node is told when it starts.
-//!
-//! Owns the defaults and the rules that hold among the settings. Never reads a file or a flag.
+//! A node's options, their defaults and their validation. Does no I/O.
 
 pub(crate) mod addresses;
 
@@ -16,57 +14,58 @@ use tls::PemSource;
 
 use crate::options::addresses::Addresses;
 
-/// How long requests under way get when the node stops. With what comes after it, less than what supervisors
-/// wait for.
+/// How long in-flight requests get at shutdown. With the rest of the shutdown, this stays below the
+/// usual stop timeout of supervisors.
 const DRAIN_TIME: Duration = Duration::from_secs(8);
-/// The largest founding set: more voters cost every write and gain nothing.
+/// The largest bootstrap set. More voters slow down every write for no gain.
 const BOOTSTRAP_EXPECT_MAX: usize = 9;
-/// As many threads of the control runtime as serve the store of a large mesh; a task that another thread
-/// is woken for costs more than one that waits its turn, so there are few.
+/// Enough control threads for the store of a large mesh. There are few because waking another
+/// thread costs more than queueing a task.
 const CONTROL_THREADS_DEFAULT_MAX: usize = 4;
 /// The shortest progress interval of a watch, as in etcd.
 const WATCH_PROGRESS_MIN: Duration = Duration::from_millis(100);
-/// More workers or control threads than this are surely a mistake.
+/// A sanity limit for workers and control threads.
 const WORKERS_MAX: usize = 1024;
 
-/// One node's settings. The same names as the flags of `skein node`.
+/// A node's settings, which correspond to the flags of `skein node`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeOptions {
-    /// What people call this node; unique in the mesh.
+    /// The node's name, unique in the mesh.
     pub name: NodeName,
-    /// Where its identity, log, snapshots and last-known-good config live.
+    /// The directory for its identity, log, snapshots and last-known-good config.
     pub data_dir: PathBuf,
     /// Where its ports listen, and what they advertise.
     pub addresses: Addresses,
-    /// How many nodes found the mesh together.
+    /// The number of nodes to wait for before bootstrapping.
     pub bootstrap_expect: usize,
-    /// Whether that number was given, and is not merely the default.
+    /// Whether `bootstrap_expect` was set explicitly.
     pub is_bootstrap_expect_given: bool,
     /// Gossip addresses, `HOST:PORT`, of nodes to join.
     pub join: Vec<String>,
-    /// The file with the gossip keys; the first one seals, all of them open.
+    /// The file with the gossip keys. The first key encrypts, and any of them decrypts.
     pub gossip_key_file: Option<PathBuf>,
-    /// Plain text and a public gossip key are accepted off loopback.
+    /// Allows plaintext and the public development gossip key on non-loopback addresses.
     pub insecure: bool,
-    /// The zone it is in.
+    /// The node's zone.
     pub zone: Option<String>,
     /// Labels that resources select nodes by.
     pub labels: BTreeMap<String, String>,
     /// Proxy worker threads.
     pub workers: usize,
-    /// Threads of the store.
+    /// Threads of the control runtime, which runs the store.
     pub control_threads: usize,
-    /// Where a Listener with `bind: ":8080"` binds.
+    /// The IP address for listeners that specify only a port, such as `bind: ":8080"`.
     pub proxy_ip: IpAddr,
-    /// Whom to ask for the names of endpoints; none: whom the system asks.
+    /// The DNS servers for endpoint discovery; empty for the system's.
     pub dns_servers: Vec<SocketAddr>,
-    /// How often the members compare their states while this one leads; `None`: never.
+    /// How often this node, as leader, runs the corruption check; `None` disables it.
     pub corruption_check_interval: Option<Duration>,
-    /// How long it serves on when it stops, while it says at `/ready` that it is not: for load balancers to notice.
+    /// How long to keep serving at shutdown while `/ready` fails, so that load balancers notice.
     pub drain_delay: Duration,
-    /// How long requests under way get then.
+    /// How long in-flight requests get after the drain delay.
     pub drain_time: Duration,
-    /// Bytes of each file of the log, 4 KiB to 1 GiB. A small one makes snapshots and purges frequent.
+    /// The size of a WAL segment, 4 KiB to 1 GiB. Small segments cause frequent snapshots and
+    /// purges.
     pub wal_segment_bytes: Option<u64>,
     /// Raft's heartbeat interval and election timeout.
     pub timings: Timings,
@@ -74,37 +73,37 @@ pub struct NodeOptions {
     pub limits: Limits,
     /// The certificates of the client port.
     pub client_tls: TlsFiles,
-    /// The certificates of the peer port, and of calls to those of other nodes.
+    /// The certificates of the peer port, also used for connections to other nodes.
     pub peer_tls: TlsFiles,
     /// The certificates of the admin port.
     pub admin_tls: TlsFiles,
-    /// Where and how often it saves snapshots by itself, if it does.
+    /// Scheduled snapshots, if enabled.
     pub snapshots: Option<SnapshotSchedule>,
 }
 
-/// When a node saves snapshots by itself.
+/// The settings for scheduled snapshots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotSchedule {
-    /// The folder; made if it is missing.
+    /// The target directory; created if missing.
     pub dir: PathBuf,
-    /// The time between two.
+    /// The time between snapshots.
     pub interval: Duration,
-    /// How many of this node's are kept: the newest.
+    /// How many of this node's newest snapshots to keep.
     pub keep: usize,
 }
 
-/// The files of one port's TLS, all in PEM; none: it speaks plain text.
+/// The PEM files for one port's TLS. Without any, the port uses plaintext.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TlsFiles {
     /// The port's certificate.
     pub cert: Option<PathBuf>,
     /// Its private key.
     pub key: Option<PathBuf>,
-    /// The CA of those who may connect.
+    /// The CA that client certificates are verified against.
     pub trusted_ca: Option<PathBuf>,
 }
 
-/// The settings of one port's [`TlsFiles`].
+/// The flags that set one port's [`TlsFiles`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct TlsFlags {
     cert: &'static str,
@@ -131,7 +130,7 @@ const ADMIN_TLS: TlsFlags = TlsFlags {
 };
 
 impl TlsFiles {
-    /// Whether any of them is given.
+    /// Whether any of the files is set.
     pub(crate) fn is_configured(&self) -> bool {
         self.cert.is_some() || self.key.is_some() || self.trusted_ca.is_some()
     }
@@ -166,98 +165,99 @@ impl TlsFiles {
     }
 }
 
-/// The settings cannot be meant.
+/// The options are invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OptionsError {
-    /// No one can connect to a wildcard.
+    /// An advertised address is a wildcard.
     #[error(
-        "--advertise-{port}-addr {address}: others connect to this address, so it cannot be a \
-         wildcard; give an IP address or a name of this machine"
+        "--advertise-{port}-addr {address}: other machines connect to this address, so it cannot \
+         be a wildcard; use an IP address or a name of this machine"
     )]
     Wildcard {
         /// The port.
         port: &'static str,
-        /// What it would advertise.
+        /// The advertised address.
         address: HostPort,
     },
-    /// Gossip has one socket.
+    /// More than one gossip address; gossip has a single socket.
     #[error("--gossip-addr takes one address; use 0.0.0.0:PORT to listen on all interfaces")]
     SeveralGossipAddresses,
-    /// Progress notifications without a pause.
+    /// The watch progress interval is too short.
     #[error("--watch-progress-notify-interval must be at least 100ms")]
     WatchProgress,
-    /// Plain text off loopback.
+    /// A non-loopback port without TLS.
     #[error(
-        "--{flag} {address} is not on loopback and speaks plain text; {remedy}use a loopback \
-         address, or give --insecure if the network is trusted"
+        "--{flag} {address} is not on loopback and has no TLS; {remedy}use a loopback address, \
+         or pass --insecure if the network is trusted"
     )]
     Plaintext {
         /// The flag.
         flag: &'static str,
         /// Its value.
         address: HostPort,
-        /// The settings that help.
+        /// The flags that enable TLS on this port.
         remedy: &'static str,
     },
-    /// A certificate without its key, or the like.
-    #[error("{given} needs {missing}, too; give both, or none")]
+    /// Only some of a port's TLS files are set.
+    #[error("{given} requires {missing}; set both or neither")]
     IncompleteTls {
-        /// The setting that is given.
+        /// The flag that is set.
         given: &'static str,
-        /// The one that is missing.
+        /// The flag that is missing.
         missing: &'static str,
     },
-    /// A published gossip key off loopback.
+    /// The public development gossip key on a non-loopback address.
     #[error(
-        "--gossip-addr {0} is not on loopback; make a key with `skein keygen -o gossip.key`, give \
-         it to every node and start each with --gossip-key-file gossip.key (or --insecure)"
+        "--gossip-addr {0} is not on loopback; create a key with `skein keygen -o gossip.key`, \
+         copy it to every node and start each with --gossip-key-file gossip.key (or --insecure)"
     )]
     NoGossipKey(HostPort),
-    /// No or too many founding nodes.
-    #[error("--bootstrap-expect {0}: give 1 to {BOOTSTRAP_EXPECT_MAX}; 3 or 5 are usual")]
+    /// `--bootstrap-expect` is out of range.
+    #[error("--bootstrap-expect {0}: use 1 to {BOOTSTRAP_EXPECT_MAX}; 3 or 5 is typical")]
     BootstrapExpect(usize),
-    /// Several founding nodes cannot find each other.
+    /// Several nodes are expected, but there is no seed to find them.
     #[error(
-        "--bootstrap-expect {0} needs --join: the gossip address of at least one of the other \
-         founding nodes"
+        "--bootstrap-expect {0} requires --join with the gossip address of at least one of the \
+         other initial nodes"
     )]
     ExpectWithoutJoin(usize),
-    /// No or absurdly many workers.
-    #[error("--workers {0}: give 1 to {WORKERS_MAX}; leave it out for one per core")]
+    /// `--workers` is out of range.
+    #[error("--workers {0}: use 1 to {WORKERS_MAX}; the default is one per core")]
     Workers(usize),
-    /// No or absurdly many threads.
+    /// `--control-threads` is out of range.
     #[error(
-        "--control-threads {0}: give 1 to {WORKERS_MAX}; leave it out for half the cores, at most {CONTROL_THREADS_DEFAULT_MAX}"
+        "--control-threads {0}: use 1 to {WORKERS_MAX}; the default is half the cores, at most \
+         {CONTROL_THREADS_DEFAULT_MAX}"
     )]
     ControlThreads(usize),
-    /// Requests that no mesh could carry, or that carry nothing.
+    /// `--max-request-bytes` is out of range.
     #[error(
-        "--max-request-bytes {0}B: give {low}B to {high}MiB",
+        "--max-request-bytes {0}B: use {low}B to {high}MiB",
         low = REQUEST_BYTES.start(),
         high = REQUEST_BYTES.end() >> 20
     )]
     RequestBytes(usize),
-    /// Transactions of nothing, or endless ones.
-    #[error("--max-txn-ops {0}: give {low} to {high}", low = TXN_OPS.start(), high = TXN_OPS.end())]
+    /// `--max-txn-ops` is out of range.
+    #[error("--max-txn-ops {0}: use {low} to {high}", low = TXN_OPS.start(), high = TXN_OPS.end())]
     TxnOps(usize),
-    /// Leases that end before anybody could keep them, or after nobody waits for it any more.
+    /// `--min-lease-ttl` is out of range.
     #[error(
-        "--min-lease-ttl {0}s: give {low}s to {high}s",
+        "--min-lease-ttl {0}s: use {low}s to {high}s",
         low = LEASE_TTL_MIN.start(),
         high = LEASE_TTL_MIN.end()
     )]
     LeaseTtl(i64),
-    /// Snapshots without end, or none at all.
-    #[error("--snapshot-every must be at least 1s, and --snapshot-keep at least 1")]
+    /// The snapshot interval or retention count is too small.
+    #[error("--snapshot-interval must be at least 1s, and --snapshot-keep at least 1")]
     SnapshotSchedule,
-    /// Snapshots that would be lost together with what they are of.
+    /// The snapshot directory is inside the data directory.
     #[error(
-        "--snapshot-dir {0} is within the data directory, and would be lost together with it; give a \
-         folder elsewhere, best on another disk"
+        "--snapshot-dir {0} is inside the data directory and would be lost with it; use a \
+         directory elsewhere, preferably on another disk"
     )]
     SnapshotDirInDataDir(PathBuf),
-    /// A store without room.
-    #[error("--quota {0}B: give at least {least}MiB, or 0B for the default", least = QUOTA_BYTES.start() >> 20)]
+    /// `--quota` is too small.
+    #[error("--quota {0}B: use at least {least}MiB, or 0B for the default", least = QUOTA_BYTES.start() >> 20)]
     Quota(u64),
 }
 
@@ -292,7 +292,7 @@ impl NodeOptions {
         }
     }
 
-    /// Checks the rules that hold among the settings.
+    /// Validates the options, individually and in combination.
     pub fn validate(&self) -> Result<(), OptionsError> {
         for (port, addresses) in self.addresses.by_name() {
             if addresses.advertise.host().is_wildcard() {
@@ -314,7 +314,7 @@ impl NodeOptions {
         self.client_tls.validate(CLIENT_TLS)?;
         self.peer_tls.validate(PEER_TLS)?;
         if self.peer_tls.cert.is_some() && self.peer_tls.trusted_ca.is_none() {
-            // Between nodes both sides are checked.
+            // Peers always use mutual TLS.
             return Err(OptionsError::IncompleteTls {
                 given: PEER_TLS.cert,
                 missing: PEER_TLS.trusted_ca,
@@ -343,29 +343,29 @@ impl NodeOptions {
         self.validate_limits()
     }
 
-    /// The files of the client port, if it speaks TLS.
+    /// The client port's TLS files, if it uses TLS.
     pub(crate) fn client_files(&self) -> Option<tls::TlsFiles> {
         self.client_tls.files(CLIENT_TLS)
     }
 
-    /// The files of the peer port, if it speaks TLS.
+    /// The peer port's TLS files, if it uses TLS.
     pub(crate) fn peer_files(&self) -> Option<tls::TlsFiles> {
         self.peer_tls.files(PEER_TLS)
     }
 
-    /// The files of the admin port, if it speaks TLS.
+    /// The admin port's TLS files, if it uses TLS.
     pub(crate) fn admin_files(&self) -> Option<tls::TlsFiles> {
         self.admin_tls.files(ADMIN_TLS)
     }
 
-    /// Whether admin clients off loopback may read more than `/ready` and `/metrics`.
+    /// Whether non-loopback admin clients may read more than `/ready` and `/metrics`.
     pub(crate) fn trusts_remote_admin_clients(&self) -> bool {
         self.insecure || self.admin_tls.trusted_ca.is_some()
     }
 
     fn validate_plaintext(&self) -> Result<(), OptionsError> {
-        let client_remedy = "give --client-cert-file and --client-key-file, ";
-        let peer_remedy = "give --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, ";
+        let client_remedy = "set --client-cert-file and --client-key-file, ";
+        let peer_remedy = "set --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, ";
         let plain = [
             (
                 "client-addr",

@@ -1,38 +1,38 @@
-//! Bugs planted on purpose, to see whether `jepsen/` finds them.
+//! Deliberately planted bugs, which verify that `jepsen/` detects them.
 //!
-//! Owns their names, and the answer to whether this process has one. Without the feature `planted-bugs`,
-//! which no release has, that answer is a constant no, and the compiler leaves the bugs out.
+//! Without the feature `planted-bugs`, which no release enables, [`is`] is constant `false` and the
+//! compiler removes the bugs.
 
-/// Names the bug of a process, in its environment. A program that was built without the feature does not
-/// contain this text.
+/// The environment variable that selects a bug. A binary built without the feature does not contain
+/// this string.
 pub const VARIABLE: &str = "SKEIN_PLANTED_BUG";
 
-/// What can be wrong. Each is planted where such a mistake would be made.
+/// The available bugs. Each is planted where such a mistake would be made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
-    /// The log says that a batch is durable, and syncs only now and then.
+    /// The WAL acknowledges a batch as durable, but syncs only occasionally.
     AckBeforeSync,
-    /// A vote is not written down, so a restart forgets it.
+    /// A vote is not persisted, so a restart forgets it.
     ForgottenVote,
-    /// Rows and snapshots are stored as if they lacked the last entry that they hold, so a restart applies
-    /// it again.
+    /// The backend and snapshots record an applied index that is one too low, so a restart applies
+    /// the last entry again.
     AppliedTwice,
-    /// The log lets go of entries when the snapshot that holds them does not survive a crash yet.
+    /// The log is purged before the snapshot that covers it is durable.
     EarlyPurge,
-    /// A follower answers linearizable reads from what it has, without asking the leader.
+    /// A follower serves linearizable reads locally, without consulting the leader.
     StaleFollower,
-    /// A leader answers them without asking whether it still leads.
+    /// A leader serves linearizable reads without confirming its leadership.
     StaleLeader,
-    /// A watcher that returns misses the first revision after what it has seen.
+    /// A resumed watch misses its first revision.
     LostEvent,
-    /// A new leader begins with a second of lease time that nobody measured.
+    /// A new leader advances the lease clock by a second that has not elapsed.
     ShortLease,
     /// Of a transaction that changes the config, only the first change is applied.
     HalfConfig,
 }
 
 impl Bug {
-    /// All of them.
+    /// All bugs.
     pub const ALL: [Self; 9] = [
         Self::AckBeforeSync,
         Self::ForgottenVote,
@@ -45,7 +45,7 @@ impl Bug {
         Self::HalfConfig,
     ];
 
-    /// What [`VARIABLE`] calls it.
+    /// The value of [`VARIABLE`] that selects this bug.
     pub const fn name(self) -> &'static str {
         match self {
             Self::AckBeforeSync => "ack-before-sync",
@@ -61,17 +61,18 @@ impl Bug {
     }
 }
 
-/// Whether this process has this bug.
+/// Whether the bug is enabled in this process.
 #[cfg(not(feature = "planted-bugs"))]
 #[inline]
 pub const fn is(_: Bug) -> bool {
     false
 }
 
-/// Whether this process has this bug.
+/// Whether the bug is enabled in this process.
 ///
 /// # Panics
-/// When [`VARIABLE`] names none: a run without the bug that was meant would prove nothing.
+/// If [`VARIABLE`] is set to an unknown name, because a run without the intended bug would prove
+/// nothing.
 #[cfg(feature = "planted-bugs")]
 pub fn is(bug: Bug) -> bool {
     use std::sync::LazyLock;

@@ -1,6 +1,4 @@
-//! The format and compression in which a scraper receives the metrics.
-//!
-//! Owns content negotiation and the conversion from OpenMetrics to the Prometheus text format.
+//! Content negotiation for `/metrics`: OpenMetrics or Prometheus text, optionally compressed.
 
 use std::io::Write;
 
@@ -10,7 +8,7 @@ use flate2::write::GzEncoder;
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// What one scraper asked for.
+/// The format and compression negotiated with a scraper.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Exposition {
     is_open_metrics: bool,
@@ -44,7 +42,7 @@ impl Exposition {
         always.into_iter().chain(encoding)
     }
 
-    /// The response body for metrics in OpenMetrics text. Takes long for a large config.
+    /// Converts OpenMetrics text to the response body. This can be slow for a large config.
     pub fn body(self, open_metrics: String) -> Vec<u8> {
         let text = match self.is_open_metrics {
             true => open_metrics,
@@ -70,8 +68,9 @@ fn quality(header: &str, wanted: &str) -> f32 {
     weights.fold(0.0, f32::max)
 }
 
-/// Samples are the same in both formats. A family is named with its suffix in the Prometheus format,
-/// which also has fewer types. `# UNIT` and `# EOF` are plain comments there.
+/// Converts OpenMetrics to Prometheus text. Samples are the same in both formats. Prometheus text
+/// includes the suffix in a family's name, has fewer types, and treats `# UNIT` and `# EOF` as
+/// comments.
 fn to_prometheus(open_metrics: &str) -> String {
     let mut text = String::with_capacity(open_metrics.len() + open_metrics.len() / 16);
     let mut help = None;

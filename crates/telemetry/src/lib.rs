@@ -1,7 +1,7 @@
-//! Log set-up, the format of metrics, and build information.
+//! Logging, metrics exposition formats and the build version.
 //!
-//! Owns the format of log lines (always stderr, so that stdout is data) and the product's version.
-//! Never counts anything: each crate registers its own metrics.
+//! Logs always go to stderr, so that stdout carries only data. Each crate registers its own
+//! metrics.
 
 mod exposition;
 mod log_fields;
@@ -12,5 +12,5 @@ pub use exposition::Exposition;
 pub use logging::{LogFormat, LoggingError, dropped_log_lines, flush_log, init_logging};
 pub use prometheus_client::registry::Registry;
 
-/// The product's version, as `skein --version`, gossip and the store's status show it.
+/// Skein's version, as shown by `skein --version`, gossip and the store's status.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

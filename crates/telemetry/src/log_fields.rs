@@ -1,6 +1,5 @@
-//! The fields of a text log line, with control characters escaped.
-//!
-//! Owns the rule that a name chosen by a user cannot forge a line or drive a terminal.
+//! Escapes control characters in text logs, so that user input cannot forge a line or control a
+//! terminal.
 
 use std::fmt;
 

@@ -1,7 +1,7 @@
-//! The bounded queue between tasks that log and the one thread that writes the log.
+//! The bounded queue between tasks that log and the thread that writes the log.
 //!
-//! Owns the limit and the count of dropped lines. Never blocks a task that logs: a log that is not
-//! read must not stall Raft.
+//! Logging never blocks: if stderr is not read, lines are dropped and counted instead of stalling
+//! Raft.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -49,7 +49,7 @@ impl LogQueue {
         self.0.dropped.load(Ordering::Relaxed)
     }
 
-    /// Waits until the queue is written, for at most `limit`. Returns whether it is.
+    /// Waits for at most `limit` until the queue is written. Returns `false` on a timeout.
     pub(crate) fn wait_until_written(&self, limit: Duration) -> bool {
         let is_pending = |state: &mut State| state.bytes > 0;
         let changed = &self.0.changed;
@@ -103,7 +103,7 @@ impl Shared {
             self.lock().bytes -= batch.iter().map(Vec::len).sum::<usize>();
             self.changed.notify_all();
             let dropped = self.dropped.load(Ordering::Relaxed);
-            // On a full disk the report would be dropped too, and reported again without end.
+            // On a full disk the report itself would be dropped and reported, in an endless loop.
             if is_writable && dropped > reported {
                 report_gap(dropped - reported);
                 reported = dropped;

@@ -1,6 +1,4 @@
-//! The process's one log subscriber.
-//!
-//! Owns level and format. Never writes to stdout.
+//! Sets up the process-wide log subscriber and the panic hook.
 
 use std::io::IsTerminal;
 use std::str::FromStr;
@@ -13,42 +11,40 @@ use tracing_subscriber::fmt::time::SystemTime;
 use crate::log_fields::EscapedFields;
 use crate::log_queue::LogQueue;
 
-/// How long a process that is ending waits for its log to be read.
+/// How long an exiting process waits for its log to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 static QUEUE: OnceLock<LogQueue> = OnceLock::new();
 
-/// What a log line looks like.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LogFormat {
-    /// For people: time, level, target, message, fields.
+    /// Human-readable: time, level, target, message and fields.
     #[default]
     Text,
-    /// For machines: one JSON object per line.
+    /// One JSON object per line.
     Json,
 }
 
 /// Logging could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum LoggingError {
-    /// The format is neither of the two.
-    #[error("`{0}` is not a log format; use `text` or `json`")]
+    /// An unknown log format.
+    #[error("invalid log format `{0}`: use `text` or `json`")]
     Format(String),
-    /// `SKEIN_LOG` is not a filter.
-    #[error(
-        "SKEIN_LOG `{filter}` is not a log filter ({error}); try `info` or `info,openraft=debug`"
-    )]
+    /// `SKEIN_LOG` is not a valid filter.
+    #[error("invalid SKEIN_LOG filter `{filter}` ({error}); try `info` or `info,openraft=debug`")]
     Filter {
-        /// What the variable holds.
+        /// The variable's value.
         filter: String,
-        /// What is wrong with it.
+        /// The parse error.
         error: String,
     },
-    /// Another part of the process was first.
+    /// A subscriber is already installed.
     #[error("logging is already set up in this process")]
     AlreadyInitialized,
-    /// The system has no more threads.
-    #[error("cannot start the log writer: {0}")]
+    /// The writer thread cannot be spawned.
+    #[error("failed to start the log writer: {0}")]
     Thread(#[from] std::io::Error),
 }
 
@@ -64,8 +60,8 @@ impl FromStr for LogFormat {
     }
 }
 
-/// What is logged unless `SKEIN_LOG` says otherwise: our own words at `info`, and of the engines only
-/// what an operator must act on (they narrate every election at `info`).
+/// The filter used when `SKEIN_LOG` is unset. Dependencies log only errors, because they report
+/// every election at `info`.
 const DEFAULT_FILTER: &str = "info,openraft=error,chitchat=error,sled=error";
 
 /// Sends the process's log to stderr in `format`, filtered by the variable `SKEIN_LOG`.
@@ -82,7 +78,7 @@ pub fn init_logging(format: LogFormat) -> Result<(), LoggingError> {
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_timer(SystemTime)
-        // They would be written to stderr directly, which may block.
+        // Internal errors would be written directly to stderr, which may block.
         .log_internal_errors(false)
         .with_writer(move || writer.clone());
     match format {
@@ -96,7 +92,7 @@ pub fn init_logging(format: LogFormat) -> Result<(), LoggingError> {
     QUEUE
         .set(queue.clone())
         .map_err(|_| LoggingError::AlreadyInitialized)?;
-    // The default hook writes to stderr directly too.
+    // The default panic hook also writes directly to stderr.
     std::panic::set_hook(Box::new(move |panic| {
         let thread = std::thread::current();
         let name = thread.name().unwrap_or("unnamed");
@@ -111,8 +107,8 @@ pub fn init_logging(format: LogFormat) -> Result<(), LoggingError> {
     Ok(())
 }
 
-/// Waits briefly for queued log lines to be written; call it before the process ends. Returns
-/// `false` if stderr is blocked.
+/// Waits briefly for queued log lines to be written; call it before exiting. Returns `false` if
+/// stderr is blocked.
 pub fn flush_log() -> bool {
     let flush = |queue: &LogQueue| queue.wait_until_written(FLUSH_TIMEOUT);
     QUEUE.get().is_none_or(flush)

@@ -1,4 +1,4 @@
-//! The merge of all reports from scratch: the reference that tests compare [`super::Merger`] with.
+//! A non-incremental merge: the reference implementation for tests of [`super::Merger`].
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -14,36 +14,31 @@ use crate::{Assignment, ClusterMap, Health, HealthView, Report};
 /// Another node's report on one cluster, as it was received.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Received<'a> {
-    /// Who reported.
+    /// The reporting node.
     pub(super) node: NodeId,
     /// The cluster as `namespace/name`.
     pub(super) cluster: &'a str,
-    /// What it said.
+    /// The report.
     pub(super) report: &'a Report,
     /// The time since it arrived.
     pub(super) age: Duration,
 }
 
-/// Everything a node knows about endpoints, from itself and from others.
+/// All inputs of a merge.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Evidence<'a> {
     /// This node.
     pub(super) local_id: NodeId,
-    /// What this node found itself, by cluster (`namespace/name`). Always fresh.
+    /// This node's reports by cluster (`namespace/name`). Always fresh.
     pub(super) local_reports: &'a BTreeMap<Arc<str>, Report>,
-    /// What others say.
+    /// The peers' reports.
     pub(super) received: &'a [Received<'a>],
 }
 
-/// Merges all evidence into the view for this node's own routing.
+/// Merges all reports by the rule documented on [`super::Merger`].
 ///
-/// Only the endpoints of `assignment` are judged, and only by their probers: the assignment names
-/// live nodes only, so reports of the dead count for nothing, as do those older than they call
-/// themselves fresh. What this node saw itself decides; else an endpoint is unhealthy when more
-/// than half of its probers with an opinion say so (2 of 3, 2 of 2, 1 of 1), unknown when none has
-/// one.
-///
-/// `previous` gives the version: it grows by one if anything changed.
+/// The assignment contains only live nodes, so reports from dead nodes are ignored, as are expired
+/// ones. The version is that of `previous`, plus one if anything changed.
 pub(super) fn merge(
     evidence: &Evidence<'_>,
     assignment: &Assignment,
@@ -75,8 +70,8 @@ pub(super) fn merge(
     HealthView { version, clusters }
 }
 
-/// The fresh reports of others, one per node and cluster: the one that arrived last. Those that
-/// arrived together are ordered by their contents, so that the order of the input never decides.
+/// The newest fresh report for each peer and cluster. Ties are broken by content, so that input
+/// order does not matter.
 fn newest_fresh<'a>(evidence: &Evidence<'a>) -> BTreeMap<(NodeId, &'a str), Received<'a>> {
     let mut newest: BTreeMap<_, Received<'a>> = BTreeMap::new();
     for received in evidence.received {

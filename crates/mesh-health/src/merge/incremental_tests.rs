@@ -1,4 +1,4 @@
-//! The incremental merge gives the view of the full one, and its work follows what changed.
+//! The incremental merge equals the full merge, and its work is proportional to the changes.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ enum Step {
     /// A node, a cluster, the verdicts and the seconds for which they are fresh.
     Report(u64, u16, BTreeMap<u16, bool>, u64),
     Withdraw(u64, u16),
-    /// A peer renews its lease, or gives up having one.
+    /// A peer renews or drops its lease.
     Lease(u64, bool),
     /// A peer dies or comes back.
     Toggle(u64),
@@ -179,7 +179,7 @@ proptest! {
 }
 
 #[test]
-fn work_follows_what_changed() {
+fn work_is_proportional_to_the_changes() {
     const CLUSTERS: u16 = 2000;
     let verdict = |node, cluster, healthy| Step::Report(node, cluster, [(1, healthy)].into(), 60);
     let mut world = World::new();
@@ -190,12 +190,12 @@ fn work_follows_what_changed() {
     assert_eq!(world.merge(), CLUSTERS.into());
     for cluster in 0..CLUSTERS {
         world.apply(verdict(1, cluster, true));
-        assert_eq!(world.merge(), 1, "a first result concerns its cluster");
+        assert_eq!(world.merge(), 1, "a first result merges only its cluster");
     }
     for _ in 0..100 {
         world.apply(Step::Wait(5));
         world.apply(Step::Lease(1, true));
-        assert_eq!(world.merge(), 0, "a renewal concerns no cluster");
+        assert_eq!(world.merge(), 0, "a renewal merges no cluster");
     }
     let before = world.merger.view().clone();
     assert_eq!(before.clusters.len(), CLUSTERS.into());
@@ -206,7 +206,7 @@ fn work_follows_what_changed() {
 
     world.apply(Step::Wait(REPORT_LEASE.as_secs() + 1));
     assert_eq!(world.merge(), CLUSTERS.into());
-    assert!(world.merger.view().clusters.is_empty(), "the lease ran out");
+    assert!(world.merger.view().clusters.is_empty(), "the lease expired");
     assert_eq!(world.merge(), 0);
     assert!(world.merger.expiries.is_empty());
 }

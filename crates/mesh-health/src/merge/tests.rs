@@ -1,4 +1,4 @@
-//! The rule of the merge, by example and by property.
+//! Example and property tests of the merge rule.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ fn assignment(live: impl IntoIterator<Item = u64>) -> Assignment {
     )
 }
 
-/// What this node, which does not probe, thinks of endpoint 1 after `opinions` of nodes 1, 2, ...
+/// The health of endpoint 1 on a node that does not probe it, given `(node, verdict, age)` reports.
 fn merged_health(live: &[u64], opinions: &[(u64, Verdict, u64)]) -> Health {
     let reports: Vec<_> = opinions
         .iter()
@@ -71,7 +71,7 @@ fn merged_health(live: &[u64], opinions: &[(u64, Verdict, u64)]) -> Health {
 }
 
 #[test]
-fn a_majority_of_those_with_an_opinion_decides() {
+fn the_majority_of_verdicts_decides() {
     let live = [1, 2, 3];
     assert_eq!(merged_health(&live, &[]), Health::Unknown);
     assert_eq!(
@@ -94,7 +94,7 @@ fn a_majority_of_those_with_an_opinion_decides() {
 }
 
 #[test]
-fn stale_reports_dead_nodes_and_strangers_count_for_nothing() {
+fn ignores_stale_reports_dead_nodes_and_non_probers() {
     let stale = FRESH.as_secs() + 1;
     assert_eq!(
         merged_health(&[1, 2, 3], &[(1, Unhealthy, stale)]),
@@ -128,7 +128,7 @@ fn stale_reports_dead_nodes_and_strangers_count_for_nothing() {
 }
 
 #[test]
-fn own_evidence_overrides_all_others() {
+fn the_local_verdict_takes_precedence() {
     let others = report([(1, Unhealthy)]);
     let received: Vec<_> = (1..=2)
         .map(|node| Received {
@@ -174,7 +174,7 @@ fn endpoints_outside_the_assignment_are_not_in_the_view() {
 const NODES: u64 = 5;
 const PORTS: u16 = 4;
 
-/// A node's word on some endpoints, with an age around the limit of freshness.
+/// Reports as `(node, report, age)`, with ages around the freshness limit.
 fn peer_reports() -> impl Strategy<Value = Vec<(u64, Report, u64)>> {
     let verdict = prop_oneof![Just(Healthy), Just(Unhealthy)];
     let verdicts = prop::collection::btree_map(1..=PORTS, verdict, 0..=usize::from(PORTS));
@@ -218,7 +218,7 @@ proptest! {
     }
 
     #[test]
-    fn merging_again_changes_nothing(words in peer_reports(), own in peer_reports()) {
+    fn merging_is_idempotent(words in peer_reports(), own in peer_reports()) {
         let received = received(&words);
         let own_reports: BTreeMap<Arc<str>, Report> =
             own.into_iter().take(1).map(|(_, report, _)| (CLUSTER.into(), report)).collect();
@@ -230,7 +230,7 @@ proptest! {
     }
 
     #[test]
-    fn one_lying_prober_of_three_flips_nothing(
+    fn one_wrong_prober_of_three_changes_nothing(
         truth in prop_oneof![Just(Healthy), Just(Unhealthy)],
         lie in prop_oneof![Just(None), Just(Some(Healthy)), Just(Some(Unhealthy))],
         liar in any::<prop::sample::Index>(),
@@ -252,7 +252,7 @@ proptest! {
     }
 
     #[test]
-    fn an_endpoint_that_nobody_judges_is_absent(words in peer_reports()) {
+    fn an_endpoint_without_verdicts_is_unknown(words in peer_reports()) {
         let received = received(&words);
         let evidence = Evidence { local_id: LOCAL, local_reports: &BTreeMap::new(), received: &received };
         let view = merge(&evidence, &everything(), &HealthView::default());

@@ -1,6 +1,4 @@
-//! The services `skein.v1` on the client port: what the `skein` commands ask.
-//!
-//! Owns the translation from requests to this node's parts. Never writes but through the store.
+//! The `skein.v1` control services on the client port, which the CLI calls.
 
 pub(crate) mod config;
 pub(crate) mod mesh;

@@ -1,6 +1,6 @@
-//! The node's ports: client, peer, admin.
+//! Serves the node's client, peer and admin ports.
 //!
-//! Owns the services on each. All are served at once: what needs the store is refused until it is open.
+//! All ports accept connections from the start. Calls that need the store fail until it is open.
 
 mod gate;
 
@@ -31,23 +31,24 @@ use crate::runtime::parts::Parts;
 
 use gate::Gate;
 
-/// What the control interface takes and gives.
+/// The message size limits of the control API.
 const CONTROL_MESSAGES: MessageLimits = MessageLimits {
     request: MESSAGE_BYTES_MAX,
     answer: MESSAGE_BYTES_MAX,
 };
-/// Calls that one client connection may have open at a time; further ones wait at the client. etcd has no limit, and
-/// some clients open a stream for each watch.
+/// Concurrent calls per client connection; further calls queue in the client. etcd has no limit,
+/// and some clients open a stream for each watch.
 const CLIENT_CALLS_MAX: u32 = 100_000;
-/// The same for other nodes, which gather what they have to say.
+/// Concurrent calls per peer connection. Peers batch their messages.
 const PEER_CALLS_MAX: u32 = 200;
-/// How long clients' connections get to end by themselves when the node stops, after the last of
-/// their writes must have been answered: cut before, it would have an unknown outcome.
+/// How long client connections get to close at shutdown, in addition to the request timeout. A
+/// write that was cut off earlier would have an unknown outcome.
 const CLIENT_CLOSE_GRACE: Duration = Duration::from_secs(1);
-/// The same for those of other nodes: enough for answers under way.
+/// How long peer connections get to finish their in-flight responses.
 const PEER_CLOSE_GRACE: Duration = Duration::from_millis(500);
 
-/// The servers, which end one after the other: each receiver hears when its server has.
+/// Handles for stopping the client and peer servers in order. Each receiver fires when its server
+/// exits.
 pub(crate) struct Servers {
     client: oneshot::Receiver<()>,
     peer: oneshot::Receiver<()>,
@@ -55,22 +56,22 @@ pub(crate) struct Servers {
 }
 
 impl Servers {
-    /// Waits until clients' connections have ended, which the node's shutdown asks for, or their
-    /// time is over: `writes_end`, and a little more.
+    /// Waits until the client connections have closed after a shutdown request, for at most
+    /// `request_timeout` plus a grace period.
     pub(crate) async fn wait_for_clients(&mut self, request_timeout: Duration) {
-        // Whichever is late ends with the node's other tasks.
+        // After the timeout, the server is aborted with the node's other tasks.
         let _ = timeout(request_timeout + CLIENT_CLOSE_GRACE, &mut self.client).await;
     }
 
-    /// Ends the connections of other nodes, and waits for that as long as they have time.
+    /// Closes the peer connections, waiting for at most a grace period.
     pub(crate) async fn close_peers(self) {
         self.stop_peer.request();
         let _ = timeout(PEER_CLOSE_GRACE, self.peer).await;
     }
 }
 
-/// Adds the counters of those who do not speak what a port speaks, by port. Nothing is logged of
-/// them: whoever knocks a thousand times a second would fill the disk.
+/// Registers the counters of connections that use the wrong protocol. These are not logged, because
+/// a port scanner could fill the disk.
 fn protocol_mismatch_counters(registry: &mut Registry) -> [Counter; 3] {
     let family = Family::<[(&str, &str); 1], Counter>::default();
     registry.register(
@@ -81,18 +82,18 @@ fn protocol_mismatch_counters(registry: &mut Registry) -> [Counter; 3] {
     ["client", "peer", "admin"].map(|port| family.get_or_create_owned(&[("port", port)]))
 }
 
-/// Adds the counters of connections that were closed for abuse: of the client port, and of the peer port.
+/// Registers the counters of connections closed for abuse, for the client and peer ports.
 fn abuse_counters(registry: &mut Registry) -> [Counter; 2] {
     let family = Family::<[(&str, &str); 1], Counter>::default();
     registry.register(
         "skein_port_abusive_connections",
-        "Connections that were closed for flooding, or for holding memory that other clients need",
+        "Connections closed for flooding or for holding memory that other clients need",
         family.clone(),
     );
     ["client", "peer"].map(|port| family.get_or_create_owned(&[("port", port)]))
 }
 
-/// The ports that need the store for most of what they answer.
+/// The client and peer ports, to be opened once the store is ready.
 pub(crate) struct Ports {
     parts: Arc<Parts>,
     admin_pages: Arc<AdminPages>,
@@ -101,7 +102,7 @@ pub(crate) struct Ports {
 }
 
 impl Ports {
-    /// Serves the store to clients.
+    /// Starts serving the store on the client port.
     pub(crate) fn open_to_clients(&self, server: &StoreServer) {
         let config = ConfigService {
             server: server.clone(),
@@ -117,7 +118,7 @@ impl Ports {
         self.client.open(server.client_services(metrics, own));
     }
 
-    /// Serves the store, which has just opened, to the other nodes.
+    /// Starts serving the store on the peer port.
     pub(crate) fn open_to_peers(&self, store: &Store, server: &StoreServer) {
         let introduced = Arc::clone(&self.parts);
         let introduction = Arc::new(move || introduced.introduction());
@@ -130,12 +131,12 @@ impl Ports {
 
 #[cfg(test)]
 impl Ports {
-    /// Answers clients so instead.
+    /// Opens the client port with a custom handler.
     pub(crate) fn serve_clients_with(&self, handler: Arc<dyn rpc::Handler>) {
         self.client.open(handler);
     }
 
-    /// What a client's call gets.
+    /// Makes a call to the client port.
     pub(crate) fn call(&self, call: rpc::Call) -> rpc::Answering {
         rpc::Handler::handle(&self.client, call)
     }
@@ -145,8 +146,8 @@ fn mesh(parts: &Arc<Parts>) -> MeshServer<MeshService> {
     MeshServer::new(MeshService(Arc::clone(parts))).with_limits(CONTROL_MESSAGES)
 }
 
-/// Serves every port. What needs the store is refused until it is opened. The client port ends on
-/// `shutdown`, the peer port after it, by [`Servers::close_peers`].
+/// Starts serving all ports. The client port stops on `shutdown`, and the peer port on
+/// [`Servers::close_peers`].
 pub(crate) fn start(
     parts: &Arc<Parts>,
     sockets: Sockets,
@@ -172,7 +173,7 @@ pub(crate) fn start(
     let client = serve_all(
         sockets.client,
         rpc::Port {
-            // hyper tells JSON's HTTP/1.1 from gRPC by the first bytes of a connection.
+            // The first bytes of a connection distinguish gRPC from the JSON gateway's HTTP/1.1.
             protocols: Protocols::Http1Or2,
             tls: parts.certificates.client.clone(),
             calls_max: CLIENT_CALLS_MAX,
@@ -210,7 +211,7 @@ fn serve_admin(parts: &Parts, admin: &AdminServer, listeners: Vec<TcpListener>) 
             // Moves the socket to this runtime, so that `/ready` does not depend on the store's threads.
             match listener.into_std().and_then(TcpListener::from_std) {
                 Ok(listener) => admin.serve(listener).await,
-                Err(error) => tracing::error!(%error, "cannot serve the admin port"),
+                Err(error) => tracing::error!(%error, "failed to serve the admin port"),
             }
         };
         let start = || parts.tasks.spawn("admin", serving);
@@ -238,7 +239,7 @@ fn spawn(
     let (done, finished) = oneshot::channel();
     tasks.spawn(port, async move {
         serving.await;
-        // Nobody waits unless the node stops.
+        // The receiver is awaited only at shutdown.
         let _ = done.send(());
     });
     finished

@@ -1,20 +1,20 @@
-//! Whether a load balancer should send traffic to this node.
+//! The rule behind `/ready`: whether a load balancer should send traffic to this node.
 //!
-//! Owns the rule behind `/ready`. The store's health is no part of it: traffic needs no store.
+//! The store's health is not part of it, because the proxy does not need the store.
 
 use std::collections::BTreeSet;
 
 use proxy_config::compiled::ResourceName;
 use proxy_server::ListenerOutcome;
 
-/// What the decision depends on.
+/// The inputs of the readiness decision.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Conditions<'a> {
     pub(crate) is_stopping: bool,
     pub(crate) is_member: bool,
-    /// This node serves some config revision.
+    /// This node has an active config.
     pub(crate) has_config: bool,
-    /// The store or a peer has some config revision.
+    /// The local store or a peer has a config.
     pub(crate) mesh_has_config: bool,
     pub(crate) never_opened: &'a BTreeSet<ResourceName>,
 }
@@ -32,7 +32,9 @@ impl Conditions<'_> {
         }
         match (self.has_config, self.is_member, self.mesh_has_config) {
             (true, ..) | (false, true, false) => None,
-            (false, false, _) => Some("this node is in no mesh yet and has no config".to_owned()),
+            (false, false, _) => {
+                Some("this node has not joined a mesh yet and has no config".to_owned())
+            }
             (false, true, true) => Some("this node has not applied the config yet".to_owned()),
         }
     }
@@ -60,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_waits_for_the_config_that_the_mesh_has() {
+    fn a_member_is_not_ready_until_it_applies_the_mesh_config() {
         let never_opened = &BTreeSet::new();
         let joined = Conditions {
             is_stopping: false,

@@ -1,8 +1,8 @@
-//! Whether a change of the config may be committed: the judge that the store asks.
+//! Config admission: the leader validates each config change before proposing it.
 //!
-//! Owns what a command would make of the committed config; the cost of a check follows the change.
-//! Secrets are sealed on the way (`secrets`).
-//! Never writes; never looks at keys outside the config.
+//! Admission applies the command to a copy of the committed config, then links and compiles the
+//! result, at a cost proportional to the change. It also validates endpoint registrations and seals
+//! the private keys of Secrets. It never writes to the store.
 
 mod canonical;
 
@@ -16,10 +16,10 @@ use crate::config::cache::ConfigCache;
 use crate::secrets::data_keys::DataKeys;
 use crate::secrets::seal::{self, Purpose};
 
-/// So many faults are told in one refusal; their number is told too.
+/// The most errors listed in one rejection; the rest are only counted.
 const REPORTED_ERRORS_MAX: usize = 20;
 
-/// Admits config changes by linking and compiling what they would result in.
+/// Admits a config change if the resulting config links and compiles.
 #[derive(Debug)]
 pub(crate) struct ConfigAdmission {
     cache: ConfigCache,
@@ -31,7 +31,7 @@ impl ConfigAdmission {
         Self { cache, keys }
     }
 
-    /// Whether a change would be admitted.
+    /// Validates a change without preparing it for storage.
     pub(crate) fn dry_run(&self, image: &Image, command: Command) -> Result<(), AdmissionError> {
         let command = seal::seal_secrets(&self.keys, image, command, Purpose::DryRun)?;
         self.validate(image, &command)
@@ -44,7 +44,7 @@ impl Admission for ConfigAdmission {
             let command = seal::seal_secrets(&self.keys, image, command, Purpose::Store)?;
             self.validate(image, &command).map(|()| command)
         };
-        // Values nearly always arrive in the stored form, so only a refusal pays for a second look.
+        // Values nearly always arrive in canonical form, so rewrite them only after a rejection.
         admit(command.clone()).or_else(|refusal| match canonical::rewrite(&self.keys, command) {
             Ok(Some(rewritten)) => admit(rewritten),
             Ok(None) => Err(refusal),
@@ -73,8 +73,8 @@ impl ConfigAdmission {
             }
             _ => Vec::new(),
         };
-        // Of two that are in each other's way the one that changes is to blame, so the comparison is
-        // with what is committed, not with whatever this judge saw last (nothing, at its start).
+        // In a conflict, the changed resource must get the error. So compare with the committed
+        // config, not with the last one admitted here (of which a new leader has none).
         for result in results {
             let checked = newest.checked.next(&result);
             newest.expected = Some(checked.map_err(|errors| refusal_for(&errors))?);
@@ -83,8 +83,8 @@ impl ConfigAdmission {
     }
 }
 
-/// Refuses what not every node knows: in what is written, at the mesh's version; and before a
-/// downgrade in all that there is, at the version that it goes to.
+/// Rejects kinds and fields that are newer than the cluster version. For a change of the cluster
+/// version, such as a downgrade, checks all stored config against the target version.
 fn check_versions(image: &Image, command: &Command) -> Result<(), AdmissionError> {
     let cluster_version = image.cluster_version();
     let mut errors = Vec::new();
@@ -116,7 +116,7 @@ fn check_versions(image: &Image, command: &Command) -> Result<(), AdmissionError
     }
 }
 
-/// Refuses a registered endpoint that nobody could use, in whichever branch it is written.
+/// Rejects invalid endpoint registrations in any branch of a transaction.
 fn check_registrations(command: &Command) -> Result<(), AdmissionError> {
     let mut errors = Vec::new();
     match command {
@@ -148,7 +148,7 @@ fn registration_error(put: &PutOp) -> Option<Diagnostic> {
         .flatten()
 }
 
-/// What `ops` make of `base`; `None` if they leave the config alone.
+/// Applies `ops` to a copy of `base`. Returns `None` if they do not touch the config.
 fn apply_ops(
     base: &ConfigSet,
     image: &Image,
@@ -168,7 +168,8 @@ fn apply_ops(
             }
             Op::Txn(nested) if writes_config(nested) => {
                 return Err(refusal(
-                    "a transaction inside a transaction writes config; write it in the outer one",
+                    "a nested transaction cannot write config; move the write to the outer \
+                     transaction",
                 ));
             }
             Op::Range(_) | Op::Put(_) | Op::Delete(_) | Op::Txn(_) => {}
@@ -193,7 +194,7 @@ fn put_into(mut set: ConfigSet, put: &PutOp) -> Result<ConfigSet, AdmissionError
             value: Some(&put.value),
             mod_revision: 0,
         }]);
-        // Skein 0.1 stored fields that have no effect, so only a change is refused for them.
+        // Skein 0.1 accepted fields that have no effect, so reject them only in a changed resource.
         let changed = resource(&set).filter(|after| before.as_ref() != Some(after));
         let ignored = changed.map(|it| it.ignored_fields()).unwrap_or_default();
         if !ignored.is_empty() {
@@ -237,7 +238,7 @@ fn refusal_for(errors: &[Diagnostic]) -> AdmissionError {
         .collect();
     if errors.len() > REPORTED_ERRORS_MAX {
         lines.push(format!(
-            "and {} more faults",
+            "and {} more errors",
             errors.len() - REPORTED_ERRORS_MAX
         ));
     }
@@ -276,13 +277,13 @@ mod tests {
         outcome.result.expect("applied");
     }
 
-    /// The judge of a new leader, or of a first dry run, has seen nothing of what is committed.
+    /// On a new leader, or in the first dry run, the cache is still empty.
     #[test]
-    fn a_judge_that_is_new_blames_the_change_and_not_what_was_there() {
+    fn a_conflict_is_attributed_to_the_changed_resource() {
         let mut machine = Machine::new();
         apply(&mut machine, listener("web"));
         let admission = ConfigAdmission::new(ConfigCache::default(), DataKeys::for_test());
-        // By name alone, `web` would be the later of the two, and so the one to blame.
+        // In name order `web` comes second, and would get the error.
         let refused = admission
             .admit(&machine.image(), listener("two"))
             .unwrap_err();
@@ -294,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_without_effect_is_refused_unless_it_is_already_stored() {
+    fn rejects_an_ineffective_field_unless_it_is_already_stored() {
         let fields =
             r#""domains":["*"],"routes":[{"respond":{"status":200},"grpc_timeout_max":"1s"}]"#;
         let host = put("VirtualHost", "v", fields);
@@ -308,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_registration_may_have_a_lease_and_must_be_readable_in_every_branch() {
+    fn registrations_may_have_leases_and_are_validated_in_every_branch() {
         let image = Machine::new().image();
         let admission = ConfigAdmission::new(ConfigCache::default(), DataKeys::for_test());
         let put = |key: &'static str, value: &'static str| PutOp {
@@ -343,7 +344,7 @@ mod tests {
             refused.contains("/skein/endpoints/NAMESPACE/SERVICE/ID"),
             "{refused}"
         );
-        // The value that is there stays, with another lease.
+        // `ignore_value` keeps the stored value and changes only the lease.
         let kept = PutOp {
             ignore_value: true,
             ..put("/skein/endpoints/default/web/2", "")
@@ -358,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn each_branch_of_a_transaction_is_judged_by_itself() {
+    fn validates_each_transaction_branch_independently() {
         let mut machine = Machine::new();
         apply(&mut machine, listener("web"));
         let delete = Op::Delete(DeleteOp::new(KeyRange::key(
@@ -381,7 +382,7 @@ mod tests {
         admission
             .admit(&image, txn(&moved, std::slice::from_ref(&delete)))
             .unwrap();
-        // The second branch starts from what is committed, where the port is taken.
+        // The failure branch starts from the committed config, where the port is taken.
         let refused = admission.admit(&image, txn(&moved, &[two])).unwrap_err();
         assert!(
             refused.message.starts_with("Listener/two: bind: "),

@@ -1,8 +1,7 @@
-//! The committed config, parsed and linked once for all who need it on this node: the judge of
-//! changes, dry runs, and who brings it into force.
+//! A cache of the committed config, parsed and linked once per node.
 //!
-//! Owns the way from image to image, at the cost of what changed. Never compiles for a node and
-//! never judges.
+//! Admission, dry runs and the reconciler share it. Advancing to a newer image costs work
+//! proportional to what changed.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -11,7 +10,7 @@ use planted::Bug;
 use proxy_config::{Change, ConfigSet, Validated};
 use store_mvcc::{Image, KeyRange};
 
-/// The newest committed config that anybody here asked for. A clone is another handle.
+/// The newest committed config requested on this node. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ConfigCache {
     cached: Arc<Mutex<CachedConfig>>,
@@ -22,19 +21,20 @@ pub(crate) struct ConfigCache {
 pub(crate) struct CachedConfig {
     /// The image's config revision.
     pub(crate) config_revision: ConfigRevision,
-    /// The image's revision; 0: nothing was read yet, or what was is not to be trusted.
+    /// The image's store revision; 0 if the cache is empty or invalidated.
     revision: i64,
-    /// Its resources.
+    /// The committed resources.
     pub(crate) set: ConfigSet,
-    /// What was last found consistent: `set`, unless that is not.
+    /// The last config that linked without errors. Normally this is `set`.
     pub(crate) checked: Validated,
-    /// What the change that was admitted last leads to. Most often it is what comes next, and then
-    /// neither parsed nor linked again.
+    /// The result of the most recently admitted change. It is usually what commits next, and then
+    /// need not be parsed or linked again.
     pub(crate) expected: Option<Validated>,
 }
 
 impl ConfigCache {
-    /// Begins with what this node ran before: what of it is still committed is shared.
+    /// Seeds the cache with the config that this node already runs, so that unchanged resources are
+    /// reused.
     pub(crate) fn starting_from(checked: Option<Validated>) -> Self {
         let checked = checked.unwrap_or_default();
         let cached = CachedConfig {
@@ -47,15 +47,15 @@ impl ConfigCache {
         }
     }
 
-    /// The config of `image`, or of a newer one that somebody has asked for.
+    /// The config of `image`, or a newer one if the cache is already ahead.
     pub(crate) fn at_least(&self, image: &Image) -> MutexGuard<'_, CachedConfig> {
         let mut cached = self.lock();
         cached.advance(image);
         cached
     }
 
-    /// Reads all of it again the next time: the images that it came from may have been wrong, or
-    /// another mesh's.
+    /// Forces a full reload on the next access, because earlier images may have been corrupt or
+    /// from another mesh.
     pub(crate) fn invalidate(&self) {
         let mut cached = self.lock();
         (cached.revision, cached.config_revision) = Default::default();
@@ -79,7 +79,7 @@ impl CachedConfig {
         self.revision = image.revision();
     }
 
-    /// Reads what changed, or all of it if the history in between was compacted.
+    /// Reads the changed keys, or all of them if the history in between was compacted.
     fn read(&mut self, image: &Image) {
         let empty = ConfigSet::default();
         let expected = self.expected.as_ref().map(Validated::resources);
@@ -144,7 +144,7 @@ mod tests {
 
     fn resource(set: &ConfigSet) -> Arc<Resource> {
         let id = ResourceId::from_key(KEY).unwrap();
-        set.resource(&id).expect("it is there").clone()
+        set.resource(&id).expect("the resource exists").clone()
     }
 
     fn target() -> TargetNode {
@@ -155,7 +155,7 @@ mod tests {
         }
     }
 
-    /// A cluster at port 80 may be written, and is not yet.
+    /// A cluster on port 80 has been admitted, but is not committed yet.
     fn admitted() -> (ConfigCache, Machine) {
         let (cache, machine) = (ConfigCache::default(), Machine::new());
         let admission = ConfigAdmission::new(cache.clone(), DataKeys::for_test());
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_admitted_is_neither_parsed_nor_linked_again() {
+    fn an_admitted_config_is_not_parsed_or_linked_again() {
         let (cache, mut machine) = admitted();
         let expected = cache.lock().expected.clone().unwrap();
         apply(&mut machine, cluster(80));
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_admitted_is_shared_though_all_is_read_again() {
+    fn an_admitted_config_is_reused_after_a_full_reload() {
         let (cache, mut machine) = admitted();
         let expected = cache.lock().expected.clone().unwrap();
         apply(&mut machine, cluster(80));
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_admitted_and_came_otherwise_does_not_count() {
+    fn an_admitted_config_is_discarded_if_another_commits() {
         let (cache, mut machine) = admitted();
         apply(&mut machine, cluster(81));
         let newest = cache.at_least(&machine.image()).clone();
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ran_before_goes_on_as_it_is() {
+    fn the_config_loaded_from_disk_is_reused() {
         let mut machine = Machine::new();
         apply(&mut machine, cluster(80));
         let image = machine.image();
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_image_changes_nothing_unless_the_newer_one_was_wrong() {
+    fn an_older_image_is_ignored_until_the_cache_is_invalidated() {
         let (cache, mut machine) = (ConfigCache::default(), Machine::new());
         apply(&mut machine, cluster(80));
         let older = machine.image();

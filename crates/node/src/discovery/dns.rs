@@ -1,7 +1,7 @@
-//! Endpoints that are found by name: from the config to DNS, and from there to the proxy.
+//! DNS discovery: connects the names in the config to `proxy-dns`, and its results to the proxy.
 //!
-//! Owns their copy on disk, which serves from the start until DNS answers, and what is told of names that
-//! fail. Never asks by itself: `proxy-dns` does.
+//! The results are cached on disk, so that a restarted node has endpoints before DNS responds.
+//! Names that fail to resolve are reported as warnings.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,17 +19,17 @@ use crate::runtime::parts::Parts;
 
 /// The file's name in the data directory.
 const FILE: &str = "last-known-names.json";
-/// The first words of the file; the number is the format.
+/// The file's header; the number is the format version.
 const HEADER: &str = "skein last-known-names 1 ";
-/// The copy on disk is at most so much older than what is served.
+/// The shortest time between two writes of the cache.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
-/// A config with names that nobody asked for yet waits so long for DNS before it comes into force.
+/// How long a config with new names waits for their first lookup before it is applied.
 const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// So many names that fail are told to the others; the metrics tell how many there are.
+/// The most failing names that are gossiped. The metrics have the full count.
 const WARNINGS_MAX: usize = 3;
 
-/// The names that were known before, and those that this config asks for: the store, which has a newer
-/// one, may open late or never. The proxy is told where they led.
+/// Starts discovery with the `saved` results and the names in `config`, without waiting for the
+/// store, which may open late or never. Results are passed to the proxy.
 pub(crate) fn start(
     options: &NodeOptions,
     proxy: &Arc<ProxyServer>,
@@ -45,10 +45,10 @@ pub(crate) fn start(
     names
 }
 
-/// Those that the last run knew.
+/// The results cached by the previous run.
 pub(crate) fn from_disk(options: &NodeOptions) -> Vec<SavedName> {
     load(&options.data_dir).unwrap_or_else(|error| {
-        tracing::error!(fault = %error, "no resolved names of before");
+        tracing::error!(fault = %error, "failed to load the cached DNS results");
         Vec::new()
     })
 }
@@ -58,7 +58,7 @@ fn load(data_dir: &Path) -> Result<Vec<SavedName>, LoadError> {
     Ok(saved.unwrap_or_default())
 }
 
-/// The names that these clusters ask for, each as often as it is there.
+/// The names that these clusters use, with duplicates.
 fn names_in<'a>(clusters: impl Iterator<Item = &'a Arc<Cluster>>) -> Vec<DnsName> {
     let lookups = clusters.flat_map(|cluster| cluster.lookups.iter());
     let names = lookups.filter_map(|lookup| match &lookup.origin {
@@ -68,8 +68,8 @@ fn names_in<'a>(clusters: impl Iterator<Item = &'a Arc<Cluster>>) -> Vec<DnsName
     names.collect()
 }
 
-/// Before a config comes into force in place of another: waits until its names lead somewhere, but not
-/// for long.
+/// Starts resolving the names that a new config adds, and waits briefly for the results. Call it
+/// before applying the config.
 pub(crate) async fn resolve_added(
     names: &DnsDiscovery,
     before: &CompiledConfig,
@@ -80,13 +80,13 @@ pub(crate) async fn resolve_added(
     names.add_and_wait(&added, FIRST_LOOKUP_TIMEOUT).await;
 }
 
-/// Once it is in force: nobody needs the names of the one before.
+/// Releases the names of the previous config. Call it after applying the new one.
 pub(crate) fn forget_removed(names: &DnsDiscovery, before: &CompiledConfig, now: &CompiledConfig) {
     let changes = now.clusters.changed_since(&before.clusters);
     names.remove(&names_in(changes.filter_map(|change| change.before)));
 }
 
-/// Keeps the copy on disk up to date, for as long as this node runs.
+/// Keeps the cache on disk up to date; never returns.
 pub(crate) async fn save(parts: Arc<Parts>) {
     let mut changes = parts.names.changes();
     loop {
@@ -101,7 +101,7 @@ pub(crate) async fn save(parts: Arc<Parts>) {
         match saved.await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
-                tracing::error!(fault = %error, "cannot save where names lead; a restart would begin with older endpoints");
+                tracing::error!(fault = %error, "failed to save the DNS results; a restart would use older endpoints");
                 changes.mark_changed();
             }
             Err(ended) => std::panic::resume_unwind(ended.into_panic()),
@@ -124,7 +124,7 @@ pub(crate) async fn tell(parts: Arc<Parts>) {
     std::future::pending().await
 }
 
-/// Some of the names that fail. The config is in force all the same.
+/// Warnings for the first few names that fail to resolve.
 pub(crate) fn warnings(names: &DnsDiscovery) -> Vec<Warning> {
     let failing = names.failing(WARNINGS_MAX);
     let warnings = failing.iter().filter_map(|status| {
@@ -136,18 +136,18 @@ pub(crate) fn warnings(names: &DnsDiscovery) -> Vec<Warning> {
     warnings.collect()
 }
 
-/// What is wrong with a name, since when, and what that means.
+/// Why a name fails to resolve, since when, and with what effect.
 fn describe_failure(status: &NameStatus) -> Option<String> {
     let (since, text) = status.error.as_ref()?;
     let effect = match status.endpoints {
-        0 => "it leads nowhere".to_owned(),
-        1 => "the endpoint of before is used".to_owned(),
-        known => format!("the {known} endpoints of before are used"),
+        0 => "it has no endpoints".to_owned(),
+        1 => "using the last known endpoint".to_owned(),
+        known => format!("using the {known} last known endpoints"),
     };
     Some(format!("{text}, since {}; {effect}", timestamp(*since)))
 }
 
-/// How it stands with where a cluster looks for endpoints.
+/// Describes a cluster's source of endpoints for `explain`, including any DNS failure.
 pub(crate) fn describe_origin(names: &DnsDiscovery, origin: &DiscoveryTarget) -> String {
     let status = match origin {
         DiscoveryTarget::Name(name) => names.status(name),
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn where_a_name_led_is_on_the_disk() {
+    fn results_are_cached_on_disk() {
         let dir = tempfile::tempdir().unwrap();
         assert!(load(dir.path()).unwrap().is_empty());
         let saved = vec![SavedName {
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_fails_says_since_when_and_what_is_served_meanwhile() {
+    fn a_failure_reports_its_start_and_effect() {
         let status = |endpoints| NameStatus {
             name: "api.internal:80".parse().unwrap(),
             endpoints,
@@ -199,12 +199,12 @@ mod tests {
         let text = describe_failure(&status(2)).unwrap();
         assert_eq!(
             text,
-            "timed out, since 1970-01-01T00:00:00.000Z; the 2 endpoints of before are used"
+            "timed out, since 1970-01-01T00:00:00.000Z; using the 2 last known endpoints"
         );
         assert!(
             describe_failure(&status(0))
                 .unwrap()
-                .ends_with("it leads nowhere")
+                .ends_with("it has no endpoints")
         );
     }
 }

@@ -1,6 +1,7 @@
-//! Shared health: this node's probes out, everybody's reports in, one view to the balancers.
+//! Shared health checking: runs this node's probes, gossips the results, and passes the merged view
+//! of all nodes' reports to the proxy.
 //!
-//! Owns the link between gossip, prober and proxy. Never judges: `mesh-health` merges.
+//! This module only connects the parts; the merge rule is in `mesh-health`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,12 +20,12 @@ use crate::runtime::parts::Parts;
 /// The longest time between two rounds: reports expire, and this node's lease needs renewing.
 const MERGE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The shortest time between two rounds. Changes that come faster are handled together, so that a
-/// cluster of many endpoints is not encoded and merged once for each of them.
+/// The shortest time between two rounds. Faster changes are batched, so that a large cluster is not
+/// encoded and merged once per endpoint.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 
-/// Probes, reports and merges for as long as this node runs. A round costs what changed since the one
-/// before; only a change of the live nodes concerns every probed cluster.
+/// Probes, reports and merges; never returns. The work of a round is proportional to what changed,
+/// except that a change of the live nodes affects every probed cluster.
 pub(crate) async fn run(parts: Arc<Parts>, prober: HealthChecker) {
     let mut active = parts.active.subscribe();
     let mut peers = parts.mesh.peers();
@@ -64,7 +65,7 @@ pub(crate) async fn run(parts: Arc<Parts>, prober: HealthChecker) {
     }
 }
 
-/// Who probes what, kept in step between the prober and the merger.
+/// The assignment of probers, kept consistent between the prober and the merger.
 struct Assignments {
     local_id: NodeId,
     config: Arc<CompiledConfig>,
@@ -85,8 +86,8 @@ impl Assignments {
         }
     }
 
-    /// Takes the current config and live peers. Returns the clusters that must be reassigned: all
-    /// that are probed if the peers changed or `all_moved`, and those that differ in the config.
+    /// Updates the config and the live peers. Returns the clusters to reassign: those that changed
+    /// in the config, and all probed ones if the peers changed or `all_changed` is set.
     fn advance(
         &mut self,
         config: Arc<CompiledConfig>,
@@ -105,12 +106,11 @@ impl Assignments {
         stale
     }
 
-    /// Takes over the endpoints of one cluster, which may be the same as before: probers are chosen
-    /// again only if the addresses differ.
+    /// Updates the endpoints of one cluster. Probers are reassigned only if the addresses changed.
     fn update_endpoints(&mut self, key: &Arc<str>, probes: BTreeMap<EndpointKey, HealthCheck>) {
         let addresses = probes.keys().map(|endpoint| endpoint.address);
         if self.merger.assignment().addresses(key).eq(addresses) {
-            // Another host may be there, which is asked for by its own name.
+            // The host name behind an address may have changed, and probes send it.
             self.assign_local_probes(key, probes);
         } else {
             self.reassign(key, probes);
@@ -128,7 +128,7 @@ impl Assignments {
         self.assign_local_probes(key, probes);
     }
 
-    /// Probes what is this node's share of one cluster.
+    /// Gives the prober the endpoints of one cluster that are assigned to this node.
     fn assign_local_probes(
         &mut self,
         key: &Arc<str>,
@@ -144,7 +144,7 @@ impl Assignments {
     }
 }
 
-/// The probes of one cluster as it is served.
+/// The probes of one cluster, including those of its discovered endpoints.
 fn probes_of(parts: &Parts, key: &str) -> BTreeMap<EndpointKey, HealthCheck> {
     let cluster = parts.proxy.cluster(key);
     let endpoints = cluster.iter().flat_map(|cluster| cluster.endpoints.iter());
@@ -153,8 +153,8 @@ fn probes_of(parts: &Parts, key: &str) -> BTreeMap<EndpointKey, HealthCheck> {
         .collect()
 }
 
-/// Waits for anything that changes the view, at most [`MERGE_INTERVAL`]. While the node drains, gossip
-/// has ended and probes go on: a closed channel only ends its own branch.
+/// Waits for a change of any input, for at most [`MERGE_INTERVAL`]. Closed channels are ignored,
+/// because probing continues after gossip stops during a drain.
 async fn wait_for_change<A, B, C>(
     active: &mut watch::Receiver<A>,
     peers: &mut watch::Receiver<B>,
@@ -177,7 +177,7 @@ fn probe(cluster: &Cluster, endpoint: &Endpoint) -> Option<(EndpointKey, HealthC
     };
     let (socket, hostname) = (endpoint.socket.clone(), endpoint.hostname.clone());
     let probe = HealthCheck {
-        // A Unix socket is each node's own: what one finds there says nothing to others.
+        // A Unix socket is local to each node, so its results cannot be shared.
         is_shared: probe.is_shared && socket.is_none(),
         socket,
         hostname,
@@ -186,7 +186,7 @@ fn probe(cluster: &Cluster, endpoint: &Endpoint) -> Option<(EndpointKey, HealthC
     Some((key, probe))
 }
 
-/// A health as explanations tell it.
+/// Converts a health value for `explain`.
 pub(crate) fn verdict(health: Health) -> Verdict {
     match health {
         Health::Unknown => Verdict::Unknown,
@@ -216,7 +216,7 @@ mod tests {
 
     /// The test never yields, so no probe is sent.
     #[tokio::test]
-    async fn sockets_are_probed_by_every_node_for_itself() {
+    async fn each_node_probes_unix_sockets_itself() {
         let text = "{kind: Cluster, name: a, endpoints: ['unix:/run/a', '127.0.0.1:1'], probe: {tcp: true}}";
         let config = config(text);
         let cluster = config.clusters.values().next().unwrap();
@@ -308,16 +308,16 @@ mod tests {
                 }
             };
             let probed = tokio::time::timeout(Duration::from_secs(10), probed).await;
-            probed.unwrap_or_else(|_| panic!("nobody asks for {name}"));
+            probed.unwrap_or_else(|_| panic!("no probe for {name}"));
         }
     }
 
     #[tokio::test]
-    async fn while_the_node_drains_the_loop_neither_spins_nor_ends() {
+    async fn the_loop_neither_spins_nor_exits_during_a_drain() {
         let (active, mut config_changed) = watch::channel(0);
         let (gossip, mut peers) = watch::channel(0);
         let (probes, mut reports) = watch::channel(0);
-        // Gossip was left; what remains are the probes and the clock.
+        // Gossip has stopped; only the probes and the timer remain.
         drop(gossip);
         let start = Instant::now();
         wait_for_change(&mut config_changed, &mut peers, &mut reports).await;

@@ -1,9 +1,8 @@
-//! Registered endpoints, from the newest image to the proxy: what changed, within milliseconds, and
-//! nothing else.
+//! Registered endpoints: follows `/skein/endpoints/` in the store and passes changed services to
+//! the proxy.
 //!
-//! Owns the newest state of all registrations on this node, and its copy on disk, which serves from the
-//! start until the store is as far. Never writes to the store, and never ends a registration: leases
-//! do that.
+//! The registrations are cached on disk, and the cache is served at startup until the store has
+//! caught up with it. This module only reads; registrations expire through their leases.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -25,29 +24,29 @@ use crate::state::images::{ImageStream, VerifiedImage};
 
 /// The file's name in the data directory.
 const FILE: &str = "last-known-endpoints.json";
-/// The first words of the file; the number is the format.
+/// The file's header; the number is the format version.
 const HEADER: &str = "skein last-known-endpoints 1 ";
-/// The copy on disk is at most so much older than what is served.
+/// The shortest time between two writes of the cache.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a node that knows no endpoints yet waits for the newest before older ones have to do.
+/// How long a node without cached endpoints waits to catch up before it serves older ones.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What is found for each service that changed.
+/// The endpoints of some services.
 type ServiceEndpoints = Vec<(DiscoveryTarget, Arc<[Endpoint]>)>;
 
-/// What an image made of those before it.
+/// The effect of one image.
 #[derive(Debug, Default)]
 struct Update {
     endpoints: ServiceEndpoints,
-    /// What cannot be read is other than before.
+    /// The set of invalid registrations may have changed.
     errors_changed: bool,
 }
 
-/// All registrations as this node knows them.
+/// All registrations known to this node.
 #[derive(Debug)]
 pub(crate) struct Registrations {
     state: Mutex<State>,
-    /// Counts the changes.
+    /// Incremented whenever endpoints change.
     changed: watch::Sender<u64>,
 }
 
@@ -55,24 +54,24 @@ pub(crate) struct Registrations {
 struct State {
     registry: Registry,
     mesh_id: Option<MeshId>,
-    /// That of the image; 0: they are of none yet.
+    /// The store revision that the registry reflects; 0 if none.
     revision: i64,
-    /// What they come from is not the store as it is now: the disk, or a damaged state.
+    /// The registry came from the disk or a corrupt state, so it cannot be updated incrementally.
     needs_reload: bool,
 }
 
-/// What the disk keeps.
+/// The on-disk cache.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Saved {
     mesh_id: Option<MeshId>,
-    /// The store's.
+    /// The store revision.
     revision: i64,
     /// Each registration's key, value and modification revision.
     rows: Vec<(String, String, i64)>,
 }
 
 impl Registrations {
-    /// What the disk holds from the last run; nothing on a new node.
+    /// Loads the cache of the previous run; empty on a new node.
     pub(crate) fn from_disk(data_dir: &Path) -> Result<Self, LoadError> {
         let saved: Saved = last_known_good::load(data_dir.join(FILE), HEADER)?.unwrap_or_default();
         let mut registry = Registry::default();
@@ -91,7 +90,6 @@ impl Registrations {
         }))
     }
 
-    /// None, for a node whose disk holds none that can be used.
     pub(crate) fn empty() -> Self {
         Self::new(State {
             needs_reload: true,
@@ -106,8 +104,7 @@ impl Registrations {
         }
     }
 
-    /// Whoever panicked with it left a state that the next image makes whole: it is replaced, or each
-    /// row of it.
+    /// Ignores poisoning: the next image replaces the state as a whole.
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -121,10 +118,9 @@ impl Registrations {
             .collect()
     }
 
-    /// Moves on to `image`, at the cost of what changed since the one before. What that makes of each
-    /// service with a change. For one task only.
+    /// Advances to `image`, with work proportional to the changes. Only one task may call this.
     fn advance(&self, image: &Image, mesh_id: Option<MeshId>) -> Update {
-        // A copy, which costs little: nobody waits for the original meanwhile.
+        // Work on a cheap clone, so that readers are not blocked.
         let mut state = self.state().clone();
         let is_long = image.is_expensive_since(state.revision + 1);
         let mut advance = || state.advance(image);
@@ -152,18 +148,18 @@ impl Registrations {
         self.state().registry.clone()
     }
 
-    /// Those of a service that are not used, and why.
+    /// The registrations of a service that are not used, each with the reason.
     pub(crate) fn unused(&self, service: &ResourceName) -> Vec<String> {
         self.registry().unused(service)
     }
 
-    /// How many can be read, and how many cannot.
+    /// The numbers of valid and invalid registrations.
     pub(crate) fn count(&self) -> (usize, usize) {
         let registry = self.registry();
         (registry.len(), registry.rejected())
     }
 
-    /// The first of what cannot be read.
+    /// The errors of the first `limit` invalid registrations.
     pub(crate) fn errors(&self, limit: usize) -> Vec<Diagnostic> {
         self.registry().errors().take(limit).cloned().collect()
     }
@@ -187,7 +183,7 @@ impl State {
         (DiscoveryTarget::Service(service), endpoints)
     }
 
-    /// The services whose registrations changed, and whether what cannot be read did.
+    /// Returns the services that changed, and whether the invalid registrations did.
     fn advance(&mut self, image: &Image) -> (BTreeSet<ResourceName>, bool) {
         let mut errors_changed = false;
         let is_incremental =
@@ -237,13 +233,13 @@ impl State {
             mod_revision,
         });
         if let Some(error) = self.registry.error(key) {
-            tracing::warn!(fault = %error, "a registered endpoint is not used");
+            tracing::warn!(fault = %error, "ignoring an invalid endpoint registration");
         }
         touched
     }
 }
 
-/// Follows the store's images for as long as this node runs.
+/// Follows the store and updates the proxy; never returns.
 pub(crate) async fn follow(parts: Arc<Parts>) {
     let store = parts.opened().await;
     wait_for_saved_revision(&parts, &store).await;
@@ -266,8 +262,8 @@ pub(crate) async fn follow(parts: Arc<Parts>) {
     }
 }
 
-/// Waits until the store is as far as what the disk held: a log that is still being replayed tells of
-/// endpoints of the past.
+/// Waits until the store has reached the cached revision, so that log replay does not bring back
+/// old endpoints.
 async fn wait_for_saved_revision(parts: &Parts, store: &Store) {
     let (mesh_id, revision) = {
         let state = parts.registrations.state();
@@ -280,12 +276,12 @@ async fn wait_for_saved_revision(parts: &Parts, store: &Store) {
         _ = reached => {}
         () = store.caught_up() => {}
         () = tokio::time::sleep(CATCH_UP_TIMEOUT), if !is_known => {
-            tracing::warn!("this node is far behind; it serves the endpoints that it has so far");
+            tracing::warn!("this node is still catching up; serving the endpoints that it has so far");
         }
     }
 }
 
-/// Keeps the copy on disk up to date, for as long as this node runs.
+/// Keeps the cache on disk up to date; never returns.
 pub(crate) async fn save(parts: Arc<Parts>) {
     let mut changed = parts.registrations.changed.subscribe();
     loop {
@@ -300,7 +296,7 @@ pub(crate) async fn save(parts: Arc<Parts>) {
         match saved.await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
-                tracing::error!(fault = %error, "cannot save the registered endpoints; a restart would begin with older ones");
+                tracing::error!(fault = %error, "failed to save the registered endpoints; a restart would use older ones");
                 changed.mark_changed();
             }
             Err(ended) => std::panic::resume_unwind(ended.into_panic()),

@@ -1,9 +1,8 @@
-//! What changed since the last-known-good config was written whole: a file beside it that only grows,
-//! so that a change of one resource costs one line, however large the config is.
+//! The append-only journal of the last-known-good config. Changing one resource costs one line,
+//! however large the config is.
 //!
-//! Owns the form of that file: a first line that names the whole one it belongs to, then a line for
-//! each config that came into force, with a checksum of its own. A line counts whole or not at all,
-//! and none behind one that does not count. Never decides when all is written whole again.
+//! The first line holds the checksum of the base file that the journal extends. Each further line
+//! is one applied config revision, with its own checksum. Replay stops at the first invalid line.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -17,19 +16,19 @@ use super::LastKnownGood;
 
 /// The file's name in the data directory.
 pub(crate) const FILE: &str = "last-known-good.changes";
-/// The first words of the file; the number is the format. Then the checksum of the whole one.
+/// The file's header; the number is the format version. The base file's checksum follows.
 const HEADER: &str = "skein last-known-good changes 1 ";
 
-/// From one config in force to the next.
+/// The difference between one applied config and the next.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct JournalEntry {
     pub(super) mesh_id: Option<MeshId>,
     pub(super) config_revision: ConfigRevision,
-    /// The keys that changed, each with its text; `None`: it is gone.
+    /// The changed keys with their new values; `None` for a deletion.
     pub(super) changed: Vec<(String, Option<String>)>,
 }
 
-/// The file, open for more.
+/// The journal, open for appending.
 #[derive(Debug)]
 pub(super) struct Journal {
     file: File,
@@ -37,7 +36,7 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// Begins anew in `data_dir`, with nothing changed since the whole file of this checksum.
+    /// Replaces the journal with an empty one for the given base file.
     pub(super) fn create(data_dir: &Path, base_checksum: u32) -> io::Result<Self> {
         let path = data_dir.join(FILE);
         store_disk::replace_file(&path, first_line(base_checksum).as_bytes())?;
@@ -45,7 +44,8 @@ impl Journal {
         Ok(Self { file, bytes: 0 })
     }
 
-    /// Adds a line, durably. After an error the file must not be used again: it may end in half a line.
+    /// Appends a line durably. After an error the journal must be dropped, as it may end in a
+    /// partial line.
     pub(super) fn append(&mut self, line: &[u8]) -> io::Result<()> {
         self.file.write_all(line)?;
         self.file.sync_data()?;
@@ -70,26 +70,26 @@ impl JournalEntry {
     }
 }
 
-/// A line with this body.
+/// Adds the checksum and the line break to `body`.
 pub(crate) fn frame_line(body: &[u8]) -> Vec<u8> {
     let sum = format!("{:08x} ", crc32fast::hash(body));
     [sum.as_bytes(), body, b"\n"].concat()
 }
 
-/// Brings `whole`, the content of the file of this checksum, up to the last change that was written
-/// after it.
+/// Applies the journal in `data_dir` to `base`.
 pub(super) fn replay(data_dir: &Path, base_checksum: u32, base: LastKnownGood) -> LastKnownGood {
     let path = data_dir.join(FILE);
     let bytes = match std::fs::read(&path) {
         Ok(bytes) => bytes,
         Err(error) => {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(path = %path.display(), fault = %error, "cannot read the newest changes of the config; an older one is served until the store tells the newest");
+                tracing::warn!(path = %path.display(), fault = %error, "failed to read the last-known-good journal; serving an older config until \
+                     the store is available");
             }
             return base;
         }
     };
-    // Those of another whole file are older than this one: it was just written when the node ended.
+    // The journal of another base is stale: the node stopped right after rewriting the base.
     let Some(lines) = bytes.strip_prefix(first_line(base_checksum).as_bytes()) else {
         return base;
     };
@@ -101,7 +101,8 @@ pub(super) fn replay(data_dir: &Path, base_checksum: u32, base: LastKnownGood) -
     let mut resources: BTreeMap<String, String> = resources.into_iter().collect();
     for line in lines.split_inclusive(|&byte| byte == b'\n') {
         let Some(entry) = JournalEntry::read(line) else {
-            tracing::warn!(path = %path.display(), %config_revision, "a change of the config is not whole, as after a power cut; the config before it is served until the store tells the newest");
+            tracing::warn!(path = %path.display(), %config_revision, "the last-known-good journal has a torn entry, as after a power failure; serving \
+                 the preceding config until the store is available");
             break;
         };
         (mesh_id, config_revision) = (entry.mesh_id, entry.config_revision);

@@ -1,4 +1,4 @@
-//! What is saved is loaded, whatever the power does.
+//! Tests of saving and loading the last-known-good config, including corruption and power loss.
 
 use proxy_config::parse_documents;
 
@@ -6,7 +6,7 @@ use super::*;
 
 const MESH: Option<MeshId> = Some(MeshId(7));
 
-/// Clusters with these ports, and one that stays.
+/// One cluster for each port, plus one that never changes.
 fn set(ports: &[u16]) -> ConfigSet {
     let cluster =
         |port: &u16| format!("{{kind: Cluster, name: c{port}, endpoints: ['10.0.0.1:{port}']}}");
@@ -39,7 +39,7 @@ fn saved(data_dir: &Path, writer: &ConfigWriter, revision: u64, ports: &[u16]) -
 }
 
 #[test]
-fn what_is_saved_is_loaded_and_a_change_writes_itself_alone() {
+fn a_change_is_appended_without_rewriting_the_base() {
     let dir = tempfile::tempdir().unwrap();
     assert_eq!(LastKnownGood::load(dir.path()).unwrap(), None);
     let writer = ConfigWriter::new(dir.path().to_owned());
@@ -49,7 +49,7 @@ fn what_is_saved_is_loaded_and_a_change_writes_itself_alone() {
     saved(dir.path(), &writer, 3, &[81]);
     saved(dir.path(), &writer, 4, &[]);
     assert_eq!(std::fs::read(dir.path().join(FILE)).unwrap(), base);
-    // A new process writes all of it, and its own changes after that.
+    // A new process rewrites the base, then appends to a new journal.
     let writer = ConfigWriter::new(dir.path().to_owned());
     saved(dir.path(), &writer, 4, &[]);
     assert_ne!(std::fs::read(dir.path().join(FILE)).unwrap(), base);
@@ -57,7 +57,7 @@ fn what_is_saved_is_loaded_and_a_change_writes_itself_alone() {
 }
 
 #[test]
-fn many_changes_are_written_whole_now_and_then() {
+fn the_journal_is_compacted_periodically() {
     let dir = tempfile::tempdir().unwrap();
     let writer = ConfigWriter::new(dir.path().to_owned());
     let (mut largest, mut compactions) = (0, 0);
@@ -80,7 +80,7 @@ fn many_changes_are_written_whole_now_and_then() {
 }
 
 #[test]
-fn a_flipped_bit_and_a_cut_are_both_found_everywhere() {
+fn detects_any_bit_flip_or_truncation_of_the_base() {
     let dir = tempfile::tempdir().unwrap();
     ConfigWriter::new(dir.path().to_owned())
         .save(&set(&[80]), (MESH, ConfigRevision(1)))
@@ -100,9 +100,9 @@ fn a_flipped_bit_and_a_cut_are_both_found_everywhere() {
     }
 }
 
-/// Whatever happens to the changes, what is loaded was in force once, all of it.
+/// However the journal is damaged, the result is a complete config that was once active.
 #[test]
-fn damaged_changes_leave_a_config_that_was_in_force() {
+fn a_corrupt_journal_yields_an_earlier_config() {
     let dir = tempfile::tempdir().unwrap();
     let writer = ConfigWriter::new(dir.path().to_owned());
     let steps: [&[u16]; 4] = [&[80], &[80, 81], &[82], &[]];
@@ -125,11 +125,11 @@ fn damaged_changes_leave_a_config_that_was_in_force() {
         check(&good[..at], "cut at byte", at);
     }
     assert!(seen[..3].iter().all(|&times| times > 0), "{seen:?}");
-    assert_eq!(seen[3], 0, "no damage goes unseen");
+    assert_eq!(seen[3], 0, "all corruption is detected");
 }
 
 #[test]
-fn changes_of_another_whole_file_do_not_count() {
+fn ignores_the_journal_of_another_base() {
     let dir = tempfile::tempdir().unwrap();
     let writer = ConfigWriter::new(dir.path().to_owned());
     saved(dir.path(), &writer, 1, &[80]);
@@ -138,13 +138,13 @@ fn changes_of_another_whole_file_do_not_count() {
     let older = std::fs::read(&path).unwrap();
     let writer = ConfigWriter::new(dir.path().to_owned());
     let newest = saved(dir.path(), &writer, 3, &[82]);
-    // As if the power went between the two files.
+    // Simulate a power failure between writing the two files.
     std::fs::write(&path, older).unwrap();
     assert_eq!(LastKnownGood::load(dir.path()).unwrap(), Some(newest));
 }
 
 #[test]
-fn after_a_clean_stop_the_whole_file_alone_is_the_newest() {
+fn compaction_leaves_the_newest_config_in_the_base() {
     let dir = tempfile::tempdir().unwrap();
     let writer = ConfigWriter::new(dir.path().to_owned());
     writer.compact().unwrap();
@@ -154,6 +154,6 @@ fn after_a_clean_stop_the_whole_file_alone_is_the_newest() {
     let base = || load::<LastKnownGood>(dir.path().join(FILE), HEADER);
     assert_eq!(base().unwrap().as_ref(), Some(&newest));
     assert_eq!(LastKnownGood::load(dir.path()).unwrap(), Some(newest));
-    // Should it go on after all, nothing is lost.
+    // Saving still works after compaction.
     saved(dir.path(), &writer, 3, &[82]);
 }

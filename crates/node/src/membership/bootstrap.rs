@@ -1,7 +1,7 @@
-//! Carries out what `formation` decides: promises, founds, joins.
+//! Bootstraps or joins the store cluster by executing the steps that `plan` decides.
 //!
-//! Owns the loop from the first start to membership; `standing` goes on from there. Never decides:
-//! every step is `next_step`'s.
+//! This covers the time from the first start until the node is a member. `record` takes over from
+//! there.
 
 pub(crate) mod plan;
 
@@ -21,21 +21,22 @@ use crate::membership::bootstrap::plan::{
 use crate::membership::record;
 use crate::runtime::parts::{Parts, client_address};
 
-/// How often the view of gossip is looked at again.
+/// How often the gossip view is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a founder listens for a mesh that knows its address before it founds one: every node of such
-/// a mesh that has it among its seeds has called by then. That its own seeds answer is not enough, as they may
-/// be empty, too. Looks are counted, not time: a node that stood still heard nobody meanwhile.
+/// How long to listen for an existing mesh before bootstrapping. By then, every node that has this
+/// one as a seed has contacted it. A response from this node's own seeds is not enough, as they may
+/// be empty too. The period is counted in polls, not wall time, because a paused process hears
+/// nothing.
 const LISTEN_PERIOD: Duration = GOSSIP_INTERVAL.saturating_mul(HEARD_WITHIN_INTERVALS);
-/// The pause after a step that did not work.
+/// The delay after a failed step.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
-/// The pause after a refusal: it stands until something changed.
+/// The delay after a rejection, which persists until something changes.
 const REFUSED_RETRY_DELAY: Duration = Duration::from_secs(3);
 
-/// How long the store may take after its start to know its members from its log.
+/// How long a store that has just opened may take to load its members from the log.
 const MEMBERS_LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Forms, joins or simply returns to the mesh, and keeps this node's place in it.
+/// Bootstraps, joins or resumes membership, then keeps the member record up to date.
 pub(crate) async fn be_member(parts: &Parts) {
     let store = &parts.opened().await;
     let place = async {
@@ -45,15 +46,15 @@ pub(crate) async fn be_member(parts: &Parts) {
     tokio::join!(record::sync_addresses(parts, store), place);
 }
 
-/// Ends when this node is a member, or has been one.
+/// Returns once this node is, or has ever been, a member.
 async fn become_member(parts: &Parts, store: &Store) {
     if parts.data.mesh().is_some() {
-        // A node whose log does not name it, because its join was interrupted, waits in vain.
+        // This times out if an interrupted join left the node out of its own log.
         let mut status = store.status_watch();
         let known = status.wait_for(record::was_member);
         let _ = tokio::time::timeout(MEMBERS_LOAD_TIMEOUT, known).await;
     }
-    // A seed node that lost its disk also names only itself, and must wait for its mesh.
+    // A seed node that lost its disk also lists only itself, and must wait for its mesh.
     let only_joins = !parts.options.join.is_empty() && !parts.options.is_bootstrap_expect_given;
     let has_seeds = parts.knew_peers || only_joins || joins_another_node(parts).await;
     let mut listened = Duration::ZERO;
@@ -84,7 +85,7 @@ async fn become_member(parts: &Parts, store: &Store) {
         match result {
             Ok(()) => tokio::time::sleep(POLL_INTERVAL).await,
             Err(pending) => {
-                // Said once, however often it is tried.
+                // Log each reason once, not on every attempt.
                 if logged != pending.reason {
                     tracing::info!(why = %pending.reason, "not a member of a mesh yet");
                     logged = pending.reason;
@@ -95,7 +96,7 @@ async fn become_member(parts: &Parts, store: &Store) {
     }
 }
 
-/// Why this node is no member yet, and when to look again.
+/// Why this node is not a member yet, and when to retry.
 struct Pending {
     reason: String,
     delay: Duration,
@@ -110,7 +111,7 @@ impl Pending {
     }
 }
 
-/// Why this node waits. A seed that it cannot send to explains a mesh or a founder that is missing.
+/// Explains the wait. If nodes are missing, an unreachable seed is the more useful explanation.
 fn wait_reason(parts: &Parts, waiting: &Waiting) -> String {
     let is_missing_nodes = matches!(waiting, Waiting::ForMesh | Waiting::ForNodes { .. });
     match parts.mesh.unreachable_seeds().first() {
@@ -119,7 +120,7 @@ fn wait_reason(parts: &Parts, waiting: &Waiting) -> String {
     }
 }
 
-/// Whether `--join` names any node but this one. A name that does not resolve may be another node.
+/// Whether `--join` lists any node but this one. A name that does not resolve may be another node.
 async fn joins_another_node(parts: &Parts) -> bool {
     let gossip = &parts.options.addresses.gossip;
     let is_local = |seed: &SocketAddr| {
@@ -180,7 +181,7 @@ fn peer_node(identity: &Identity) -> Option<PeerNode> {
     })
 }
 
-/// The promise as gossip tells it.
+/// Converts a promise to its gossip form.
 pub(crate) fn to_gossip(promise: &BootstrapCommitment) -> Vec<BootstrapMember> {
     let members = promise.members.iter();
     members
@@ -225,7 +226,7 @@ async fn promise(parts: &Parts, set: &BootstrapSet) -> Result<(), Pending> {
         .map_err(Pending::retry)?;
     tracing::info!(
         nodes = set.0.len(),
-        "promised to found a mesh with exactly these nodes"
+        "promised to bootstrap a mesh with exactly these nodes"
     );
     parts.publish();
     Ok(())
@@ -242,17 +243,19 @@ async fn bootstrap(
         .iter()
         .map(|(id, address)| initial_member(parts, *id, address, peers));
     let Some(members) = initial_members.collect::<Option<Vec<Member>>>() else {
-        return Err(Pending::retry("a founding node was just lost from view"));
+        return Err(Pending::retry(
+            "a node of the bootstrap set is no longer visible in gossip",
+        ));
     };
     let mesh = set.mesh_id();
     let initialized = store.initialize(members, mesh).await;
     initialized.map_err(Pending::retry)?;
-    tracing::info!(%mesh, nodes = set.0.len(), "founded a mesh");
+    tracing::info!(%mesh, nodes = set.0.len(), "bootstrapped a mesh");
     wait_for_membership(store).await;
     Ok(())
 }
 
-/// A founding member: its id and address as promised, the rest as gossip has it.
+/// Builds an initial member: the id and peer address come from the promise, the rest from gossip.
 fn initial_member(parts: &Parts, id: NodeId, address: &HostPort, peers: &Peers) -> Option<Member> {
     if id == parts.node_id {
         return Some(parts.own_member());
@@ -296,11 +299,11 @@ async fn join(
     Ok(())
 }
 
-/// After an accepted founding or join, membership arrives through the log.
+/// After a bootstrap or an accepted join, the membership arrives through the log.
 async fn wait_for_membership(store: &Store) {
     let mut status = store.status_watch();
     let arrived = status.wait_for(store_raft::RaftStatus::is_member);
-    // Late is no fault: the loop above asks again.
+    // On a timeout the caller's loop tries again.
     let _ = tokio::time::timeout(Duration::from_secs(5), arrived).await;
 }
 

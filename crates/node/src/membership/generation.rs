@@ -1,16 +1,17 @@
-//! The number of this incarnation of the node, by which peers tell newer gossip from older.
+//! The gossip generation: the incarnation number by which peers distinguish newer state from older.
 //!
-//! Owns its file in the data directory. The number grows with every start, even if the clock was set back.
+//! It is persisted so that it increases with every start, even if the clock was set back.
 
 use std::path::Path;
 use std::time::SystemTime;
 
 const FILE: &str = "generation";
-/// Gossip adds one each time it restarts within a process; this leaves room for that.
+/// Gossip increments the generation whenever it restarts within a process; this leaves a gap for
+/// that.
 const MARGIN: u64 = 1_000_000;
 
-/// The generation of a node that started at `started`: microseconds since 1970, or more than the
-/// stored one. Blocks until it is stored.
+/// Persists and returns the generation for a start at `started`: microseconds since the Unix epoch,
+/// or a value above the stored one if that is larger. Blocks.
 pub(crate) fn next(data_dir: &Path, started: SystemTime) -> u64 {
     let since = started.duration_since(SystemTime::UNIX_EPOCH);
     let by_clock = u64::try_from(since.unwrap_or_default().as_micros()).unwrap_or(u64::MAX);
@@ -19,7 +20,7 @@ pub(crate) fn next(data_dir: &Path, started: SystemTime) -> u64 {
     let stored: u64 = text.trim().parse().unwrap_or(0);
     let generation = by_clock.max(stored.saturating_add(MARGIN));
     if let Err(error) = store_disk::replace_file(&path, format!("{generation}\n").as_bytes()) {
-        tracing::warn!(%error, "cannot save the gossip generation");
+        tracing::warn!(%error, "failed to save the gossip generation");
     }
     generation
 }
@@ -31,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_grows_when_the_clock_is_set_back() {
+    fn increases_when_the_clock_is_set_back() {
         let dir = tempfile::tempdir().unwrap();
         let now = SystemTime::now();
         let first = next(dir.path(), now);

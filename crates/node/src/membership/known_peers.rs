@@ -1,7 +1,7 @@
-//! The gossip addresses of the peers that this node saw last, on its own disk: whom it asks when it
-//! starts again, whatever `--join` names by then.
+//! Persists the gossip addresses of recently seen peers, which serve as additional seeds after a
+//! restart.
 //!
-//! Owns the file, one address per line. Losing it costs nothing but the `--join` seeds being needed.
+//! The file has one address per line. If it is lost, the node relies on `--join` alone.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -12,10 +12,10 @@ use crate::runtime::parts::Parts;
 
 /// The file's name in the data directory.
 const FILE: &str = "known-peers";
-/// So many addresses are kept; one that lives is enough.
+/// The number of addresses kept. One live peer is enough to rejoin.
 const PEERS_MAX: usize = 64;
 
-/// The addresses in `data_dir`, as seeds. A file that cannot be read names none.
+/// Loads the saved addresses as seeds. An unreadable file yields none.
 pub(crate) fn load(data_dir: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(data_dir.join(FILE)).unwrap_or_default();
     let addresses = text
@@ -27,8 +27,8 @@ pub(crate) fn load(data_dir: &Path) -> Vec<String> {
         .collect()
 }
 
-/// Keeps the file up to date for as long as this node runs. It never forgets the last peer: when all
-/// others are gone, those are whom to look for.
+/// Keeps the file up to date; never returns. The file is not emptied when all peers are gone, as
+/// those are the ones to look for.
 pub(crate) async fn persist(parts: Arc<Parts>) {
     let mut peers = parts.mesh.peers();
     let mut kept = BTreeSet::new();
@@ -47,7 +47,7 @@ pub(crate) async fn persist(parts: Arc<Parts>) {
             });
             match saved.await {
                 Ok(Ok(())) => kept = alive,
-                Ok(Err(error)) => tracing::warn!(fault = %error, "cannot save the known peers"),
+                Ok(Err(error)) => tracing::warn!(fault = %error, "failed to save the known peers"),
                 Err(ended) => std::panic::resume_unwind(ended.into_panic()),
             }
         }
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn damaged_lines_are_passed_over() {
+    fn skips_malformed_lines() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(load(dir.path()), Vec::<String>::new());
         std::fs::write(

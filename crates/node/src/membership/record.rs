@@ -1,8 +1,8 @@
-//! A member's standing in its mesh: where it is recorded to be, and whether it still belongs.
+//! Keeps this node's member record up to date, and detects its removal from the store cluster.
 //!
-//! Owns the questions to the leader and their pace. A node that was removed while it was away hears
-//! from nobody, so it asks; what it learns is in its log once and in its status from then on. Never
-//! changes the membership: that is the leader's.
+//! A node that was removed while it was offline is never contacted, so a member without a leader
+//! asks whether it is still a member. Errors are logged once and then shown in the status. Only the
+//! leader changes the membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,22 +13,23 @@ use store_server::JoinError;
 
 use crate::runtime::parts::Parts;
 
-/// A member that heard of no leader for so long asks whether it still is one. Elections take less.
+/// How long a member goes without a leader before it checks its membership. Elections take less.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause after a question that nobody answered.
+/// The delay after a request that got no response.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The pause after a refusal: it stands until something changed.
+/// The delay after a rejection, which persists until something changes.
 const REFUSED_RETRY_DELAY: Duration = Duration::from_secs(3);
 
-/// Whether this node was a member at some time, as far as its disk knows: only members get entries.
+/// Whether this node has ever been a member, according to its disk. Only members receive log
+/// entries.
 pub(crate) fn was_member(status: &RaftStatus) -> bool {
     status.is_member() || (status.mesh_id.is_some() && status.last_log > 0)
 }
 
-/// Keeps the record of this node up to date; ends if it is a member no longer.
+/// Updates this node's member record and monitors its membership. Returns if it is removed.
 pub(crate) async fn maintain(parts: &Parts, store: &Store) {
     let me = parts.own_member();
-    // Once in a process: afterwards the record is what an operator makes of it.
+    // Update the record only once per start, so that an operator's later changes are kept.
     let mut recorded = false;
     loop {
         let mut status = store.status_watch();
@@ -59,12 +60,12 @@ pub(crate) async fn maintain(parts: &Parts, store: &Store) {
             }
             Err(JoinError::Refused(reason)) => {
                 if parts.set_standing(Some(reason.clone())) {
-                    tracing::warn!(fault = %reason, "the mesh does not take over this node's addresses");
+                    tracing::warn!(fault = %reason, "the mesh rejected this node's new addresses");
                 }
                 tokio::time::sleep(REFUSED_RETRY_DELAY).await;
             }
             Err(JoinError::Unavailable(reason)) => {
-                tracing::debug!(why = reason, "nobody confirms this node's membership");
+                tracing::debug!(why = reason, "no node has confirmed this node's membership");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
@@ -77,7 +78,7 @@ async fn confirm_membership(
     me: &Member,
     mesh: MeshId,
 ) -> Result<(), JoinError> {
-    // Its own store first: it may lead, alone perhaps, or know who does.
+    // Try the local store first: it may be the leader, or know the leader.
     let mut peer_addrs = vec![me.peer_addr.clone()];
     let peers = parts.mesh.peers().borrow().clone();
     let gossiped = peers
@@ -97,7 +98,7 @@ async fn confirm_membership(
     Ok(())
 }
 
-/// Tells the store where the living members say that they are, as long as this node runs.
+/// Passes the gossiped peer addresses of live nodes to the store, until gossip stops.
 pub(crate) async fn sync_addresses(parts: &Parts, store: &Store) {
     let mut peers = parts.mesh.peers();
     loop {

@@ -1,6 +1,4 @@
-//! The certificates of this node's ports: their files, their metrics, what is wrong with them.
-//!
-//! Owns when an operator is warned. Never reads a file itself: that is the crate `tls`.
+//! The TLS certificates of the node's own ports: loading, reloading, expiry warnings and metrics.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,22 +13,20 @@ use tls::{CertificateStatus, Credentials, Dialer, LoadError, PortKind, date};
 
 use crate::options::NodeOptions;
 
-/// A certificate that ends so soon is warned of.
+/// How long before its expiry a certificate causes a warning.
 const EXPIRY_WARNING: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// The certificates of one node, by port. A clone is the same.
+/// The certificates of each port; `None` means plaintext. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Certificates {
-    /// Those of the client port; `None`: it speaks plain text.
     pub(crate) client: Option<Arc<Credentials>>,
-    /// Those of the peer port, and of calls to the others'.
+    /// Also presented when connecting to other nodes' peer ports.
     pub(crate) peer: Option<Arc<Credentials>>,
-    /// Those of the admin port.
     pub(crate) admin: Option<Arc<Credentials>>,
 }
 
 impl Certificates {
-    /// Reads and checks what the options name.
+    /// Loads and validates the files named in `options`.
     pub(crate) fn load(options: &NodeOptions) -> Result<Self, LoadError> {
         let client = options.client_files();
         let client = client.map(|files| Credentials::load(files, PortKind::Clients));
@@ -46,12 +42,12 @@ impl Certificates {
         })
     }
 
-    /// How the peer ports of the other nodes are called; `None`: in plain text.
+    /// The TLS client for other nodes' peer ports; `None` for plaintext.
     pub(crate) fn dialer(&self) -> Option<Dialer> {
         self.peer.clone().map(Dialer::peers)
     }
 
-    /// Looks at the files again and again from now on.
+    /// Spawns a task for each port that reloads its files when they change.
     pub(crate) fn spawn_reloaders(&self, tasks: &Tasks) {
         for (port, credentials) in self.ports() {
             let task = match port {
@@ -63,7 +59,7 @@ impl Certificates {
         }
     }
 
-    /// What an operator should do something about, if there is anything.
+    /// The first problem that needs an operator's attention, if any.
     pub(crate) fn warning(&self) -> Option<String> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let now = now.unwrap_or_default().as_secs();
@@ -71,7 +67,7 @@ impl Certificates {
             .find_map(|(port, credentials)| port_warning(port, credentials.status(), now))
     }
 
-    /// Adds their metrics to `registry`.
+    /// Registers the certificate metrics.
     pub(crate) fn register(&self, registry: &mut Registry) {
         if self.ports().next().is_some() {
             registry.register_collector(Box::new(self.clone()));
@@ -89,7 +85,7 @@ impl Certificates {
 fn port_warning(port: &str, status: CertificateStatus, now: u64) -> Option<String> {
     if let Some(error) = status.reload_error {
         return Some(format!(
-            "{error}; until then the {port} port goes on with the old ones"
+            "{error}; the {port} port keeps using the previous certificates"
         ));
     }
     let expiry = date(status.expires);
@@ -115,17 +111,18 @@ impl Collector for Certificates {
         let gauges: [Gauge; 3] = [
             (
                 "skein_tls_certificate_expiry_seconds",
-                "When the port's certificate ends, in seconds since the Unix epoch",
+                "Expiry time of the port's certificate, in seconds since the Unix epoch",
                 |status| status.expires,
             ),
             (
                 "skein_tls_reloads",
-                "How often new files of the port's certificates came into force",
+                "Number of times the port's certificates were reloaded",
                 |status| status.reloads,
             ),
             (
                 "skein_tls_files_refused",
-                "1 while the files of the port's certificates cannot be used and older ones are in force",
+                "1 while the port's certificate files are unusable and the previous ones remain \
+                 active",
                 |status| u64::from(status.reload_error.is_some()),
             ),
         ];
@@ -146,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_end_that_is_near_is_warned_of() {
+    fn warns_before_and_after_expiry() {
         let warning = |expires| {
             let status = CertificateStatus {
                 expires,

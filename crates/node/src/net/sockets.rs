@@ -1,7 +1,6 @@
-//! The sockets of a node's own ports.
+//! Resolves and binds the addresses of the node's own ports.
 //!
-//! Owns resolving and binding their addresses. Binds everything before anything is served, so that a
-//! port that is taken is one clear error at the start.
+//! All ports are bound before any is served, so that a port in use is one clear error at startup.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -15,7 +14,7 @@ use crate::options::addresses::{Addresses, PortAddresses};
 #[derive(Debug, thiserror::Error)]
 pub enum AddressError {
     /// Its name does not resolve.
-    #[error("--{flag} {address}: the name does not resolve: {source}")]
+    #[error("--{flag} {address}: failed to resolve the name: {source}")]
     Resolve {
         /// The flag.
         flag: &'static str,
@@ -26,8 +25,8 @@ pub enum AddressError {
     },
     /// It is not an address of this machine.
     #[error(
-        "--{flag} {address}: this machine does not have that address; listen on one that it has, or \
-         on 0.0.0.0, and give this one as --advertise-{flag}"
+        "--{flag} {address}: this machine does not have that address; listen on a local address \
+         or on 0.0.0.0, and pass this one as --advertise-{flag}"
     )]
     NotLocal {
         /// The flag.
@@ -36,13 +35,16 @@ pub enum AddressError {
         address: HostPort,
     },
     /// It cannot be bound.
-    #[error("--{flag} {address}: {source}; stop what uses it (`ss -ltnp`) or give another address")]
+    #[error(
+        "--{flag} {address}: {source}; stop the process that uses it (`ss -ltnp`) or choose \
+         another address"
+    )]
     Bind {
         /// The flag.
         flag: &'static str,
         /// Its value.
         address: HostPort,
-        /// The system's error.
+        /// The I/O error.
         source: io::Error,
     },
 }
@@ -71,13 +73,14 @@ impl Sockets {
                 name = %gossip.advertise,
                 %resolved,
                 instead = %gossip_advertise,
-                "the advertised name resolves to loopback here; correct /etc/hosts or give --advertise-gossip-addr"
+                "the advertised name resolves to loopback here; fix /etc/hosts or set \
+                 --advertise-gossip-addr"
             );
         }
         for (port, addresses) in addresses.by_name() {
             if addresses.exposed().is_some() && addresses.advertise.host().is_loopback() {
                 let address = &addresses.advertise;
-                tracing::warn!(port, %address, "other machines cannot reach the advertised address; give --advertise");
+                tracing::warn!(port, %address, "other machines cannot reach the advertised address; set --advertise");
             }
         }
         Ok(Self {
@@ -115,7 +118,7 @@ pub fn default_route_ip() -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// At least one socket address, IPv4 first.
+/// Resolves `address` to at least one socket address, IPv4 first.
 async fn resolve(flag: &'static str, address: &HostPort) -> Result<Vec<SocketAddr>, AddressError> {
     let error = |source| AddressError::Resolve {
         flag,
@@ -123,7 +126,7 @@ async fn resolve(flag: &'static str, address: &HostPort) -> Result<Vec<SocketAdd
         source,
     };
     let found = tokio::net::lookup_host(address.to_string()).await;
-    // `localhost` is trusted with plain text, whatever the resolver makes of it.
+    // Plaintext is allowed on `localhost`, so it must not resolve to anything but loopback.
     let is_allowed = |found: &SocketAddr| !address.host().is_loopback() || is_loopback(found);
     let mut found: Vec<SocketAddr> = found.map_err(error)?.filter(is_allowed).collect();
     found.sort_by_key(SocketAddr::is_ipv6);
@@ -224,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_is_resolved_and_a_taken_address_names_its_flag() {
+    async fn resolves_names_and_reports_the_flag_of_an_address_in_use() {
         let first = bind(&["localhost:0".to_owned()]).await.unwrap();
         let taken = first[0].local_addr().unwrap();
         assert!(taken.ip().is_loopback());

@@ -1,6 +1,4 @@
-//! Where each port of a node listens, and which address it advertises to others.
-//!
-//! Owns the defaults for advertised addresses. Never opens a socket or resolves a name.
+//! The listen and advertised addresses of a node's ports, and their defaults.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -61,7 +59,7 @@ impl PortAddresses {
         }
     }
 
-    /// The first listen address that other machines can reach.
+    /// The first non-loopback listen address.
     pub(crate) fn exposed(&self) -> Option<&HostPort> {
         exposed(&self.listen)
     }
@@ -72,7 +70,7 @@ fn exposed(listen: &[HostPort]) -> Option<&HostPort> {
 }
 
 impl Addresses {
-    /// Each port with the name that its flags have.
+    /// Each port with the name used in its flags.
     pub(crate) fn by_name(&self) -> [(&'static str, &PortAddresses); 4] {
         [
             ("client", &self.client),
@@ -90,9 +88,10 @@ impl Default for Addresses {
 }
 
 impl AddressFlags {
-    /// Fills in the defaults. A port advertises, in this order of preference: its own advertise flag,
-    /// the common advertised host, its first specific listen address off loopback. For a wildcard it
-    /// takes the host of another port, or else `default_route`, this machine's outgoing address.
+    /// Fills in the defaults. A port advertises, in order of preference: its own advertise flag,
+    /// the common advertised host, or its first specific non-loopback listen address. If it listens
+    /// on a wildcard, it advertises the host of another port, or else `default_route`, this
+    /// machine's outgoing address.
     pub fn complete(self, default_route: impl Fn() -> Option<IpAddr>) -> Addresses {
         let ports = [&self.peer, &self.gossip, &self.client, &self.admin];
         let given = ports
@@ -160,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_addresses_the_one_off_loopback_is_advertised() {
+    fn prefers_to_advertise_a_non_loopback_address() {
         let flags = AddressFlags {
             client: listen("127.0.0.1:1,192.0.2.1:2"),
             ..AddressFlags::default()

@@ -1,4 +1,4 @@
-//! The rules among the settings, each with the text of its refusal.
+//! Tests of option validation and its error messages.
 
 use super::*;
 use crate::PortAddresses;
@@ -8,12 +8,12 @@ fn options() -> NodeOptions {
 }
 
 #[test]
-fn the_defaults_stand() {
+fn the_defaults_are_valid() {
     assert_eq!(options().validate(), Ok(()));
 }
 
 #[test]
-fn plain_text_stays_on_loopback_unless_asked_for() {
+fn plaintext_off_loopback_requires_insecure() {
     let lan: SocketAddr = "192.0.2.1:2379".parse().unwrap();
     let mut node = options();
     node.addresses.client.listen.push(lan.into());
@@ -30,11 +30,11 @@ fn plain_text_stays_on_loopback_unless_asked_for() {
     node.insecure = false;
     node.client_tls.cert = Some("a.pem".into());
     node.client_tls.key = Some("a.key".into());
-    assert_eq!(node.validate(), Ok(()), "TLS is no plain text");
+    assert_eq!(node.validate(), Ok(()), "TLS needs no --insecure");
 }
 
 #[test]
-fn half_of_tls_is_none() {
+fn rejects_incomplete_tls_files() {
     let check = |cert: bool, key: bool, ca: bool| {
         let file = |given: bool| given.then(|| "x.pem".into());
         let client_tls = TlsFiles {
@@ -50,7 +50,7 @@ fn half_of_tls_is_none() {
     };
     let needs = |given, missing| {
         Some(format!(
-            "--client-{given}-file needs --client-{missing}-file, too; give both, or none"
+            "--client-{given}-file requires --client-{missing}-file; set both or neither"
         ))
     };
     assert_eq!(check(true, false, false), needs("cert", "key"));
@@ -63,7 +63,7 @@ fn half_of_tls_is_none() {
 }
 
 #[test]
-fn the_published_gossip_key_stays_on_loopback() {
+fn gossip_off_loopback_requires_a_key() {
     let lan: SocketAddr = "192.0.2.1:7946".parse().unwrap();
     let mut node = options();
     node.addresses.gossip = PortAddresses::at(lan);
@@ -73,7 +73,7 @@ fn the_published_gossip_key_stays_on_loopback() {
 }
 
 #[test]
-fn an_address_that_others_are_told_is_no_wildcard() {
+fn rejects_an_advertised_wildcard() {
     let any: SocketAddr = "0.0.0.0:2380".parse().unwrap();
     let mut node = options();
     node.insecure = true;
@@ -88,7 +88,7 @@ fn an_address_that_others_are_told_is_no_wildcard() {
 }
 
 #[test]
-fn the_admin_port_may_be_exposed_without_its_config() {
+fn remote_admin_clients_are_trusted_only_with_a_client_ca() {
     let mut node = options();
     node.addresses.admin = PortAddresses::at("192.0.2.1:9901".parse().unwrap());
     assert_eq!(node.validate(), Ok(()));
@@ -104,7 +104,7 @@ fn the_admin_port_may_be_exposed_without_its_config() {
 }
 
 #[test]
-fn limits_that_nobody_could_mean_are_refused() {
+fn rejects_out_of_range_limits() {
     let check = |change: fn(&mut Limits)| {
         let mut node = options();
         change(&mut node.limits);
@@ -125,12 +125,12 @@ fn limits_that_nobody_could_mean_are_refused() {
     let quota = check(|limits| limits.quota_bytes = 7).unwrap_err();
     assert_eq!(
         quota.to_string(),
-        "--quota 7B: give at least 1MiB, or 0B for the default"
+        "--quota 7B: use at least 1MiB, or 0B for the default"
     );
 }
 
 #[test]
-fn snapshots_are_kept_and_lie_elsewhere() {
+fn validates_the_snapshot_schedule_and_directory() {
     let check = |dir: &str, seconds, keep| {
         let schedule = SnapshotSchedule {
             dir: dir.into(),
@@ -151,7 +151,7 @@ fn snapshots_are_kept_and_lie_elsewhere() {
 }
 
 #[test]
-fn several_founders_need_to_find_each_other() {
+fn validates_bootstrap_expect_and_thread_counts() {
     let node = NodeOptions {
         bootstrap_expect: 3,
         ..options()

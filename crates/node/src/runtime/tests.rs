@@ -1,4 +1,4 @@
-//! What ends in the control plane ends no traffic, and is told.
+//! Tests of startup and shutdown, and that control plane failures do not affect traffic.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -17,7 +17,7 @@ use super::*;
 use crate::api::admin_pages::AdminPages;
 use crate::{Addresses, PortAddresses};
 
-/// A node on ports of the system's choice, with a listener in its last-known-good config.
+/// Options with ephemeral ports, and a last-known-good config with one listener.
 fn options(dir: &std::path::Path) -> NodeOptions {
     let resource = |kind: &str, fields: &str| {
         let json = format!(
@@ -25,7 +25,7 @@ fn options(dir: &std::path::Path) -> NodeOptions {
         );
         (format!("/skein/config/default/{kind}/web"), json)
     };
-    // Free a moment ago; a config cannot leave the choice to the system.
+    // A listener cannot bind port 0, so pick a port that is free right now.
     let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let bind = free.local_addr().unwrap();
     let (key, json) = resource("Listener", &format!(r#""bind":"{bind}","protocol":"http""#));
@@ -47,7 +47,7 @@ fn options(dir: &std::path::Path) -> NodeOptions {
     }
 }
 
-/// Whether the proxy answers: that no host is configured, but it answers.
+/// Whether the proxy responds. The config has no virtual host, so the response is a 404.
 fn answers(address: SocketAddr) -> bool {
     let mut stream = TcpStream::connect(address).unwrap();
     let request = b"GET / HTTP/1.1\r\nhost: any\r\nconnection: close\r\n\r\n";
@@ -58,7 +58,7 @@ fn answers(address: SocketAddr) -> bool {
 }
 
 #[test]
-fn an_exchange_of_the_data_directory_that_was_interrupted_is_finished() {
+fn finishes_an_interrupted_data_directory_replacement() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path();
     let old = DataDir::open(path).unwrap().identity();
@@ -70,7 +70,7 @@ fn an_exchange_of_the_data_directory_that_was_interrupted_is_finished() {
 }
 
 #[test]
-fn a_panic_of_a_control_task_is_told_and_the_workers_outlive_the_control_runtime() {
+fn a_task_panic_is_reported_and_the_proxy_outlives_the_control_runtime() {
     let dir = tempfile::tempdir().unwrap();
     let runtime = control_runtime(1).unwrap();
     let assembled = runtime
@@ -85,7 +85,7 @@ fn a_panic_of_a_control_task_is_told_and_the_workers_outlive_the_control_runtime
         parts.tasks.spawn("doomed", doomed);
         parts.tasks.first_failure().await;
     });
-    let told = "the task `doomed` ended: it panicked: out of luck; restart this node";
+    let told = "the task `doomed` exited: it panicked: out of luck; restart this node";
     assert_eq!(parts.status().nodes[0].store_fault, told);
     let admin = AdminPages::new(&parts, assembled.registry);
     let error = Some(told.to_owned());
@@ -93,14 +93,14 @@ fn a_panic_of_a_control_task_is_told_and_the_workers_outlive_the_control_runtime
     assert!(admin.metrics().contains("skein_task_faults 1"));
     assert!(answers(address));
 
-    // Worse than any panic: nothing of the control plane runs any more.
+    // Stop the whole control plane.
     runtime.shutdown_background();
     assert!(answers(address));
 }
 
-/// The file of names may be lost, or older than the config.
+/// The DNS cache may be missing, or older than the config.
 #[test]
-fn the_names_of_the_last_config_are_asked_for_before_the_store_is_open() {
+fn tracks_the_dns_names_of_the_saved_config_before_the_store_opens() {
     let dir = tempfile::tempdir().unwrap();
     let options = options(dir.path());
     let key = "/skein/config/default/Cluster/shop";
@@ -115,7 +115,7 @@ fn the_names_of_the_last_config_are_asked_for_before_the_store_is_open() {
     assert!(assembled.parts.names.status(&name).is_some());
 }
 
-/// Waits until all endpoints of the cluster `shop` are used, because so few are healthy, or not.
+/// Waits until the cluster `shop` enters or leaves panic mode.
 async fn panics(proxy: &ProxyServer, wanted: bool) {
     let panics = async {
         while proxy.is_in_panic_mode("default/shop", None) != wanted {
@@ -127,7 +127,7 @@ async fn panics(proxy: &ProxyServer, wanted: bool) {
 }
 
 #[test]
-fn what_was_found_unhealthy_no_longer_counts_when_the_next_life_cannot_begin() {
+fn health_verdicts_are_cleared_when_a_restart_fails() {
     let dir = tempfile::tempdir().unwrap();
     let options = options(dir.path());
     let key = "/skein/config/default/Cluster/shop";
@@ -155,7 +155,7 @@ fn what_was_found_unhealthy_no_longer_counts_when_the_next_life_cannot_begin() {
     });
 }
 
-/// Tells that it was called, and answers once the gate is open.
+/// Signals each call, and responds once the gate is open.
 struct Gated {
     called: Arc<Notify>,
     gate: watch::Receiver<bool>,
@@ -173,7 +173,7 @@ impl Handler for Gated {
 }
 
 #[test]
-fn a_call_from_before_the_store_was_open_is_answered_by_who_knows_the_users() {
+fn a_call_that_started_before_the_store_opened_goes_through_authentication() {
     let dir = tempfile::tempdir().unwrap();
     control_runtime(1).unwrap().block_on(async {
         let assembled = assemble(options(dir.path()), None).await.unwrap();
@@ -187,7 +187,7 @@ fn a_call_from_before_the_store_was_open_is_answered_by_who_knows_the_users() {
             ports.call(call.body(empty).unwrap())
         };
         let told = |response: http::Response<Body>| response.headers().contains_key("content-type");
-        assert!(told(graph().await), "nobody is asked yet");
+        assert!(told(graph().await), "served without authentication");
         let start = graph();
         let gated = Gated {
             called: Arc::default(),
@@ -200,7 +200,7 @@ fn a_call_from_before_the_store_was_open_is_answered_by_who_knows_the_users() {
 }
 
 #[test]
-fn a_call_to_a_store_that_does_not_open_is_refused_while_its_caller_still_waits() {
+fn a_call_fails_before_its_deadline_if_the_store_does_not_open() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = options(dir.path());
     options.limits.leader_wait = Duration::from_secs(3_600);
@@ -226,7 +226,7 @@ async fn accepts(address: SocketAddr) -> bool {
 }
 
 #[test]
-fn clients_are_answered_before_other_nodes_are_hung_up_on() {
+fn the_client_port_drains_before_the_peer_port_closes() {
     let dir = tempfile::tempdir().unwrap();
     let free = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let [client, peer] = [free(), free()].map(|free| free.local_addr().unwrap());
@@ -257,7 +257,7 @@ fn clients_are_answered_before_other_nodes_are_hung_up_on() {
         while accepts(client).await {
             tokio::task::yield_now().await;
         }
-        assert!(accepts(peer).await, "the other nodes are still needed");
+        assert!(accepts(peer).await, "the peer port is still needed");
         open.send_replace(true);
         let mut response = String::new();
         call.read_to_string(&mut response).await.unwrap();

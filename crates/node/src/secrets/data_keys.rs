@@ -1,7 +1,7 @@
-//! The data keys of the mesh, which its Secrets are sealed under: this node's copy.
+//! This node's copy of the mesh's data keys, which encrypt the private keys of Secrets.
 //!
-//! Owns the file in the data directory, and who may seal when. They are in no log and no snapshot:
-//! `sharing` brings them from node to node.
+//! The keys live in a file in the data directory, never in the Raft log or a snapshot. `sharing`
+//! replicates them between nodes.
 
 mod ring;
 mod rotation;
@@ -29,16 +29,17 @@ pub(crate) use sharing::replicate;
 
 /// The file's name in the data directory.
 const FILE: &str = "data-keys";
-/// Where one goes that cannot be read.
+/// The name given to a corrupt file.
 const DAMAGED: &str = "data-keys.damaged";
-/// What nodes send each other: keys, and nothing that passes for something else.
+/// The authenticated context of an envelope of data keys, so that it cannot pass for another kind.
 const KEYS_CONTEXT: &str = "skein data keys 1";
-/// What the value of a resource is sealed as on its way to the leader, with its key behind it.
+/// Marks a config value that is sealed for forwarding to the leader. With the resource's key
+/// appended, it is also the envelope's context.
 const FORWARDED_PREFIX: &str = "skein config 1 ";
-/// How long a change of a Secret waits for a data key: a leader has one soon after it is elected.
+/// How long a write of a Secret waits for a data key. A leader has one soon after its election.
 const SEAL_WAIT: Duration = Duration::from_secs(5);
 
-/// This node's data keys. A clone is another handle.
+/// This node's data keys. Clones share them.
 #[derive(Clone)]
 pub(crate) struct DataKeys(Arc<Inner>);
 
@@ -46,58 +47,61 @@ struct Inner {
     path: PathBuf,
     gossip: KeyRing,
     state: Mutex<State>,
-    /// Told when this node may seal.
+    /// Notified when `State::sealing` is set.
     may_seal: Condvar,
-    /// How much is known of keys.
+    /// The version of the ring.
     version: watch::Sender<usize>,
 }
 
 #[derive(Default)]
 struct State {
     ring: DataKeyRing,
-    /// The file was there and could not be read, so it may hold more than the ring: nothing is written
-    /// before it was.
+    /// The file exists but could not be read. It may hold keys that the ring lacks, so it must be
+    /// read before it is overwritten.
     is_unread: bool,
-    /// The key to seal with: one that most members have on their disks. Only a leader has it.
+    /// The key to seal with, which a quorum has on disk. Set only on the leader.
     sealing: Option<DataKey>,
 }
 
 /// The data keys cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DataKeyError {
-    /// The system refuses the file.
-    #[error("cannot use {path}: {source}")]
+    /// The file cannot be read or written.
+    #[error("failed to access {path}: {source}")]
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: io::Error,
     },
-    /// The file is none of data keys.
+    /// The file is not a valid data key file, or its keys cannot be rotated.
     #[error("{path}: {error}")]
     Content {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The cause.
         error: KeyRingError,
     },
 }
 
 impl DataKeys {
-    /// Those in `data_dir`. A file of other content is set aside: the other nodes have the same keys,
-    /// and traffic does not wait for them. One that the system does not let it read stays where it is,
-    /// and is read when keys are to be kept. `gossip` is what the nodes know each other by.
+    /// Loads the keys in `data_dir`. `gossip` encrypts them between nodes.
+    ///
+    /// This never fails, because traffic must not wait and other nodes have the same keys. A
+    /// corrupt file is renamed. An unreadable file is left in place and read again before the next
+    /// write.
     pub(crate) fn load(data_dir: &Path, gossip: KeyRing) -> Self {
         let path = data_dir.join(FILE);
         let (ring, is_unread) = match read(&path) {
             Ok(ring) => (ring, false),
             Err(error @ DataKeyError::Io { .. }) => {
-                tracing::error!(fault = %error, "no data keys until this file can be read; it stays as it is");
+                tracing::error!(fault = %error, "failed to read the data keys; they are unavailable until the file is \
+                     readable");
                 (DataKeyRing::default(), true)
             }
             Err(error @ DataKeyError::Content { .. }) => {
                 let moved = quarantine(data_dir);
-                tracing::error!(fault = %error, ?moved, "no data keys of before; the other nodes have them");
+                tracing::error!(fault = %error, ?moved, "the data key file is corrupt; the keys will be fetched from other nodes");
                 (DataKeyRing::default(), moved.is_err())
             }
         };
@@ -114,7 +118,7 @@ impl DataKeys {
         }))
     }
 
-    /// A node with a key of its own, which seals and has no file.
+    /// Keys that can seal immediately and have no file.
     #[cfg(test)]
     pub(crate) fn for_test() -> Self {
         let keys = Self::load(Path::new("/does/not/exist"), KeyRing::development());
@@ -129,8 +133,8 @@ impl DataKeys {
         sealed.is_some_and(|(id, _)| self.state().ring.find(id).is_some())
     }
 
-    /// Seals the private key of a Secret that is about to be stored; waits for a data key if this node
-    /// has just begun to lead. Blocks.
+    /// Seals the private key of a Secret for storage. Blocks for up to [`SEAL_WAIT`] if there is no
+    /// sealing key yet, as on a new leader.
     pub(crate) fn seal(&self, secret: &ResourceName, pem: &str) -> Option<PrivateKey> {
         let start = Instant::now();
         let mut state = self.state();
@@ -143,7 +147,7 @@ impl DataKeys {
         Some(sealing.seal(secret, pem))
     }
 
-    /// Seals the value of a resource for the nodes of the mesh, which is how it travels to the leader.
+    /// Seals a resource's value under the gossip key, for forwarding to the leader.
     pub(crate) fn seal_forwarded(&self, key: &str, value: &[u8]) -> Vec<u8> {
         let envelope = self
             .0
@@ -167,17 +171,17 @@ impl DataKeys {
             .gossip
             .open_envelope(&format!("{FORWARDED_PREFIX}{key}"), envelope);
         Some(opened.ok_or(
-            "the node that took this change sealed it under another gossip key; give all nodes the same \
-             --gossip-key-file",
+            "the node that forwarded this change uses a different gossip key; use the same \
+             --gossip-key-file on all nodes",
         ))
     }
 
-    /// Seals one that will never be stored, for a dry run.
+    /// Seals a private key under a throwaway data key.
     pub(crate) fn seal_for_dry_run(secret: &ResourceName, pem: &str) -> PrivateKey {
         DataKey::generate(0).seal(secret, pem)
     }
 
-    /// From now on this node seals with the key of this id; `None`: it does not.
+    /// Selects the sealing key by id; `None` disables sealing.
     fn set_sealing(&self, id: Option<&str>) {
         let mut state = self.state();
         let id = id.filter(|id| !state.ring.is_retired(id));
@@ -185,14 +189,14 @@ impl DataKeys {
         self.0.may_seal.notify_all();
     }
 
-    /// How much is known of keys, and the id of the one that is to seal.
+    /// The ring's version and the id of its newest active key.
     fn newest(&self) -> (usize, Option<Box<str>>) {
         let state = self.state();
         let newest = state.ring.newest();
         (state.ring.version(), newest.map(|key| key.id().into()))
     }
 
-    /// Makes a key, unless there is one: a file may have become readable just now.
+    /// Generates a key if there is none. The file may just have become readable and have one.
     fn generate_first(&self) -> Result<(), DataKeyError> {
         let since = SystemTime::now().duration_since(UNIX_EPOCH);
         let now = since.unwrap_or_default().as_millis();
@@ -203,26 +207,26 @@ impl DataKeys {
             }
             tracing::info!(
                 id = key.id(),
-                "made the mesh's data key, which its Secrets are sealed under"
+                "generated the mesh's data key, which encrypts Secrets"
             );
             ring.add(key);
             Ok(())
         })
     }
 
-    /// All of them, for another node to read.
+    /// All keys, in an encrypted envelope for another node.
     fn export(&self) -> Vec<u8> {
         let text = self.state().ring.text();
         self.0.gossip.seal_envelope(KEYS_CONTEXT, text.as_bytes())
     }
 
-    /// Keeps what another node sent; how much it knew.
+    /// Merges and saves the keys from another node. Returns the version of that node's ring.
     fn import(&self, envelope: &[u8]) -> Result<usize, String> {
         let text = self.0.gossip.open_envelope(KEYS_CONTEXT, envelope);
         let text = text.and_then(|text| String::from_utf8(text).ok());
         let text = text.ok_or(
-            "data keys came that were not sealed under this mesh's gossip key; give all nodes the same \
-             --gossip-key-file",
+            "received data keys that are sealed under a different gossip key; use the same \
+             --gossip-key-file on all nodes",
         )?;
         let received = DataKeyRing::parse(&text).map_err(|error| error.to_string())?;
         let version = received.version();
@@ -233,7 +237,7 @@ impl DataKeys {
         merged.map(|()| version).map_err(|error| error.to_string())
     }
 
-    /// Changes the ring, on disk first.
+    /// Updates the ring, on disk first.
     fn update(
         &self,
         change: impl FnOnce(&mut DataKeyRing) -> Result<(), KeyRingError>,
@@ -255,7 +259,7 @@ impl DataKeys {
         }
         write(path, &ring)?;
         let version = ring.version();
-        // What seals no more does not even finish what it began.
+        // A retired key stops sealing immediately.
         state.sealing = state
             .sealing
             .take()
@@ -266,7 +270,7 @@ impl DataKeys {
         Ok(())
     }
 
-    /// Changes whenever this node learns of a key.
+    /// Subscribes to the ring's version, which changes when a key is added or retired.
     pub(crate) fn changes(&self) -> watch::Receiver<usize> {
         self.0.version.subscribe()
     }
@@ -301,20 +305,20 @@ impl PrivateKeys for DataKeys {
             return key
                 .pem()
                 .cloned()
-                .ok_or_else(|| named.error("there is none", REAPPLY));
+                .ok_or_else(|| named.error("it is missing", REAPPLY));
         };
         let Some(data_key) = self.state().ring.find(id).cloned() else {
             let cause =
                 format!("it is sealed under the data key {id}, which this node does not have");
             return Err(named.error(
                 cause,
-                "it comes from the other nodes if one has it; else apply the Secret again, with its \
-                 private key in PEM",
+                "it will be fetched if another node has it; otherwise apply the Secret again, \
+                 with its private key in PEM",
             ));
         };
         data_key.open(secret, text).ok_or_else(|| {
             named.error(
-                "it is damaged, or was sealed for a Secret of another name",
+                "it is corrupt, or was sealed for a Secret with a different name",
                 REAPPLY,
             )
         })
@@ -336,7 +340,8 @@ fn read(path: &Path) -> Result<DataKeyRing, DataKeyError> {
     })
 }
 
-/// Gives the file a name that no other one has: each may be the last copy of a key. Which one that is.
+/// Renames the file to an unused name and returns the new path. Earlier corrupt files are kept, as
+/// each may hold the last copy of a key.
 fn quarantine(data_dir: &Path) -> io::Result<PathBuf> {
     let further = (2..).map(|number| format!("{DAMAGED}.{number}"));
     let mut names = std::iter::once(DAMAGED.to_owned()).chain(further);
@@ -357,15 +362,15 @@ fn write(path: &Path, ring: &DataKeyRing) -> Result<(), DataKeyError> {
     })
 }
 
-/// The data keys of a mesh, as each of its nodes keeps them in the file `data-keys`.
+/// The contents of a `data-keys` file.
 #[derive(Debug)]
 pub struct DataKeyFile(DataKeyRing);
 
 impl DataKeyFile {
-    /// Reads a copy of such a file.
+    /// Reads a data key file.
     ///
     /// # Errors
-    /// [`DataKeyError`].
+    /// The file is missing, unreadable or corrupt.
     pub fn read(file: &Path) -> Result<Self, DataKeyError> {
         if let Err(source) = std::fs::metadata(file) {
             let path = file.to_owned();
@@ -374,15 +379,15 @@ impl DataKeyFile {
         read(file).map(Self)
     }
 
-    /// Whether what was sealed under the key of this id can be opened with them.
+    /// Whether the file contains the key with this id.
     pub fn has(&self, id: &str) -> bool {
         self.0.find(id).is_some()
     }
 
-    /// Puts them into the data directory of a node that does not run, beside those that are there.
+    /// Adds the keys to those in the data directory of a stopped node.
     ///
     /// # Errors
-    /// [`DataKeyError`]; nothing was changed.
+    /// The node's file cannot be read or written. It is left unchanged.
     pub fn add_to(&self, data_dir: &Path) -> Result<(), DataKeyError> {
         let path = data_dir.join(FILE);
         let mut ring = read(&path)?;
@@ -400,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn two_nodes_of_a_mesh_have_the_same_keys_once_they_spoke() {
+    fn an_exchange_gives_both_nodes_the_same_keys() {
         let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
         let [first, second, outsider] = [("a", 0), ("a", 1), ("b", 2)].map(|(gossip, at)| {
             let node = node(dirs[at].path(), gossip);
@@ -420,7 +425,7 @@ mod tests {
             (outsider.version(), first.import(b"garbage").is_err()),
             (1, true)
         );
-        // On disk, too.
+        // The keys were also saved.
         let reloaded = node(dirs[0].path(), "a");
         assert_eq!(reloaded.state().ring.text(), second.state().ring.text());
 
@@ -428,7 +433,7 @@ mod tests {
             namespace: "default".into(),
             name: "shop".into(),
         };
-        // The one that the others were seen to have, whatever came since.
+        // The key that is known to be replicated seals, even if a newer one has arrived.
         let (_, held) = first.newest();
         let newer = DataKey::generate(u64::MAX);
         first.state().ring.add(newer);
@@ -440,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_read_is_set_aside() {
+    fn a_corrupt_file_is_quarantined() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE);
         std::fs::write(&path, "nonsense").unwrap();
@@ -455,7 +460,7 @@ mod tests {
         assert_eq!(kept(DAMAGED), b"nonsense");
         assert_eq!(kept("data-keys.damaged.2"), [0xff]);
         std::fs::write(&path, good).unwrap();
-        // A copy of a good one brings its keys along.
+        // A copy of a valid file can be added to another directory.
         let other = tempfile::tempdir().unwrap();
         node(other.path(), "b").generate_first().unwrap();
         DataKeyFile::read(&path)
@@ -465,11 +470,11 @@ mod tests {
         assert_eq!(node(other.path(), "b").version(), 2);
     }
     #[test]
-    fn a_file_that_the_system_does_not_give_is_left_and_read_later() {
+    fn an_unreadable_file_is_left_in_place_and_read_later() {
         let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let (path, other) = (dirs[0].path().join(FILE), node(dirs[1].path(), "a"));
         other.generate_first().unwrap();
-        // Whoever runs the tests may read every file, but nobody reads a folder as one.
+        // Permissions do not stop root, but reading a directory as a file always fails.
         std::fs::create_dir(&path).unwrap();
         let keys = node(dirs[0].path(), "a");
         assert!(keys.generate_first().is_err() && keys.import(&other.export()).is_err());

@@ -1,7 +1,7 @@
-//! What becomes of a Secret before it is stored: checked, and its private key sealed.
+//! Validates Secrets and seals their private keys before they are stored.
 //!
-//! Owns the way from what people write to what may be read by everybody, by way of the leader. Whoever
-//! judges or plans a change goes through here; apply never does, and opens nothing.
+//! Admission and `Config.Apply` both use this module. The state machine never does: it sees only
+//! sealed keys.
 
 use std::sync::Arc;
 
@@ -16,20 +16,20 @@ use tls::PemSource;
 
 use crate::secrets::data_keys::DataKeys;
 
-/// What a change is made ready for.
+/// Why a command is being sealed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// To be proposed.
+    /// It will be proposed.
     Store,
-    /// To be judged alone.
+    /// It will only be validated.
     DryRun,
 }
 
-/// The command with every private key in it sealed, after a look at each Secret. What cannot be read
-/// stays as it is: it is refused by whoever reads it next.
+/// Validates each Secret in `command` and seals its private key. A value that does not parse is
+/// left unchanged, for admission to reject.
 ///
 /// # Errors
-/// The reason why a Secret is no good; nothing of a key is in it.
+/// A Secret is invalid. The message contains no key material.
 pub(crate) fn seal_secrets(
     keys: &DataKeys,
     image: &Image,
@@ -50,8 +50,8 @@ pub(crate) fn seal_secrets(
     Ok(command)
 }
 
-/// The command as it travels to the leader: all config in it is sealed, for a private key may stand anywhere
-/// in what nobody has read yet.
+/// Encrypts all config values in `command` for forwarding to the leader. They have not been parsed
+/// yet, so any of them may contain a private key.
 pub(crate) fn seal_for_forwarding(keys: &DataKeys, mut command: Command) -> Command {
     match &mut command {
         Command::Put(put) => seal_put_for_forwarding(keys, put),
@@ -109,23 +109,24 @@ fn seal_put(
         *key = match purpose {
             Purpose::Store => keys.seal(&name, pem).ok_or_else(|| AdmissionError {
                 message: format!(
-                    "Secret/{name}: private_key: it cannot be sealed, as fewer than most members have \
-                     the mesh's data key; see that they run, and try again"
+                    "Secret/{name}: private_key: it cannot be sealed, because a quorum of \
+                     members does not have the mesh's data key yet; check that they are running, \
+                     and try again"
                 ),
             })?,
             Purpose::DryRun => DataKeys::seal_for_dry_run(&name, pem),
         };
     }
-    // The canonical form alone: a value as it was sent may hold more than was understood.
+    // Store only the canonical form: the original may contain text that the parser ignored.
     put.value = Bytes::from(secret.canonical_json());
     Ok(())
 }
 
-/// A Secret that was looked at, with the private key that the mesh has for its certificate already, if
-/// it has one.
+/// Validates a Secret. If the stored version `before` has the same certificate, its sealed key is
+/// reused. Other resources are returned unchanged.
 ///
 /// # Errors
-/// The reason why it is no good.
+/// The Secret is invalid.
 pub(crate) fn prepare_secret(
     keys: &DataKeys,
     secret: Resource,
@@ -136,7 +137,7 @@ pub(crate) fn prepare_secret(
     };
     let before = before.and_then(|value| parse_value(&secret.key(), value).ok());
     let unchanged = |before: &Resource| before.spec == secret.spec;
-    // Also where nobody can open it: what was exported can be applied again as a whole.
+    // Accept it even if its key cannot be opened, so that an export can be applied again.
     if before.as_ref().is_some_and(unchanged) {
         return Ok(secret);
     }
@@ -155,7 +156,7 @@ pub(crate) fn prepare_secret(
         .as_ref()
         .is_some_and(|key| key.pem().is_none());
     let before = before.filter(can_open);
-    // What was exported before the data key was changed: the mesh has the same key, sealed anew.
+    // A Secret exported before a data key rotation: the store has the same key, resealed.
     let secret = match &before {
         Some(before) if is_sealed && !can_open(&secret) => secret.with_key_of(before),
         _ => secret,
@@ -170,11 +171,11 @@ pub(crate) fn prepare_secret(
     })
 }
 
-/// Looks at a Secret as the leader will, as far as that is possible without the mesh: a sealed private
-/// key passes. Other resources do, too.
+/// Validates a Secret offline as the leader would. Sealed private keys and other kinds of resources
+/// are accepted without checks.
 ///
 /// # Errors
-/// What is wrong; nothing of a key is in it.
+/// The Secret is invalid. The error contains no key material.
 pub fn validate_secret(resource: &Resource) -> Result<(), tls::LoadError> {
     match &resource.spec {
         Spec::Secret(spec) => validate(resource, spec, |key| Ok(key.pem().cloned())),
@@ -182,8 +183,8 @@ pub fn validate_secret(resource: &Resource) -> Result<(), tls::LoadError> {
     }
 }
 
-/// What is odd about a Secret and keeps nobody from storing it: its certificate is not valid at `now`, in
-/// seconds since the Unix epoch.
+/// A warning if the Secret's certificate is not valid at `now`, in seconds since the Unix epoch.
+/// This does not prevent storing it.
 pub fn secret_warning(resource: &Resource, now: u64) -> Option<tls::LoadError> {
     let Spec::Secret(spec) = &resource.spec else {
         return None;
@@ -193,7 +194,7 @@ pub fn secret_warning(resource: &Resource, now: u64) -> Option<tls::LoadError> {
     tls::check_valid_at(now, &chain).err()
 }
 
-/// `open` gives the private key in PEM, or nothing where it is not to be looked at.
+/// `open` returns the private key in PEM, or `None` to skip checking it.
 fn validate(
     secret: &Resource,
     spec: &SecretSpec,
@@ -283,10 +284,10 @@ mod tests {
             value(&seal(&image, Command::Put(put(&chain, &key)))),
             stored
         );
-        // What is read back is taken back.
+        // A stored value can be written back.
         let back = PutOp::new(KEY, stored.clone());
         assert_eq!(value(&seal(&image, Command::Put(back.clone()))), stored);
-        // Another node without the key can say no more than that nothing changed.
+        // A node without the data key accepts the sealed value only because it is unchanged.
         let other_keys = DataKeys::for_test();
         let same = seal_secrets(&other_keys, &image, Command::Put(back), Purpose::Store).unwrap();
         assert_eq!(value(&same), stored);
@@ -299,12 +300,12 @@ mod tests {
         let renewed = value(&renewed.unwrap());
         assert!(
             renewed != stored && !text(&renewed).contains(&line),
-            "sealed anew"
+            "resealed"
         );
     }
 
     #[test]
-    fn no_private_key_can_be_read_on_its_way_to_the_leader() {
+    fn private_keys_are_encrypted_when_forwarded() {
         let (keys, image) = (DataKeys::for_test(), Machine::new().image());
         let (chain, key) = pair();
         let line = key.lines().nth(1).unwrap().to_owned();
@@ -313,7 +314,7 @@ mod tests {
                 success: vec![Op::Put(put(&chain, &key))],
                 ..TxnOp::default()
             }))],
-            // A value that is not even JSON is refused by the leader, who has to get it first.
+            // Invalid values are encrypted too, because only the leader rejects them.
             success: vec![Op::Put(PutOp::new(KEY, key.clone()))],
             ..TxnOp::default()
         };
@@ -326,7 +327,7 @@ mod tests {
         assert!(!format!("{forwarded:?}").contains(&line));
         let stored = text(&value(&arrives(&keys, forwarded.clone()).unwrap()));
         assert!(stored.contains("\"private_key\":\"sealed:"), "{stored}");
-        // Under another name it is worth nothing.
+        // The envelope does not open under another resource key.
         let Command::Put(mut moved) = forwarded else {
             unreachable!("it was a put")
         };
@@ -336,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn rejects_mismatched_and_foreign_keys() {
         let (keys, image) = (DataKeys::for_test(), Machine::new().image());
         let ((chain, key), (other, _)) = (pair(), pair());
         let refused = |put: PutOp| {
@@ -348,7 +349,7 @@ mod tests {
             message.starts_with("Secret/shop: private_key: it is not the key"),
             "{message}"
         );
-        // Sealed for another Secret, or elsewhere.
+        // Sealed for another Secret, or under another data key.
         let good = seal_secrets(
             &keys,
             &image,
@@ -359,7 +360,7 @@ mod tests {
         let copied = text(&value(&good)).replace("\"shop\"", "\"blog\"");
         let message = refused(PutOp::new(KEY.replace("shop", "blog"), copied));
         assert!(
-            message.contains("sealed for a Secret of another name"),
+            message.contains("sealed for a Secret with a different name"),
             "{message}"
         );
         let foreign = seal_secrets(&DataKeys::for_test(), &image, good, Purpose::Store);

@@ -1,7 +1,6 @@
-//! The store's images, for those on this node who make something of each.
+//! A stream of the store's images that pauses while the local state is corrupt.
 //!
-//! Owns which image counts: none of a damaged state, and what came of such a one before it was found out is
-//! to be doubted. Never makes anything of them.
+//! After a repair, consumers must rebuild whatever they derived from earlier images.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,25 +11,25 @@ use tokio::sync::watch;
 
 use crate::runtime::parts::Parts;
 
-/// One follower's way from image to image.
+/// One consumer's position in the sequence of images.
 pub(crate) struct ImageStream {
     images: watch::Receiver<Image>,
     integrity: watch::Receiver<Integrity>,
-    /// How often the state had healed when the last image was given.
+    /// The store's repair count when the last image was yielded.
     repairs: u64,
-    /// There may be something that was not given yet.
+    /// There may be an image that has not been yielded yet.
     is_due: bool,
 }
 
-/// An image that counts.
+/// An image of a state that is not known to be corrupt.
 pub(crate) struct VerifiedImage {
     pub(crate) image: Image,
-    /// Those before came of a damaged state: what was made of them is to be made anew.
+    /// The state was repaired since the previous image, which may have been corrupt.
     pub(crate) repaired: bool,
 }
 
 impl ImageStream {
-    /// From the newest one on.
+    /// Starts at the store's current image.
     pub(crate) fn of(store: &Store) -> Self {
         Self::new(store.images(), store.integrity())
     }
@@ -55,7 +54,7 @@ impl ImageStream {
         }
     }
 
-    /// `None`: the store has ended.
+    /// Returns `None` if the store has shut down.
     async fn newest(&mut self) -> Option<VerifiedImage> {
         loop {
             let (is_intact, repairs) = {
@@ -88,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_damaged_state_gives_nothing_and_a_healed_one_says_so() {
+    fn pauses_while_corrupt_and_flags_the_first_image_after_a_repair() {
         let (mut machine, images) = (Machine::new(), watch::Sender::new(Image::default()));
         let integrity = watch::Sender::new(Integrity::default());
         let mut stream = ImageStream::new(images.subscribe(), integrity.subscribe());
@@ -117,7 +116,7 @@ mod tests {
         let third = write();
         integrity.send_modify(|known| (known.corruption, known.repairs) = (None, 1));
         assert_eq!((next(), next()), (Some((third, true)), None));
-        // Also where the image is the same as before.
+        // A repair is reported even if the image is unchanged.
         integrity.send_modify(|known| known.repairs = 2);
         assert_eq!((next(), next()), (Some((third, true)), None));
     }

@@ -1,6 +1,4 @@
-//! The store of a node, from the moment at which it begins to open.
-//!
-//! Owns the words for a store that is not there. Never decides what a node does without one.
+//! The state of the local store: opening, open or failed.
 
 use std::sync::Arc;
 
@@ -8,17 +6,17 @@ use store_api::verdict::Proposed;
 use store_raft::{Role, Store};
 use tonic::Status;
 
-/// For a store that ended without a word.
-const SEE_LOG: &str = "a task of it ended, which its log tells; restart this node";
+/// The reason given for a store that stopped without recording an error.
+const SEE_LOG: &str = "one of its tasks exited; check the log and restart this node";
 
-/// How far the store of this node is.
+/// The state of the local store.
 #[derive(Clone)]
 pub(crate) enum StoreState {
-    /// It reads its disk and replays its log.
+    /// Reading the disk and replaying the log.
     Opening,
-    /// It is there, whatever may have stopped it since.
+    /// The store has opened. It may have stopped since.
     Open(Store),
-    /// It will never be there in this life of the node: why, and what to do.
+    /// The store failed to open, with this error. It stays closed until the control plane restarts.
     Failed(Arc<str>),
 }
 
@@ -31,7 +29,7 @@ impl StoreState {
         }
     }
 
-    /// Why nothing more will be applied here; `None` for a store that works or still opens.
+    /// Why the store no longer applies entries; `None` if it is running or still opening.
     pub(crate) fn stop_reason(&self) -> Option<String> {
         match self {
             Self::Opening => None,
@@ -47,16 +45,16 @@ impl StoreState {
         }
     }
 
-    /// Why a store that works is not served yet.
+    /// Why a store that has not stopped is not serving yet.
     fn not_ready_reason(&self) -> &'static str {
         match self {
             Self::Open(_) => "this node has not caught up with its mesh yet",
-            Self::Opening | Self::Failed(_) => "the store of this node is opening",
+            Self::Opening | Self::Failed(_) => "this node's store is still opening",
         }
     }
 
-    /// The answer to a call that needs the store while it is not there. Nothing was proposed, so
-    /// the caller may ask another node at once.
+    /// The error for a call that needs the store while it is unavailable. Nothing was proposed, so
+    /// the client may retry on another node immediately.
     pub(crate) fn unavailable(&self) -> Status {
         let reason = self.stop_reason();
         let reason = reason.unwrap_or_else(|| self.not_ready_reason().to_owned());

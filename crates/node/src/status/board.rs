@@ -1,7 +1,7 @@
-//! What this node knows of every node of the mesh: members of the store and gossip peers, as one.
+//! Builds the mesh status from the store's members and the gossip peers.
 //!
-//! Owns the verdict SYNCED, STALE, REFUSED or DOWN, and the role. Never asks anybody: it reads the
-//! views at hand.
+//! Each node gets a role and a config state: SYNCED, STALE, REFUSED or DOWN. Only local state is
+//! read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -16,27 +16,24 @@ use store_raft::{RaftStatus, Role};
 use crate::runtime::parts::client_address;
 use crate::status::revision_clock::RevisionClock;
 
-/// Remembers when each config revision was first heard of.
+/// Builds the mesh status, and remembers when each config revision was first seen.
 #[derive(Debug, Default)]
 pub(crate) struct StatusBoard {
     revisions: Mutex<RevisionClock>,
 }
 
-/// Everything a status is made of.
+/// The inputs of one status.
 pub(crate) struct Inputs<'a> {
-    /// This node's own facts.
+    /// This node's metadata.
     pub(crate) local: &'a NodeMetadata,
-    /// The store here.
     pub(crate) raft: &'a RaftStatus,
-    /// The others.
     pub(crate) peers: &'a Peers,
-    /// The newest image here.
+    /// The newest local image.
     pub(crate) image: &'a Image,
-    /// What its store may hold.
     pub(crate) quota_bytes: u64,
     /// When this node started.
     pub(crate) started: SystemTime,
-    /// Now, for how long a node is behind.
+    /// The current time, for deciding staleness.
     pub(crate) now: Instant,
 }
 
@@ -90,7 +87,8 @@ impl StatusBoard {
         }
     }
 
-    /// Takes note of every revision that anybody runs: whatever a node applied was committed.
+    /// Records the newest revision of the store or any peer. A revision that a node applied is
+    /// committed.
     pub(crate) fn record_revisions(&self, image: ConfigRevision, peers: &Peers, now: Instant) {
         let revisions = peers.iter().filter(|peer| !peer.foreign);
         let revisions = revisions.map(|peer| peer.metadata.state.config_revision);
@@ -110,10 +108,10 @@ impl StatusBoard {
     }
 }
 
-/// What a living node's own words amount to.
+/// The config state of a live node.
 fn config_state(facts: &NodeMetadata, revisions: &RevisionClock, now: Instant) -> v1::ConfigState {
     let state = &facts.state;
-    // A node without a store is cut off from what will be accepted, whatever it runs now.
+    // A node whose store has stopped will miss future changes, even if it is current now.
     if state.store_stopped || revisions.is_stale(state.config_revision, now) {
         v1::ConfigState::Stale
     } else if state.refused_count > 0 || state.listeners.iter().any(|item| item.fault.is_some()) {
@@ -123,7 +121,8 @@ fn config_state(facts: &NodeMetadata, revisions: &RevisionClock, now: Instant) -
     }
 }
 
-/// The living nodes whose stores have stopped: they are members still, and take no part.
+/// The live nodes whose stores have stopped. They are still members, but do not participate in
+/// Raft.
 fn without_store(inputs: &Inputs<'_>) -> BTreeSet<NodeId> {
     let others = inputs.peers.alive().map(|peer| &peer.metadata);
     std::iter::once(inputs.local)
@@ -153,7 +152,7 @@ fn describe(facts: &NodeMetadata, since: SystemTime) -> v1::NodeStatus {
     }
 }
 
-/// The addresses that a node told, empty where it told none.
+/// The addresses that a node advertises; empty strings for unknown ones.
 pub(crate) fn addresses(facts: &NodeMetadata) -> v1::Addresses {
     let text = |address: Option<HostPort>| address.map(|it| it.to_string()).unwrap_or_default();
     let identity = &facts.identity;
@@ -197,7 +196,7 @@ fn warning(warning: &mesh_gossip::Warning) -> v1::Warning {
     }
 }
 
-/// Members of the store that gossip has not heard of: they count for quorum, so they are shown.
+/// Adds the members that gossip has not seen, because they count towards the quorum.
 fn add_members_without_gossip(raft: &RaftStatus, nodes: &mut BTreeMap<NodeId, v1::NodeStatus>) {
     for member in raft.voters.iter().chain(raft.learners.iter()) {
         nodes.entry(member.id).or_insert_with(|| {
@@ -217,8 +216,8 @@ fn add_members_without_gossip(raft: &RaftStatus, nodes: &mut BTreeMap<NodeId, v1
     }
 }
 
-/// A dead node that is not a member was removed or replaced, and is no failure to show. While the
-/// members are not known, only one whose name a living node has taken is left out.
+/// Hides dead nodes that are not members: they were removed or replaced. While the members are
+/// unknown, hides only those whose name a live node has taken.
 fn forget_removed(raft: &RaftStatus, nodes: &mut BTreeMap<NodeId, v1::NodeStatus>) {
     let live: Vec<String> = nodes
         .values()
@@ -255,7 +254,7 @@ pub(crate) fn failure_tolerance(raft: &RaftStatus, status: &v1::StatusResponse) 
     control_api::failure_tolerance(status, &voters)
 }
 
-/// Seconds since 1970, 0 for a clock before that.
+/// Seconds since the Unix epoch; 0 for an earlier time.
 pub(crate) fn unix_seconds(time: SystemTime) -> u64 {
     time.duration_since(SystemTime::UNIX_EPOCH)
         .map_or(0, |since| since.as_secs())

@@ -1,6 +1,5 @@
-//! Log lines for changes in the mesh: peers, elections, quorum and membership.
-//!
-//! Owns their wording and the status line for the service manager. Never acts on a change.
+//! Logs changes of peers, leader, quorum and membership, and updates the service manager's status
+//! line.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,7 +38,7 @@ pub(crate) async fn log_peers(mut peers: watch::Receiver<std::sync::Arc<Peers>>)
     }
 }
 
-/// Logs elections, the loss and return of the quorum, and changes of the members.
+/// Logs elections, the loss and recovery of the quorum, and membership changes.
 pub(crate) async fn log_raft(mut statuses: watch::Receiver<RaftStatus>) {
     let mut history = History::default();
     loop {
@@ -110,7 +109,7 @@ impl History {
         let leader = status.leader.as_ref().filter(|_| status.quorum);
         match (leader, &self.leader) {
             (Some(leader), _) => {
-                // A node that is joining hears the leader before it knows the members.
+                // A joining node learns the leader's id before it learns the members.
                 let Some(member) = status.member(leader.id) else {
                     return events;
                 };

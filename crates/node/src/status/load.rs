@@ -1,7 +1,4 @@
-//! How busy this node's proxy workers are.
-//!
-//! Owns the sampling, and how seldom a change is told. Never touches a worker: it reads the time
-//! that their runtimes count anyway.
+//! Samples the utilization of the proxy workers from the busy time that their runtimes record.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,13 +6,12 @@ use std::time::{Duration, Instant};
 
 use crate::runtime::parts::Parts;
 
-/// The load is that of the last second.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A change is told when it is so large: everybody hears of each.
+/// The smallest change that is gossiped, as every change reaches every node.
 const PUBLISH_STEP_PERCENT: u8 = 5;
 
-/// Measures for as long as this node runs.
+/// Samples the load; never returns.
 pub(crate) async fn measure(parts: Arc<Parts>) {
     let (mut before, mut at) = (parts.proxy.busy_time(), Instant::now());
     loop {
@@ -31,7 +27,7 @@ pub(crate) async fn measure(parts: Arc<Parts>) {
     }
 }
 
-/// The share of the workers' time between two readings that they were at work.
+/// The percentage of the workers' time between two samples that they were busy.
 fn percent(before: &[Duration], after: &[Duration], elapsed: Duration) -> u8 {
     let worked = before.iter().zip(after);
     let worked: Duration = worked
@@ -41,7 +37,7 @@ fn percent(before: &[Duration], after: &[Duration], elapsed: Duration) -> u8 {
     if capacity <= 0.0 {
         return 0;
     }
-    // A worker's last turn may have begun before the first reading.
+    // Busy time that started before the first sample can push the result above 100.
     (worked.as_secs_f64() / capacity * 100.0)
         .round()
         .clamp(0.0, 100.0) as u8
@@ -56,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_load_is_the_share_of_all_workers_time() {
+    fn load_is_the_busy_share_of_all_workers() {
         let ms = |all: &[u64]| -> Vec<Duration> {
             all.iter().map(|ms| Duration::from_millis(*ms)).collect()
         };
@@ -64,7 +60,7 @@ mod tests {
             (&[0, 0][..], &[500, 0][..], 1000, 25),
             (&[100, 900], &[1100, 1900], 1000, 100),
             (&[7, 7], &[7, 7], 1000, 0),
-            // More than there was: a turn that began before.
+            // Busy time that started before the first sample.
             (&[0], &[3000], 1000, 100),
             (&[0], &[10], 0, 0),
             (&[], &[], 1000, 0),
@@ -75,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn small_changes_are_not_told() {
+    fn small_changes_are_not_published() {
         assert!(!should_publish(20, 24) && !should_publish(20, 16) && !should_publish(0, 0));
         assert!(should_publish(20, 25) && should_publish(20, 15) && should_publish(3, 0));
     }

@@ -1,7 +1,6 @@
-//! What the system says of this process, under the names that every Prometheus client gives it, and how
-//! many files it may open.
+//! The standard Prometheus `process_*` metrics.
 //!
-//! Reads `/proc` when scraped; what cannot be read is left out.
+//! They are read from `/proc` on each scrape. A metric that cannot be read is omitted.
 
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -13,13 +12,14 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Descriptors that clients of the proxy leave to store, mesh and admin port.
+/// File descriptors reserved for the store, gossip and the admin port.
 const RESERVED_FDS: u64 = 512;
 
-/// A proxy needs two descriptors per request under way; the usual soft limit of 1024 is for `select`.
+/// Raises the soft limit on open files to the hard limit. The proxy needs two descriptors per
+/// request in flight, and the usual soft limit of 1024 exists only for `select`.
 pub(crate) fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
-    // Where it is not permitted, the proxy's own limits and accept back-off hold.
+    // If this fails, the connection limit and the accept back-off still apply.
     let _ = setrlimit(
         Resource::Nofile,
         Rlimit {
@@ -29,18 +29,19 @@ pub(crate) fn raise_file_limit() {
     );
 }
 
-/// So many clients may be connected to the proxy that descriptors are left for all else.
+/// The limit on downstream connections that leaves enough descriptors for the rest of the node.
 pub(crate) fn clients_max() -> usize {
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     usize::try_from(clients_for(files)).unwrap_or(usize::MAX)
 }
 
-/// One descriptor for a client and one for its upstream. With very few of them, half is left to all else.
+/// Each client needs one descriptor, and its upstream another. With a very low limit, half is
+/// reserved.
 fn clients_for(files: u64) -> u64 {
     files.saturating_sub(RESERVED_FDS).max(files / 2) / 2
 }
 
-/// The metrics of this process, which began at `started`.
+/// Collects the metrics of this process.
 #[derive(Debug)]
 pub(crate) struct ProcessCollector {
     pub(crate) started: SystemTime,
@@ -50,27 +51,27 @@ impl Collector for ProcessCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut put = |name, help, metric: &dyn Encode| metric.encode(&mut encoder, name, help);
         if let Some(seconds) = cpu_seconds() {
-            let help = "User and system time of the process";
+            let help = "Total user and system CPU time in seconds";
             put("process_cpu_seconds", help, &ConstCounter::new(seconds))?;
         }
         if let Some([all, resident]) = memory() {
-            let help = "Memory of the process that is in RAM";
+            let help = "Resident memory size in bytes";
             put("process_resident_memory_bytes", help, &gauge(resident))?;
-            let help = "Address space of the process";
+            let help = "Virtual memory size in bytes";
             put("process_virtual_memory_bytes", help, &gauge(all))?;
         }
         if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
-            let help = "File descriptors that the process has open";
-            // One of them is that of the reading.
+            let help = "Number of open file descriptors";
+            // Do not count the descriptor that reads the directory.
             let open = open.count().saturating_sub(1);
             put("process_open_fds", help, &gauge(open as u64))?;
         }
         if let Some(limit) = getrlimit(Resource::Nofile).current {
-            let help = "File descriptors that the process may have open";
+            let help = "Maximum number of open file descriptors";
             put("process_max_fds", help, &gauge(limit))?;
         }
         if let Ok(since) = self.started.duration_since(UNIX_EPOCH) {
-            let help = "When the process began, in seconds since 1970";
+            let help = "Start time of the process, in seconds since the Unix epoch";
             let start = ConstGauge::new(since.as_secs_f64());
             put("process_start_time_seconds", help, &start)?;
         }
@@ -94,7 +95,7 @@ impl<M: EncodeMetric> Encode for M {
     }
 }
 
-/// All of it and the part in RAM, in bytes.
+/// The virtual and resident memory sizes in bytes.
 fn memory() -> Option<[u64; 2]> {
     let text = std::fs::read_to_string("/proc/self/statm").ok()?;
     let mut pages = text.split(' ').map(str::parse::<u64>);
@@ -104,7 +105,7 @@ fn memory() -> Option<[u64; 2]> {
 
 fn cpu_seconds() -> Option<f64> {
     let text = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The name, in brackets, may hold anything.
+    // The process name, in parentheses, may contain any character.
     let (_, fields) = text.rsplit_once(") ")?;
     let mut fields = fields.split(' ').skip(11).map(str::parse::<u64>);
     let mut next = || fields.next()?.ok();
@@ -118,18 +119,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_leave_descriptors_to_the_rest() {
+    fn the_client_limit_reserves_descriptors() {
         let files = [64, 1024, 4096, 1 << 20, u64::MAX];
         let clients = [16, 256, 1792, 524_032, (u64::MAX - 512) / 2];
         assert_eq!(files.map(clients_for), clients);
     }
 
     #[test]
-    fn all_that_dashboards_ask_for_is_there_and_plausible() {
+    fn exports_plausible_process_metrics() {
         let mut registry = Registry::default();
         let started = UNIX_EPOCH + std::time::Duration::from_secs(1_000);
         registry.register_collector(Box::new(ProcessCollector { started }));
-        // So that there is some time to tell.
+        // Use enough CPU time for it to register.
         while cpu_seconds().unwrap() == 0.0 {
             std::hint::black_box((0..100_000).sum::<u64>());
         }

@@ -1,28 +1,26 @@
-//! When each config revision was first known here: by it, a node that lacks one is STALE or not.
-//!
-//! Owns the verdict in time. Pure: times are arguments.
+//! Records when each config revision was first seen, to decide whether a node is STALE.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use model::ConfigRevision;
 
-/// A node may lack a revision for so long before it is STALE: a change needs a moment to travel.
+/// How long a node may lack a revision before it is STALE, allowing for propagation.
 pub(crate) const STALE_AFTER: Duration = Duration::from_secs(2);
-/// So many revisions are remembered with their own times; older ones count as long known.
+/// The number of revisions whose times are kept. Older ones count as long past.
 const REVISIONS_MAX: usize = 1024;
 
-/// The newest revision that anybody is known to run, and since when each was known.
+/// The known config revisions, each with the time it was first seen.
 #[derive(Debug, Default)]
 pub(crate) struct RevisionClock {
-    /// Ascending in both; the last one is the newest.
+    /// Ascending by both revision and time.
     first_seen: VecDeque<(ConfigRevision, Instant)>,
-    /// Up to here all revisions are long known.
+    /// The newest revision whose time was dropped.
     forgotten: ConfigRevision,
 }
 
 impl RevisionClock {
-    /// Takes note that `revision` is accepted. Older ones than the newest change nothing.
+    /// Records a committed revision. Does nothing unless it is the newest so far.
     pub(crate) fn record(&mut self, revision: ConfigRevision, now: Instant) {
         if revision <= self.newest() {
             return;
@@ -35,7 +33,7 @@ impl RevisionClock {
         }
     }
 
-    /// The newest revision noted.
+    /// The newest revision recorded.
     pub(crate) fn newest(&self) -> ConfigRevision {
         self.first_seen
             .back()
@@ -64,13 +62,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_stale_by_the_oldest_revision_that_it_lacks() {
+    fn staleness_depends_on_the_oldest_missing_revision() {
         let (start, mut clock) = (Instant::now(), RevisionClock::default());
         for n in 1..=10u64 {
             clock.record(ConfigRevision(n), after(start, n * 1000));
         }
         assert_eq!(clock.newest(), ConfigRevision(10));
-        // Revision 8 is known for 2.5 s, revision 9 for 1.5 s.
+        // Revision 8 has been known for 2.5 s, revision 9 for 1.5 s.
         let now = after(start, 10_500);
         assert!(clock.is_stale(ConfigRevision(7), now));
         assert!(!clock.is_stale(ConfigRevision(8), now));

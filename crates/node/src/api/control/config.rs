@@ -1,7 +1,7 @@
-//! `skein.v1.Config`: one atomic change of many resources, or what it would change.
+//! `skein.v1.Config`: applies many resources in one atomic change, and rotates the data key.
 //!
-//! Owns the translation into one guarded transaction. Never decides whether the change is good: the
-//! store's admission does, here and for everybody else's writes alike.
+//! A request becomes one guarded transaction. The store's admission validates it like any other
+//! write.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::secrets::seal::prepare_secret;
 #[derive(Clone)]
 pub(crate) struct ConfigService {
     pub(crate) server: StoreServer,
-    /// For dry runs: the judge without the vote.
+    /// Validates dry runs, which are never proposed.
     pub(crate) admission: Arc<ConfigAdmission>,
     pub(crate) keys: DataKeys,
 }
@@ -42,14 +42,14 @@ impl Config for ConfigService {
         let request = request.into_inner();
         let desired = DesiredState::read(&request)?;
         for _ in 0..ATTEMPTS_MAX {
-            // A change is told against what is committed now, not what this node has heard of.
-            // When that cannot be known, nothing was written: the caller may ask another node.
+            // Diff against the committed state, not a possibly stale local one. If that read fails,
+            // nothing was written and the client may retry on another node.
             let image = server.linearizable_image(deadline).await;
             let image = image.map_err(|status| Proposed::No.mark(status))?;
             let plan = desired.plan(&image, &self.keys)?;
             let now = (image.config_revision(), image.revision());
             let command = Command::Txn(plan.txn());
-            // What is told of a resource is for those who may read its key.
+            // The response contains the resources, so the caller must be authorized for their keys.
             server.authorize(&caller, &command, deadline).await?;
             if plan.ops.is_empty() {
                 return Ok(Response::new(apply_response(now.0, now.1, plan)));
@@ -69,7 +69,8 @@ impl Config for ConfigService {
             }
         }
         Err(Proposed::No.mark(Status::aborted(
-            "skein: others keep changing the same resources; nothing was changed, try again",
+            "skein: the resources are being changed concurrently; nothing was changed, try \
+             again",
         )))
     }
 
@@ -77,7 +78,7 @@ impl Config for ConfigService {
         &self,
         request: Request<v1::RotateDataKeyRequest>,
     ) -> Result<Response<v1::RotateDataKeyResponse>, Status> {
-        // Without a leader nobody would go on with it.
+        // Only a leader can complete the rotation, so require one.
         let deadline = self.server.leader_deadline(request.metadata());
         let reached = self.server.linearizable_image(deadline).await;
         reached.map_err(|status| Proposed::No.mark(status))?;
@@ -86,7 +87,7 @@ impl Config for ConfigService {
         let rotated =
             rotated.map_err(|join_error| Status::internal(format!("skein: {join_error}")))?;
         let refused = |error| {
-            let text = format!("skein: cannot keep a new data key: {error}");
+            let text = format!("skein: failed to create a data key: {error}");
             Proposed::No.mark(Status::failed_precondition(text))
         };
         let key_id = rotated.map_err(refused)?.into();
@@ -102,7 +103,7 @@ impl ConfigService {
             Ok(Ok(())) => Ok(()),
             Ok(Err(refusal)) => Err(refused(&refusal.message)),
             Err(join_error) => Err(Status::internal(format!(
-                "skein: the check ended early: {join_error}"
+                "skein: config validation failed unexpectedly: {join_error}"
             ))),
         }
     }
@@ -112,15 +113,15 @@ fn refused(message: &str) -> Status {
     Status::invalid_argument(format!("{}{message}", control_api::REFUSAL_PREFIX))
 }
 
-/// What a request asks for: `None` deletes.
+/// The requested state of each resource, by key; `None` deletes it.
 struct DesiredState(BTreeMap<String, (ResourceId, Option<Resource>)>);
 
-/// How often a change is planned anew because the same resources changed under it.
+/// How often a change is planned when its resources are modified concurrently.
 const ATTEMPTS_MAX: usize = 5;
 
-/// The operations that make it so, and what each resource's change is.
+/// The transaction that reaches the desired state, and the change that it makes to each resource.
 struct Plan {
-    /// Each wanted key is as it was when this was planned, those that stay unchanged too.
+    /// Requires every key in the request, even an unchanged one, to be as it was when planning.
     compares: Vec<Compare>,
     ops: Vec<Op>,
     changes: Vec<v1::Change>,
@@ -138,7 +139,7 @@ impl DesiredState {
             {
                 let label = label(&id);
                 return Err(refused(&format!(
-                    "{label}: it is given twice; keep one of the two"
+                    "{label}: it is specified twice; remove one of the two"
                 )));
             }
         }
@@ -146,7 +147,7 @@ impl DesiredState {
             let id = id(deletion)?;
             if desired.insert(id.key(), (id.clone(), None)).is_some() {
                 return Err(refused(&format!(
-                    "{}: it is named twice; keep one",
+                    "{}: it is specified twice; remove one of the two",
                     label(&id)
                 )));
             }
@@ -218,10 +219,14 @@ impl Plan {
     }
 }
 
-/// The resource of a document, parsed as strictly as any other writer's.
+/// Parses a document with the same strictness as a direct write.
 fn resource(document: &v1::Document) -> Result<Resource, Status> {
-    let text = std::str::from_utf8(&document.json)
-        .map_err(|_| refused(&format!("{}: it is not UTF-8 text", document.source)))?;
+    let text = std::str::from_utf8(&document.json).map_err(|_| {
+        refused(&format!(
+            "{}: the document is not valid UTF-8",
+            document.source
+        ))
+    })?;
     let parsed = proxy_config::parse_documents(&document.source, text);
     let lines = |errors: &[proxy_config::Diagnostic]| {
         let lines: Vec<_> = errors.iter().map(ToString::to_string).collect();
@@ -237,7 +242,7 @@ fn resource(document: &v1::Document) -> Result<Resource, Status> {
                 document.source
             ))
         })?;
-    // What is stored must read back from its key.
+    // The stored form must parse under its own key.
     parse_value(&only.key(), &only.canonical_json()).map_err(|errors| lines(&errors))
 }
 
@@ -306,7 +311,8 @@ mod tests {
         DesiredState::read(&request).unwrap()
     }
 
-    /// Whether the plan was carried out; the guard of the config revision is admission's.
+    /// Applies the plan with the config guard that admission would add. Returns whether it
+    /// succeeded.
     fn apply(machine: &mut Machine, plan: &Plan) -> bool {
         let outcome = machine.apply(&Proposal {
             config_guard: Some(machine.image().config_revision()),
@@ -319,13 +325,13 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_that_another_change_overtook_changes_nothing_and_is_made_anew() {
+    fn a_stale_plan_changes_nothing_and_replanning_succeeds() {
         let (mut machine, keys) = (Machine::new(), DataKeys::for_test());
         let plan = desired(&[cluster("a", 1), cluster("same", 1)], &[])
             .plan(&machine.image(), &keys)
             .unwrap();
         assert!(apply(&mut machine, &plan));
-        // One is changed, one stays as it is, one does not exist and is to be deleted.
+        // One resource changes, one is unchanged, and one to delete does not exist.
         let mine = desired(&[cluster("a", 2), cluster("same", 1)], &["gone"]);
         for theirs in [cluster("a", 3), cluster("same", 4), cluster("gone", 5)] {
             let stale = mine.plan(&machine.image(), &keys).unwrap();
@@ -334,10 +340,7 @@ mod tests {
                 .unwrap();
             assert!(apply(&mut machine, &other));
             let before = machine.image().revision();
-            assert!(
-                !apply(&mut machine, &stale),
-                "what was told is not true any more"
-            );
+            assert!(!apply(&mut machine, &stale), "the plan is stale");
             assert_eq!(machine.image().revision(), before);
             let fresh = mine.plan(&machine.image(), &keys).unwrap();
             assert_eq!(
@@ -347,7 +350,7 @@ mod tests {
             assert!(apply(&mut machine, &fresh));
             assert!(
                 mine.plan(&machine.image(), &keys).unwrap().ops.is_empty(),
-                "it is in force"
+                "nothing is left to do"
             );
         }
     }

@@ -1,6 +1,4 @@
-//! `skein.v1.Mesh`: status, peers, explain, graph.
-//!
-//! Owns the answers' protobuf form. Never changes anything.
+//! `skein.v1.Mesh`: the read-only `status`, `peers`, `explain` and `graph` calls.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,7 +19,7 @@ use crate::discovery::dns;
 use crate::runtime::parts::Parts;
 use crate::status::board::{addresses, unix_seconds};
 
-/// Answers from one node's parts.
+/// Serves this node's view of the mesh. Needs neither a quorum nor an open store.
 #[derive(Clone)]
 pub(crate) struct MeshService(pub(crate) Arc<Parts>);
 
@@ -98,7 +96,7 @@ impl Mesh for MeshService {
     }
 }
 
-/// What an explanation is told beside the config.
+/// The runtime state that `explain` adds to the config.
 struct NodeLiveState<'a> {
     service: &'a MeshService,
     health: &'a HealthView,
@@ -112,7 +110,7 @@ impl LiveState for NodeLiveState<'_> {
             verdict: crate::discovery::health::verdict(self.health.health(key, address)),
             unhealthy_by: match endpoint.socket {
                 None => self.service.unhealthy_reporters(self.peers, key, address),
-                // Others speak of sockets of their own.
+                // A Unix socket is local to each node, so the peers' reports do not apply.
                 Some(_) => self
                     .service
                     .unhealthy_reporters(&Peers::default(), key, address),
@@ -169,22 +167,22 @@ impl LiveState for NodeLiveState<'_> {
 }
 
 impl MeshService {
-    /// The cluster with the endpoints that were found for it.
+    /// The cluster with its discovered endpoints.
     fn resolved_cluster(&self, cluster: &Arc<Cluster>) -> Arc<Cluster> {
         let served = self.0.proxy.cluster(&cluster.key);
         served.unwrap_or_else(|| Arc::clone(cluster))
     }
 
-    /// For how long yet this node passes the endpoint by.
+    /// How much longer this node skips the endpoint after a failed connect.
     fn connect_backoff(&self, cluster: &str, address: SocketAddr) -> Option<Time> {
         let remaining = self.0.proxy.connect_backoff(cluster, address)?;
-        // Whole milliseconds, and not 0.
+        // Round up to whole milliseconds, so that the result is never 0.
         Some(Time(Duration::from_millis(
             remaining.as_millis() as u64 + 1,
         )))
     }
 
-    /// What this node's outlier detection says of the endpoint.
+    /// The endpoint's outlier ejection on this node, if any.
     fn ejection(&self, cluster: &str, address: SocketAddr) -> Option<ExplainedEjection> {
         let (reason, remaining) = self.0.proxy.ejection(cluster, address)?;
         Some(ExplainedEjection {
@@ -193,7 +191,7 @@ impl MeshService {
         })
     }
 
-    /// The names of the nodes whose probes call the endpoint unhealthy.
+    /// The names of the nodes that report the endpoint as unhealthy.
     fn unhealthy_reporters(
         &self,
         peers: &Peers,
@@ -223,7 +221,7 @@ impl MeshService {
     }
 }
 
-/// The request as it would arrive: headers as given, and a host that overrides the URL's.
+/// Builds the request to explain. An explicit host overrides the URL's.
 fn explain_query(request: v1::ExplainRequest) -> Result<ExplainRequest, Status> {
     let mut query = ExplainRequest::get(&request.url)
         .map_err(|error| Status::invalid_argument(format!("skein: {error}")))?;

@@ -1,7 +1,7 @@
-//! What one gRPC port answers before the store is open to it, and what from then on.
+//! Holds back or rejects the calls on a gRPC port until the store is open.
 //!
-//! Owns the change from one to the other. A peer is told at once that it must ask another node; a
-//! client's call waits first, as long as it would for a leader: most stores open, and most meshes form, within that.
+//! A peer's call fails immediately, so that it tries another node. A client's call first waits as
+//! long as it would for a leader, which is enough for most stores to open and most meshes to form.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -14,22 +14,22 @@ use tonic::codegen::http;
 use crate::runtime::parts::Parts;
 use crate::state::store::StoreState;
 
-/// What one port answers. A clone is the same port.
+/// The request handler of one port. Clones share the state.
 #[derive(Clone)]
 pub(super) struct Gate {
     parts: Arc<Parts>,
-    /// What needs no store.
+    /// The services that work without the store.
     storeless: Arc<Services>,
-    /// Everything, once the store is open...
+    /// All services; set once the store is open.
     services: Arc<OnceLock<Arc<dyn Handler>>>,
-    /// ...which this tells those who wait.
+    /// Wakes waiting calls when `services` is set.
     opened: watch::Sender<bool>,
-    /// How long a call waits for that, unless its caller waits less. Then the client asks another node.
+    /// How long a call waits for the store, unless its own deadline is shorter.
     wait: Duration,
 }
 
 impl Gate {
-    /// A port for peers, which answers nothing yet.
+    /// A gate that rejects all calls until it is opened.
     pub(super) fn for_peers(parts: Arc<Parts>) -> Self {
         Self {
             parts,
@@ -40,7 +40,7 @@ impl Gate {
         }
     }
 
-    /// A port for clients, which answers only what `always` can.
+    /// A gate that serves only `storeless` until it is opened.
     pub(super) fn for_clients(parts: Arc<Parts>, storeless: Services) -> Self {
         Self {
             wait: parts.options.limits.leader_wait,
@@ -49,14 +49,15 @@ impl Gate {
         }
     }
 
-    /// From now on answers with `services`, on connections that are open already, too.
+    /// Routes all further calls to `services`, including those on existing connections.
     pub(super) fn open(&self, services: Arc<dyn Handler>) {
-        // A port opens once: the store does.
+        // The store opens only once.
         let _ = self.services.set(services);
         self.opened.send_replace(true);
     }
 
-    /// Answers a call that needs no store, unless there is one when all of the call is there: it knows who may.
+    /// Handles a call that needs no store. If the store has opened by the time the request is
+    /// complete, the call goes to the full services, which authenticate it.
     async fn handle_storeless(self, call: Call) -> http::Response<Body> {
         match rpc::buffer_request(call, MessageLimits::default().request).await {
             Ok(call) => match self.services.get() {
@@ -67,7 +68,7 @@ impl Gate {
         }
     }
 
-    /// Answers a call that came before the store was open.
+    /// Handles a call that arrived before the store was open.
     async fn handle_when_open(self, call: Call) -> http::Response<Body> {
         let (mut opened, mut states) = (self.opened.subscribe(), self.parts.store.subscribe());
         let deadline = rpc::response_timeout(call.headers());

@@ -1,7 +1,7 @@
-//! Rewrites values that etcd clients put as YAML, or with lenient spellings, to the stored form.
+//! Rewrites values that etcd clients put as YAML, or with lenient spellings, to canonical JSON.
 //!
-//! Only the stored form is readable by every version, so nothing else may reach the log. A value
-//! that already has that form is kept byte for byte.
+//! Only the strict stored form is readable by every version, so nothing else may reach the log. A
+//! value that already has that form is kept byte for byte.
 
 use model::ENDPOINT_PREFIX;
 use proxy_config::{
@@ -12,10 +12,11 @@ use store_mvcc::{Command, Op, PutOp, TxnOp};
 use super::is_config;
 use crate::secrets::data_keys::DataKeys;
 
-/// The command with its config and registrations in the stored form; `None` if they all had it.
+/// Rewrites the config and registrations in `command` to the stored form. Returns `None` if nothing
+/// needed rewriting.
 ///
 /// # Errors
-/// The errors of the first config value that is not a valid resource in any spelling.
+/// The diagnostics of the first config value that is not a valid resource in any spelling.
 pub(super) fn rewrite(
     keys: &DataKeys,
     mut command: Command,
@@ -54,11 +55,11 @@ fn rewrite_put(keys: &DataKeys, put: &mut PutOp) -> Result<bool, Vec<Diagnostic>
     Ok(stored.map(|value| put.value = value.into()).is_some())
 }
 
-/// The canonical JSON of a resource that is not in the stored form. A private key in it is still
+/// The canonical JSON of a resource that is not in the stored form. Any private key in it has yet
 /// to be sealed.
 fn stored_resource(keys: &DataKeys, put: &PutOp) -> Result<Option<Vec<u8>>, Vec<Diagnostic>> {
     let key = String::from_utf8_lossy(&put.key);
-    // A value that a follower forwarded is encrypted. If it cannot be opened, sealing reports that.
+    // A forwarded value is encrypted. If decryption fails, `seal_secrets` reports that.
     let Ok(opened) = keys.open_forwarded(&key, &put.value).transpose() else {
         return Ok(None);
     };
@@ -82,7 +83,7 @@ mod tests {
     const STORED: &str = r#"{"schema":1,"kind":"Cluster","name":"x","endpoints":["10.0.0.1:80"],"connect_timeout":"250ms"}"#;
     const YAML: &str = "endpoints: [10.0.0.1:80]\nconnect_timeout: 0.25s\n";
 
-    /// What is stored for a put, or why it is refused; the same whether or not it was forwarded.
+    /// The stored value or the error for a put, both forwarded and direct.
     fn admit(key: &'static str, value: &str) -> [Result<String, String>; 2] {
         let admission = ConfigAdmission::new(ConfigCache::default(), DataKeys::for_test());
         let direct = Command::Put(PutOp::new(key, value.to_owned()));
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn json_that_every_version_reads_is_stored_as_it_was_sent() {
+    fn strict_json_is_stored_unchanged() {
         let value = STORED.replace("250ms", "60s").replace(',', ", ");
         for stored in admit(KEY, &value) {
             assert_eq!(stored.unwrap(), value);
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_about_the_yaml_and_what_it_refers_to() {
+    fn errors_refer_to_the_original_yaml() {
         for refusal in admit(KEY, &format!("{YAML}lb_policy: x")) {
             assert!(
                 refusal

@@ -1,4 +1,4 @@
-//! What images make of registered endpoints, and what a restart begins with.
+//! Tests of following registered endpoints, and of restoring them after a restart.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -25,7 +25,7 @@ fn delete(machine: &mut Machine, key: &str) {
     outcome.result.unwrap();
 }
 
-/// The services that changed, with the ports of their endpoints.
+/// Advances to the machine's image. Returns the changed services with their endpoints' ports.
 fn advance(registrations: &Registrations, machine: &Machine) -> Vec<(String, Vec<u16>)> {
     let update = registrations.advance(&machine.image(), Some(MeshId(7)));
     let ports = |endpoints: &[Endpoint]| endpoints.iter().map(|item| item.address.port()).collect();
@@ -40,7 +40,7 @@ fn entry(service: &str, ports: &[u16]) -> (String, Vec<u16>) {
 }
 
 #[test]
-fn each_image_tells_the_services_that_changed_and_no_others() {
+fn reports_only_the_services_that_changed() {
     let registrations = Registrations::empty();
     let mut machine = Machine::new();
     put(&mut machine, "/skein/endpoints/default/web/1", "10.0.0.1:1");
@@ -64,7 +64,7 @@ fn each_image_tells_the_services_that_changed_and_no_others() {
 }
 
 #[test]
-fn the_same_follows_where_the_history_in_between_is_gone() {
+fn reloads_everything_after_compaction() {
     let registrations = Registrations::empty();
     let mut machine = Machine::new();
     put(&mut machine, "/skein/endpoints/default/web/1", "10.0.0.1:1");
@@ -76,10 +76,11 @@ fn the_same_follows_where_the_history_in_between_is_gone() {
     let revision = machine.image().revision();
     let compact = Command::Compact { revision };
     machine.apply(&Proposal::new(compact)).result.unwrap();
-    // All services are told, those that are gone too: who is told the same again does nothing.
+    // All services are reported, including deleted ones. The proxy ignores those that are
+    // unchanged.
     let expected = [entry("api", &[9]), entry("new", &[5]), entry("web", &[])];
     assert_eq!(advance(&registrations, &machine), expected);
-    // So it is where the store went back, to a snapshot of before.
+    // The same happens when the store goes back to an older snapshot.
     let mut older = Machine::new();
     put(&mut older, "/skein/endpoints/default/web/1", "10.0.0.1:1");
     let expected = [entry("api", &[]), entry("new", &[]), entry("web", &[1])];
@@ -87,13 +88,13 @@ fn the_same_follows_where_the_history_in_between_is_gone() {
 }
 
 #[test]
-fn what_cannot_be_read_is_told_when_it_comes_and_when_it_goes() {
+fn reports_when_an_invalid_registration_appears_or_disappears() {
     let registrations = Registrations::empty();
     let mut machine = Machine::new();
     let errors_changed =
         |machine: &Machine| registrations.advance(&machine.image(), None).errors_changed;
     put(&mut machine, "/skein/endpoints/default/web/1", "10.0.0.1:1");
-    assert!(errors_changed(&machine), "the first look tells");
+    assert!(errors_changed(&machine), "the first load always reports");
     put(&mut machine, "/skein/endpoints/default/web/2", "10.0.0.1:2");
     assert!(!errors_changed(&machine));
     put(&mut machine, "/skein/endpoints/default/web/2", "garbage");
@@ -102,7 +103,7 @@ fn what_cannot_be_read_is_told_when_it_comes_and_when_it_goes() {
     let error = registrations.errors(9)[0].to_string();
     assert!(error.starts_with("endpoint web/2: "), "{error}");
     let DiscoveryTarget::Service(name) = service("web") else {
-        unreachable!("it is one");
+        unreachable!("it is a service");
     };
     assert_eq!(registrations.unused(&name), [error]);
     delete(&mut machine, "/skein/endpoints/default/web/2");
@@ -111,7 +112,7 @@ fn what_cannot_be_read_is_told_when_it_comes_and_when_it_goes() {
 }
 
 #[test]
-fn a_restart_begins_with_what_was_served() {
+fn a_restart_restores_the_saved_endpoints() {
     let dir = tempfile::tempdir().unwrap();
     let load = || Registrations::from_disk(dir.path());
     assert!(load().unwrap().endpoints().is_empty());
@@ -133,7 +134,7 @@ fn a_restart_begins_with_what_was_served() {
         (Some(MeshId(7)), machine.image().revision())
     );
     drop(state);
-    // What went meanwhile is told, though no history tells of it.
+    // Endpoints deleted in the meantime are reported even without history.
     let mut newer = Machine::new();
     put(&mut newer, "/skein/endpoints/default/api/1", "10.0.0.1:9");
     assert_eq!(
@@ -144,7 +145,8 @@ fn a_restart_begins_with_what_was_served() {
     assert!(matches!(load(), Err(LoadError::Corrupt { .. })));
 }
 
-/// How often another task of the only thread runs while many revisions with so many puts are followed.
+/// How often another task on the same thread runs while revisions of `puts` keys each are
+/// processed.
 async fn other_task_runs(puts: usize) -> usize {
     let ops = (0..puts).map(|key| Op::Put(PutOp::new(key.to_string(), "")));
     let txn = Command::Txn(TxnOp {
@@ -174,7 +176,7 @@ async fn other_task_runs(puts: usize) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn others_go_on_beside_a_huge_revision() {
+async fn a_huge_revision_does_not_block_other_tasks() {
     assert!(other_task_runs(5_000).await > 0);
     assert_eq!(other_task_runs(30).await, 0);
 }

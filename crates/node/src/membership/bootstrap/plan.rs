@@ -1,12 +1,10 @@
-//! How nodes become a mesh, once: the decision, as a pure function.
+//! The bootstrap protocol, as a pure function from the gossip view to the next step.
 //!
-//! Owns the rule that makes a second mesh impossible: a node is durably promised to one set of
-//! (id, address) pairs, and a set becomes a mesh only when all its nodes promised that very set. Where
-//! fewer than twice as many nodes start as found a mesh, any two sets share a node, so one set at most
-//! is founded. Sets that wait for each other are lost (see `is_lost`); their nodes may then promise a
-//! larger one, never one as small, and so nobody returns to a set that another node gave up.
-//!
-//! Never sends, stores or waits: `form` does what is decided here.
+//! Each node durably promises itself to one set of (id, address) pairs, and a set is bootstrapped
+//! only once all its nodes have promised that exact set. If fewer than twice `--bootstrap-expect`
+//! nodes start, any two sets intersect, so at most one is bootstrapped. Sets that wait for each
+//! other are abandoned (see `is_abandoned`). Their nodes may then promise only a strictly larger
+//! set, so no node returns to a set that another has given up.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,13 +12,13 @@ use std::fmt;
 use model::{HostPort, MeshId, NodeId, NodeName};
 use serde::{Deserialize, Serialize};
 
-/// The founding members of a mesh: ids and peer addresses, ordered by id.
+/// The initial members of a mesh: ids and peer addresses, ordered by id.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct BootstrapSet(pub(crate) BTreeMap<NodeId, HostPort>);
 
 impl BootstrapSet {
-    /// The id of the mesh that this set founds: the same on every node without a word exchanged.
+    /// The id of the mesh that this set bootstraps. Every node derives it independently.
     pub(crate) fn mesh_id(&self) -> MeshId {
         // FNV-1a over the random node ids: equal sets agree, different sets differ almost surely.
         let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
@@ -30,46 +28,41 @@ impl BootstrapSet {
         MeshId(hash.max(1))
     }
 
-    /// The node that founds the mesh for all: two first entries that differ in a name would never be
-    /// reconciled.
+    /// The node that writes the first log entry. Only one may: Raft could never reconcile two first
+    /// entries that differ, for example in a member's name.
     fn initiator(&self) -> Option<NodeId> {
         self.0.keys().next().copied()
     }
 }
 
-/// What this node brings to the decision.
+/// This node's inputs to the decision.
 #[derive(Debug, Clone)]
 pub(crate) struct LocalNode {
-    /// Its id.
     pub(crate) id: NodeId,
-    /// Where its Raft peers reach it.
     pub(crate) peer_addr: HostPort,
-    /// The mesh it belongs to already, as far as its disk knows; it may not be a member yet.
+    /// The mesh recorded on its disk, if any. It may not be a member yet.
     pub(crate) mesh: Option<MeshId>,
-    /// How many nodes found the mesh.
+    /// The value of `--bootstrap-expect`.
     pub(crate) expect: usize,
-    /// Whether it knows whom to look for: seeds to join, or peers from an earlier life.
+    /// Whether it has other nodes to contact: `--join` seeds, or peers from an earlier run.
     pub(crate) has_seeds: bool,
-    /// Whether it listened long enough to have heard of a mesh that knows its address, or that it calls.
+    /// Whether it has listened long enough to have heard from an existing mesh.
     pub(crate) listened: bool,
-    /// The set it promised itself to, if any.
+    /// The set that it has promised, if any.
     pub(crate) promise: Option<BootstrapSet>,
 }
 
-/// What gossip tells of another living node.
+/// Another live node, as seen in gossip.
 #[derive(Debug, Clone)]
 pub(crate) struct PeerNode {
-    /// Its id.
     pub(crate) id: NodeId,
-    /// Its name.
     pub(crate) name: NodeName,
-    /// Where its Raft peers reach it.
     pub(crate) peer_addr: HostPort,
     /// The mesh it belongs to, if any.
     pub(crate) mesh: Option<MeshId>,
-    /// How many nodes it expects to found a mesh.
+    /// Its value of `--bootstrap-expect`.
     pub(crate) expect: usize,
-    /// The set it promised itself to, if any.
+    /// The set that it has promised, if any.
     pub(crate) promise: Option<BootstrapSet>,
 }
 
@@ -78,55 +71,49 @@ pub(crate) struct PeerNode {
 pub(crate) enum Step {
     /// Nothing yet.
     Wait(Waiting),
-    /// Promise this set durably, tell the others, decide again.
+    /// Persist a promise for this set, gossip it, and decide again.
     Promise(BootstrapSet),
-    /// Every node of the promised set promised it, and this one begins for all.
+    /// All nodes of the set have promised it, and this node is the initiator.
     Bootstrap(BootstrapSet),
-    /// Ask this mesh, through one of these peers, to be taken in.
+    /// Request to join this mesh through one of these peers.
     Join {
-        /// The mesh.
         mesh: MeshId,
-        /// Its nodes' peer addresses.
         peer_addrs: Vec<HostPort>,
     },
 }
 
-/// Why there is nothing to do yet; shown in status and, when it changes, in the log.
+/// Why there is nothing to do yet. It is logged when it changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Waiting {
-    /// No mesh was heard of and this node may not found one alone.
+    /// No mesh is visible, and this node may not bootstrap one alone.
     ForMesh,
-    /// A founder listens first, lest it overlook a mesh: others that are empty, too, know no more.
+    /// Listening for an existing mesh, which other empty nodes would not know about either.
     Listening,
     /// Not enough nodes yet.
     ForNodes {
-        /// Nodes here, this one included.
+        /// Visible nodes, including this one.
         seen: usize,
-        /// Nodes that found the mesh.
         expected: usize,
     },
-    /// The node with the lowest id names the set.
+    /// Waiting for the node with the lowest id to propose the set.
     ForProposal(NodeId),
-    /// Everybody promised; this node, the first of the set, begins for all.
+    /// All nodes have promised; waiting for the initiator to bootstrap.
     ForInitiator(NodeId),
-    /// The mesh that this node belongs to is not in reach.
+    /// The mesh that this node belongs to is unreachable.
     ForOwnMesh(MeshId),
-    /// The promise names another peer address of this node.
+    /// This node's peer address differs from the one in its promise.
     AddressChanged(HostPort),
     /// These nodes of the promised set have not promised it yet.
     ForPromises(Vec<NodeId>),
-    /// Peers of several meshes are in reach: joining either could be wrong.
+    /// Two meshes are visible, and joining either could be wrong.
     TwoMeshes(MeshId, MeshId),
-    /// A peer expects another number of founding nodes.
+    /// A peer has a different `--bootstrap-expect`.
     ExpectMismatch {
-        /// The peer.
         name: NodeName,
-        /// Its number.
         theirs: usize,
-        /// Ours.
         ours: usize,
     },
-    /// This node is promised to a set that may still be founded, and another mesh is here.
+    /// This node has promised a set that may still be bootstrapped, but another mesh is visible.
     PromisedElsewhere(MeshId),
 }
 
@@ -134,52 +121,60 @@ impl fmt::Display for Waiting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::ForMesh => f.write_str(
-                "no mesh responds at the --join addresses yet; start its nodes. To found a new mesh \
-                 instead, remove --join on one node, or give each of N founding nodes \
-                 --bootstrap-expect N with N above 1",
+                "no mesh responds at the --join addresses yet; start its nodes. To bootstrap a \
+                 new mesh instead, remove --join on one node, or start N nodes with \
+                 --bootstrap-expect N, where N is above 1",
             ),
-            Self::Listening => f.write_str("listening whether there is a mesh already"),
+            Self::Listening => f.write_str("listening for an existing mesh"),
             Self::ForNodes { seen, expected } => {
-                write!(f, "{seen} of {expected} founding nodes are here")
+                write!(
+                    f,
+                    "found {seen} of the {expected} nodes needed to bootstrap"
+                )
             }
-            Self::ForProposal(id) => write!(f, "node {id} names the founding set"),
-            Self::ForInitiator(id) => write!(f, "node {id} founds the mesh for all"),
+            Self::ForProposal(id) => {
+                write!(f, "waiting for node {id} to propose the bootstrap set")
+            }
+            Self::ForInitiator(id) => write!(f, "waiting for node {id} to bootstrap the mesh"),
             Self::ForOwnMesh(mesh) => write!(
                 f,
-                "no node of this node's mesh {mesh} is in reach; start one, or give its gossip \
+                "no node of this node's mesh {mesh} is reachable; start one, or pass its gossip \
                  address with --join"
             ),
             Self::AddressChanged(promised) => write!(
                 f,
-                "this node promised to found a mesh at the peer address {promised}; start it with \
-                 --peer-addr {promised}"
+                "this node promised to bootstrap a mesh at the peer address {promised}; start it \
+                 with --peer-addr {promised}"
             ),
             Self::ForPromises(ids) => {
                 f.write_str("waiting for the promise of node")?;
                 ids.iter().try_for_each(|id| write!(f, " {id}"))?;
                 f.write_str(
-                    "; if one of them is gone for good, empty the data directories of all \
-                     founding nodes, none of which holds data yet",
+                    "; if one of them is permanently lost, empty the data directories of all \
+                     bootstrapping nodes, none of which holds data yet",
                 )
             }
             Self::TwoMeshes(a, b) => write!(
                 f,
-                "the meshes {a} and {b} are both in reach; let --join name nodes of one mesh only"
+                "the meshes {a} and {b} are both reachable; list the nodes of only one mesh in \
+                 --join"
             ),
             Self::ExpectMismatch { name, theirs, ours } => write!(
                 f,
-                "{name} has --bootstrap-expect {theirs}, this node {ours}; give all the same"
+                "{name} has --bootstrap-expect {theirs}, but this node has {ours}; use the same \
+                 value on all nodes"
             ),
             Self::PromisedElsewhere(mesh) => write!(
                 f,
-                "this node is promised to other founding nodes, yet mesh {mesh} is here; it joins \
-                 as soon as one of them did; if they are gone for good, empty its data directory"
+                "this node promised to bootstrap with other nodes, but mesh {mesh} already \
+                 exists; it joins as soon as one of them has; if they are permanently lost, empty \
+                 its data directory"
             ),
         }
     }
 }
 
-/// Decides the next step of a node that belongs to no mesh, from itself and the living others.
+/// Decides the next step of a node that is not a member yet, given the live peers.
 pub(crate) fn next_step(local: &LocalNode, peers: &[PeerNode]) -> Step {
     if let Some(mesh) = local.mesh {
         return resume(mesh, local, peers);
@@ -192,10 +187,10 @@ pub(crate) fn next_step(local: &LocalNode, peers: &[PeerNode]) -> Step {
     let only_joins = local.expect == 1 && (local.has_seeds || local.promise.is_some());
     match promise {
         None if only_joins => Step::Wait(Waiting::ForMesh),
-        // A promise may be from an earlier life, and a mesh have formed since.
+        // Even with a promise: it may be from an earlier run, and a mesh may have formed since.
         _ if !local.listened => Step::Wait(Waiting::Listening),
         Some(set) => keep_promise(local, set, peers),
-        // Whoever else is here without a mesh was told to join one: this one.
+        // Any other visible node without a mesh is waiting to join this one.
         None if local.expect == 1 => Step::Promise(BootstrapSet(BTreeMap::from([(
             local.id,
             local.peer_addr.clone(),
@@ -204,8 +199,8 @@ pub(crate) fn next_step(local: &LocalNode, peers: &[PeerNode]) -> Step {
     }
 }
 
-/// The step of a node whose disk names a mesh although its log does not say that it is a member: it
-/// ended between the two. It never looks at another mesh.
+/// The step of a node that stopped after recording its mesh but before its log made it a member. It
+/// ignores all other meshes.
 fn resume(mesh: MeshId, local: &LocalNode, peers: &[PeerNode]) -> Step {
     if let Some(set) = local.promise.as_ref().filter(|set| set.mesh_id() == mesh) {
         return keep_promise(local, set, peers);
@@ -219,9 +214,9 @@ fn resume(mesh: MeshId, local: &LocalNode, peers: &[PeerNode]) -> Step {
     }
 }
 
-/// Whether no mesh can come of `set` any more: one of its nodes is of another mesh, or promised another
-/// set that is no smaller. Promises only grow, so that node will never promise this one; and if it once
-/// did, it left because the set was lost already.
+/// Whether `set` can never be bootstrapped: one of its nodes belongs to another mesh, or has
+/// promised a different set that is at least as large. Promises only grow, so that node will never
+/// promise this set; if it once did, the set was already abandoned when it left.
 fn is_abandoned(set: &BootstrapSet, local: &LocalNode, peers: &[PeerNode]) -> bool {
     let reported = peers.iter().map(|o| (o.id, o.mesh, o.promise.as_ref()));
     let all = reported.chain([(local.id, local.mesh, local.promise.as_ref())]);
@@ -232,7 +227,7 @@ fn is_abandoned(set: &BootstrapSet, local: &LocalNode, peers: &[PeerNode]) -> bo
     })
 }
 
-/// What an existing mesh in reach asks for, if there is one, of a node with this promise.
+/// The step to take if an existing mesh is visible.
 fn existing_mesh(
     local: &LocalNode,
     promise: Option<&BootstrapSet>,
@@ -246,9 +241,10 @@ fn existing_mesh(
         return Some(Step::Wait(Waiting::TwoMeshes(mesh, second)));
     }
     match promise {
-        // The others were quicker: this node is a founding member all the same.
+        // The set has already been bootstrapped, with this node as an initial member.
         Some(set) if set.mesh_id() == mesh => Some(keep_promise(local, set, peers)),
-        // Only the founder knows that it has not begun. Once it joined, the set is lost to the others.
+        // Only the initiator knows that it has not bootstrapped the set. Once it joins this mesh,
+        // the others see the set as abandoned.
         Some(set) if set.initiator() != Some(local.id) => {
             Some(Step::Wait(Waiting::PromisedElsewhere(mesh)))
         }
@@ -266,7 +262,7 @@ fn keep_promise(local: &LocalNode, set: &BootstrapSet, peers: &[PeerNode]) -> St
     if let Some(promised) = set.0.get(&local.id).filter(|it| **it != local.peer_addr) {
         return Step::Wait(Waiting::AddressChanged(promised.clone()));
     }
-    // A node that is in the set's mesh kept its promise.
+    // A node that is in the set's mesh has kept its promise.
     let kept =
         |other: &PeerNode| other.promise.as_ref() == Some(set) || other.mesh == Some(set.mesh_id());
     let promised =
@@ -280,7 +276,7 @@ fn keep_promise(local: &LocalNode, set: &BootstrapSet, peers: &[PeerNode]) -> St
 }
 
 fn choose_set(local: &LocalNode, peers: &[PeerNode]) -> Step {
-    // A node that expects nobody else founds alone or joins: it is none of the founders.
+    // A node that expects 1 bootstraps alone or joins, so it is never part of a set.
     let candidates = || peers.iter().filter(|other| other.expect > 1);
     if let Some(mismatched) = candidates().find(|other| other.expect != local.expect) {
         return Step::Wait(Waiting::ExpectMismatch {
@@ -289,13 +285,13 @@ fn choose_set(local: &LocalNode, peers: &[PeerNode]) -> Step {
             ours: local.expect,
         });
     }
-    // A promise that is lost is exchanged for a larger one only.
+    // An abandoned promise may be replaced only by a larger one.
     let min_size = |promise: Option<&BootstrapSet>| {
         let more = promise.map_or(0, |abandoned| abandoned.0.len() + 1);
         more.max(local.expect)
     };
     let at_least = min_size(local.promise.as_ref());
-    // Follow a set that somebody promised; the order makes all undecided nodes follow the same one.
+    // Adopt a set that a peer has promised. Taking the minimum makes all undecided nodes agree.
     let is_eligible = |set: &&BootstrapSet| {
         let includes_us = set.0.get(&local.id) == Some(&local.peer_addr);
         includes_us && set.0.len() >= at_least && !is_abandoned(set, local, peers)
@@ -304,7 +300,7 @@ fn choose_set(local: &LocalNode, peers: &[PeerNode]) -> Step {
     if let Some(set) = promises.filter(is_eligible).min() {
         return Step::Promise(set.clone());
     }
-    // Whoever is free, with the size of the smallest set that it may promise.
+    // The uncommitted nodes, each with the smallest set size that it may promise.
     let mut free = BTreeMap::from([(local.id, (&local.peer_addr, at_least))]);
     for other in candidates() {
         let promise = other.promise.as_ref();
@@ -312,7 +308,7 @@ fn choose_set(local: &LocalNode, peers: &[PeerNode]) -> Step {
             free.insert(other.id, (&other.peer_addr, min_size(promise)));
         }
     }
-    // The smallest set that enough of them may promise: none has to wait for those who may not.
+    // Take the smallest size that enough nodes may promise, without waiting for those that may not.
     let set = (local.expect..=free.len()).find_map(|size| {
         let eligible = free.iter().filter(|(_, (_, least))| *least <= size);
         let set: BTreeMap<_, _> = eligible

@@ -1,10 +1,8 @@
-//! Data keys, and what is sealed under them.
+//! Data keys, their cipher, and the text format of the key ring.
 //!
-//! Owns the cipher and the text forms, of keys and of what they sealed. Never prints a key; its faults
-//! quote nothing.
-//!
-//! A key seals with XChaCha20-Poly1305 under a nonce drawn at random. For which Secret is authenticated
-//! too: who may write config, but not read a key, cannot use one under another name.
+//! Sealing uses XChaCha20-Poly1305 with a random nonce. The Secret's name is associated data, so a
+//! user who can write config cannot reuse a sealed key under another name. Errors and `Debug`
+//! output never contain key material.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,72 +17,72 @@ use proxy_config::compiled::ResourceName;
 
 const KEY_BYTES: usize = 32;
 const NONCE_BYTES: usize = 24;
-/// No other key is made while so many seal no more and are still here.
+/// Rotation is refused while this many retired keys have not been purged.
 const PENDING_RETIRED_MAX: usize = 16;
-/// So many retire at most, about: one a month for as long as anybody runs the same mesh. Only asked when a
-/// key is made, as all must take over what others know.
+/// Rotation is refused after this many retired keys: one a month for 85 years. Merging ignores the
+/// limit, because every node must accept what the others have.
 const RETIRED_MAX: usize = 1024;
-/// What a line begins with that tells the id of such a one.
+/// The prefix of a line that holds the id of a retired key.
 const RETIRED: &str = "retired";
-/// What a file of them begins with.
-const HEADER: &str = "# Skein's data keys. Whoever has this file can open the Secrets of the mesh, and without \
-                      it nobody can:\n# keep a copy, but not beside the snapshots.\n";
+/// The comment at the top of the file.
+const HEADER: &str = "# Skein's data keys. They decrypt the mesh's Secrets, which cannot be recovered without \
+     them.\n# Keep a copy, but store it separately from snapshots.\n";
 
 /// One data key.
 #[derive(Clone)]
 pub(super) struct DataKey {
-    /// When it was made, in milliseconds since the Unix epoch.
+    /// Milliseconds since the Unix epoch.
     created_ms: u64,
     bytes: [u8; KEY_BYTES],
     id: Box<str>,
     cipher: XChaCha20Poly1305,
 }
 
-/// All that a node knows of the data keys; the newest one seals. What is known only ever grows, so it does
-/// not matter who tells whom first.
+/// All data keys known to a node; the newest one seals. The ring only gains information, so the
+/// order of merges does not matter.
 #[derive(Clone, Default)]
 pub(super) struct DataKeyRing {
-    /// Those that open, the oldest first.
+    /// The keys that can decrypt, oldest first.
     keys: Vec<DataKey>,
-    /// The ids of those that seal no more. Where nothing is sealed under one, this is all that is left of it.
+    /// The ids of keys that no longer seal. The id remains after the key is purged.
     retired: BTreeSet<Box<str>>,
 }
 
-/// The text of a ring is wrong.
+/// The key ring cannot be parsed or rotated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum KeyRingError {
-    /// A line is no key.
-    #[error("line {0} is not a data key; give a file as a node keeps it")]
+    /// The line with this number is malformed.
+    #[error("line {0} is not a data key; use a node's data-keys file")]
     Line(usize),
-    /// Nobody told this node any key, so it does not know whose place another one would take.
-    #[error("this node has no data key yet; try again when the leader has told it, in a moment")]
+    /// This node has not received any key yet, so it does not know which keys to retire.
+    #[error("this node has no data key yet; try again once it has received one from the leader")]
     Empty,
-    /// Keys are made faster than they are forgotten.
+    /// Keys are being rotated faster than they are purged.
     #[error(
-        "{PENDING_RETIRED_MAX} old data keys are not forgotten yet; try again when they are, some 15 s after no \
-         Secret is sealed under them"
+        "{PENDING_RETIRED_MAX} retired data keys have not been purged yet; try again about 15 s \
+         after all Secrets have been resealed"
     )]
     TooManyPending,
-    /// The mesh had too many.
+    /// The mesh has reached its lifetime limit of rotations.
     #[error(
-        "this mesh had {RETIRED_MAX} data keys, and can make no more; restore a snapshot of it, with its data \
-         keys, as a new mesh"
+        "this mesh has reached the limit of {RETIRED_MAX} data keys; restore a snapshot and its \
+         data keys as a new mesh"
     )]
     TooMany,
 }
 
 impl DataKey {
-    /// A new one.
     pub(super) fn generate(now_ms: u64) -> Self {
         Self::new(now_ms, rand::random())
     }
 
     fn new(created_ms: u64, bytes: [u8; KEY_BYTES]) -> Self {
         let cipher = XChaCha20Poly1305::new(&Key::from(bytes));
-        // The tag of nothing, for what no Secret is called, tells keys apart and nothing about them.
+        // The id is the tag of an empty message, which reveals nothing about the key. No Secret has
+        // this associated data.
         let tag = cipher
             .encrypt_in_place_detached(&XNonce::from([0; NONCE_BYTES]), b"id", &mut [])
-            .expect("an empty text is never too long");
+            .expect("an empty message is never too long");
         Self {
             created_ms,
             bytes,
@@ -107,7 +105,7 @@ impl DataKey {
         let sealed = self.cipher.encrypt(&XNonce::from(nonce), payload);
         let sealed = sealed.expect("a resource is far shorter than the cipher's limit");
         let text = BASE64_STANDARD.encode([&nonce[..], &sealed].concat());
-        PrivateKey::from_sealed(&self.id, &text).expect("this is its form")
+        PrivateKey::from_sealed(&self.id, &text).expect("the id and base64 text are well-formed")
     }
 
     /// Opens what was sealed under this key for this Secret.
@@ -123,13 +121,13 @@ impl DataKey {
     }
 }
 
-/// Names cannot have a `/`, so no two Secrets have the same.
+/// Unique to each Secret, because names cannot contain `/`.
 fn associated_data(secret: &ResourceName) -> Vec<u8> {
     format!("private_key of {}/{}", secret.namespace, secret.name).into_bytes()
 }
 
 impl DataKeyRing {
-    /// Reads the text of a ring: a key a line, with when it was made, and the ids of those that retired.
+    /// Parses a ring. Each line holds a creation time and a key, or the id of a retired key.
     pub(super) fn parse(text: &str) -> Result<Self, KeyRingError> {
         let mut ring = Self::default();
         for (number, line) in (1..).zip(text.lines()) {
@@ -160,7 +158,7 @@ impl DataKeyRing {
         format!("{HEADER}{lines}{}", retired.collect::<String>())
     }
 
-    /// Adds a key, unless it is here.
+    /// Adds a key unless it is already present.
     pub(super) fn add(&mut self, key: DataKey) {
         if self.find(&key.id).is_some() {
             return;
@@ -172,16 +170,16 @@ impl DataKeyRing {
         self.keys.insert(at, key);
     }
 
-    /// Adds what is not known here.
+    /// Merges the ring of another node.
     pub(super) fn merge(&mut self, mut other: Self) {
-        // What retired and is not here any more was forgotten, and stays so.
+        // Do not bring back keys that were purged here.
         other.keys.retain(|key| !self.retired.contains(&key.id));
         other.keys.into_iter().for_each(|key| self.add(key));
         self.retired.extend(other.retired);
         self.retire_all_but_newest();
     }
 
-    /// Adds all keys of a copy, those too that were forgotten here.
+    /// Adds all keys from a backup, including those that were purged here.
     pub(super) fn restore(&mut self, copy: Self) {
         for key in copy.keys {
             if copy.retired.contains(&key.id) {
@@ -192,8 +190,8 @@ impl DataKeyRing {
         self.retire_all_but_newest();
     }
 
-    /// Where a key took the place of others, the newest one takes that of all: nodes that made one each, before
-    /// they heard of each other, agree whoever tells whom first.
+    /// After any rotation, only the newest key stays active. Nodes that rotated concurrently thus
+    /// converge, in whatever order they merge.
     fn retire_all_but_newest(&mut self) {
         if !self.retired.is_empty() {
             let newest = self.newest().map(|key| key.id.clone());
@@ -203,10 +201,10 @@ impl DataKeyRing {
         }
     }
 
-    /// Makes a key that seals in place of all others.
+    /// Generates a new key and retires all others.
     pub(super) fn rotate(&mut self, now_ms: u64) -> Result<(), KeyRingError> {
         let last = self.keys.last().ok_or(KeyRingError::Empty)?;
-        // Also where a clock was ahead when the one before was made.
+        // The new key must sort last even if the clock was ahead when the previous one was created.
         let created_ms = last.created_ms.saturating_add(1).max(now_ms);
         let pending = self.keys.iter().filter(|key| self.is_retired(&key.id));
         if pending.count() >= PENDING_RETIRED_MAX {
@@ -221,29 +219,29 @@ impl DataKeyRing {
         Ok(())
     }
 
-    /// Whether a key seals no more.
     pub(super) fn is_retired(&self, id: &str) -> bool {
         self.retired.contains(id)
     }
 
-    /// Whether there are keys that seal no more, and still open.
+    /// Whether any retired key has yet to be purged.
     pub(super) fn has_retired(&self) -> bool {
         self.keys.iter().any(|key| self.is_retired(&key.id))
     }
 
-    /// Forgets those.
+    /// Deletes the retired keys, keeping their ids.
     pub(super) fn purge_retired(&mut self) {
         let retired = &self.retired;
         self.keys.retain(|key| !retired.contains(&key.id));
     }
 
-    /// How much is known: two rings that were joined know the same if this is the same. Forgetting leaves it.
+    /// Increases when a key is added or retired, and is unaffected by purging. After a merge, two
+    /// rings with equal versions hold the same information.
     pub(super) fn version(&self) -> usize {
         let active = self.keys.iter().filter(|key| !self.is_retired(&key.id));
         active.count() + 2 * self.retired.len()
     }
 
-    /// The one that seals.
+    /// The newest key that is not retired.
     pub(super) fn newest(&self) -> Option<&DataKey> {
         let mut keys = self.keys.iter().rev();
         keys.find(|key| !self.is_retired(&key.id))
@@ -262,7 +260,7 @@ impl fmt::Debug for DataKeyRing {
     }
 }
 
-/// Keys that can be read are written so that they are read alike: a claim for `fuzz/`.
+/// Fuzz target: a ring that parses must survive a round trip through its text.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn check_round_trip(text: &[u8]) {
     let Ok(text) = std::str::from_utf8(text) else {
@@ -270,7 +268,7 @@ pub(crate) fn check_round_trip(text: &[u8]) {
     };
     if let Ok(ring) = DataKeyRing::parse(text) {
         let written = ring.text();
-        let reparsed = DataKeyRing::parse(&written).expect("it was written so");
+        let reparsed = DataKeyRing::parse(&written).expect("a written ring parses");
         assert_eq!(reparsed.text(), written);
     }
 }
@@ -287,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sealed_opens_for_its_secret_and_under_its_key_only() {
+    fn opens_only_with_the_same_key_and_secret_name() {
         let (key, other) = (DataKey::generate(1), DataKey::generate(2));
         let shop = secret("default", "shop");
         let sealed = key.seal(&shop, "the key");
@@ -300,11 +298,11 @@ mod tests {
         }
         let half = &text[..text.len() / 2];
         assert_eq!(key.open(&shop, half), None);
-        assert_ne!(sealed, key.seal(&shop, "the key"), "no two are alike");
+        assert_ne!(sealed, key.seal(&shop, "the key"), "nonces are random");
     }
 
     #[test]
-    fn rings_agree_whoever_told_whom_first() {
+    fn merging_is_commutative() {
         let (old, new) = (DataKey::generate(1), DataKey::generate(2));
         let ring = |keys: &[&DataKey]| {
             let mut ring = DataKeyRing::default();
@@ -322,12 +320,12 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_was_forgotten_comes_back_from_a_copy_alone() {
+    fn only_a_restore_brings_back_a_purged_key() {
         let mut first = DataKeyRing::default();
         first.add(DataKey::generate(9));
         let (mut second, copy) = (first.clone(), first.clone());
         let old = first.newest().unwrap().id().to_owned();
-        // The clock went back meanwhile.
+        // The clock went backwards.
         first.rotate(3).unwrap();
         assert!(first.newest().unwrap().id() != old && first.find(&old).is_some());
         assert!(first.version() > second.version());
@@ -343,7 +341,7 @@ mod tests {
             (first.find(&old).is_none(), first.version()),
             (true, version)
         );
-        // Others have it still, and then no more.
+        // A peer that still has the key does not bring it back.
         first.merge(second.clone());
         assert!(first.find(&old).is_none());
         second.purge_retired();
@@ -351,7 +349,7 @@ mod tests {
             DataKeyRing::parse(&first.text()).unwrap().text(),
             second.text()
         );
-        // Who knows nothing yet may need it: its disk may be behind.
+        // A new node keeps the retired key, because its disk may still need it.
         let mut new = DataKeyRing::default();
         new.merge(copy.clone());
         new.merge(first.clone());
@@ -361,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_were_made_at_the_same_time_leave_one() {
+    fn concurrent_rotations_converge_on_one_key() {
         let mut first = DataKeyRing::default();
         assert_eq!(first.rotate(1), Err(KeyRingError::Empty));
         first.add(DataKey::generate(1));
@@ -382,14 +380,14 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_was_made_during_a_rotation_revives_nothing() {
+    fn restoring_a_mid_rotation_backup_keeps_keys_retired() {
         let mut copy = DataKeyRing::default();
         copy.add(DataKey::generate(1));
         copy.rotate(2).unwrap();
         let mut restored = DataKeyRing::default();
         restored.restore(copy.clone());
         assert_eq!(restored.text(), copy.text());
-        // What the copy had forgotten, it cannot tell of.
+        // The ids of purged keys are not restored.
         copy.purge_retired();
         let mut restored = DataKeyRing::default();
         restored.restore(copy);
@@ -397,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_makes_a_key_is_told_of_too_many() {
+    fn the_limits_apply_to_rotation_but_not_to_merging() {
         let mut ring = DataKeyRing::default();
         ring.add(DataKey::generate(1));
         for now in 0..PENDING_RETIRED_MAX {
@@ -414,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_file_is_told_by_its_line_and_nothing_of_it_is_shown() {
+    fn errors_name_the_line_and_reveal_no_key() {
         let ring = DataKeyRing::parse(&{
             let mut ring = DataKeyRing::default();
             ring.add(DataKey::generate(7));

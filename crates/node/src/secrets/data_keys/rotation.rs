@@ -1,8 +1,7 @@
-//! A data key that another one takes the place of: the leader seals the Secrets anew, and every node
-//! forgets the old key.
+//! Data key rotation: the leader reseals all Secrets, then every node purges the retired key.
 //!
-//! Owns when a key may be forgotten: once nothing that this node has is sealed under it. Nobody conducts
-//! it: whoever leads does what is left to do, so it survives the end of any node.
+//! A node purges a key once nothing that it holds is sealed under it. There is no coordinator: the
+//! current leader does whatever remains, so a rotation survives the failure of any node.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -20,20 +19,19 @@ use super::{DataKeyError, DataKeys};
 use crate::last_known_good::LastKnownGood;
 use crate::runtime::parts::Parts;
 
-/// How often it is looked what is left to do, while there is something.
+/// How often to check for remaining work during a rotation.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The longest time between two looks, where a key cannot be forgotten.
+/// The longest back-off while a key cannot be purged.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// A key is forgotten when nothing was sealed under it for so long: a change that was sealed before may still
-/// be under way, but not for longer than a request.
+/// How long a retired key must be unused before it is purged. A write that was sealed under it may
+/// still be in flight, but not for longer than a request timeout.
 const UNUSED_FOR: Duration = Duration::from_secs(15);
 
 impl DataKeys {
-    /// Makes a key that Secrets are sealed under from now on, and answers with its id. The mesh does the
-    /// rest.
+    /// Starts a rotation and returns the id of the new key. [`complete_rotations`] does the rest.
     ///
     /// # Errors
-    /// [`DataKeyError`]; nothing was changed.
+    /// The ring cannot be rotated or saved. It is left unchanged.
     pub(crate) fn rotate(&self) -> Result<Box<str>, DataKeyError> {
         let since = SystemTime::now().duration_since(UNIX_EPOCH);
         let now = since.unwrap_or_default().as_millis();
@@ -43,12 +41,13 @@ impl DataKeys {
             id = ring.newest().map(|key| key.id().into());
             Ok(())
         })?;
-        let id: Box<str> = id.expect("it was just made");
-        tracing::info!(%id, "made a new data key; the Secrets are sealed anew");
+        let id: Box<str> = id.expect("the ring has a new key");
+        tracing::info!(%id, "generated a new data key; Secrets will be resealed");
         Ok(id)
     }
 
-    /// What is to be sealed of a private key: one in PEM, and one under a data key that retired.
+    /// The PEM of a private key that needs sealing: it is in plaintext, or sealed under a retired
+    /// key.
     pub(crate) fn plaintext_to_seal(
         &self,
         secret: &proxy_config::compiled::ResourceName,
@@ -62,7 +61,7 @@ impl DataKeys {
         is_retired.then(|| self.open(secret, key).ok()).flatten()
     }
 
-    /// Whether this is a Secret that can be opened with a key that retired, and with no other.
+    /// Whether this key-value is a Secret that is still sealed under a retired key.
     fn needs_resealing(&self, key: &str, value: &[u8]) -> bool {
         if ResourceId::from_key(key).is_none_or(|id| id.kind != Kind::Secret) {
             return false;
@@ -77,14 +76,14 @@ impl DataKeys {
         private_key.is_some_and(|key| self.plaintext_to_seal(&secret.name(), key).is_some())
     }
 
-    /// The changes that seal anew what is left in `image`.
+    /// One command for each Secret in `image` that needs resealing.
     fn reseal_commands(&self, image: &Image) -> Vec<Command> {
         let config = KeyRange::prefix(CONFIG_PREFIX);
         let kvs = image.live(&config);
         let stale =
             kvs.filter(|kv| self.needs_resealing(&String::from_utf8_lossy(&kv.key), &kv.value));
         let commands = stale.map(|kv| {
-            // The same once more: whoever admits a Secret seals it under the key of the day.
+            // Put the same value again: admission reseals it under the current key.
             let unchanged = Compare {
                 range: KeyRange::key(kv.key.clone()),
                 result: CompareResult::Equal,
@@ -99,7 +98,7 @@ impl DataKeys {
         commands.collect()
     }
 
-    /// Whether the config that this node would start with needs a key that retired. Blocks.
+    /// Whether the last-known-good config needs a retired key. Blocks.
     fn is_needed_at_start(&self, parts: &Parts) -> bool {
         match LastKnownGood::load(&parts.options.data_dir) {
             Ok(saved) => {
@@ -112,7 +111,7 @@ impl DataKeys {
     }
 }
 
-/// Does this node's part of every rotation, for as long as it runs.
+/// Performs this node's part of every rotation. Never returns.
 pub(crate) async fn complete_rotations(parts: Arc<Parts>, server: StoreServer) {
     parts.opened().await;
     let keys = parts.data_keys.clone();
@@ -121,7 +120,7 @@ pub(crate) async fn complete_rotations(parts: Arc<Parts>, server: StoreServer) {
     loop {
         let current = *versions.borrow_and_update();
         if current != version {
-            // Another key may have retired, whose time begins now.
+            // Another key may have been retired, so restart the grace period.
             (version, unused_since, interval) = (current, None, POLL_INTERVAL);
         }
         if !keys.state().ring.has_retired() {
@@ -131,7 +130,7 @@ pub(crate) async fn complete_rotations(parts: Arc<Parts>, server: StoreServer) {
             continue;
         }
         match pending_reseals(&parts, &server).await {
-            // There may be more than this node has heard of.
+            // The local state may be stale.
             None => unused_since = None,
             Some(commands) if !commands.is_empty() => {
                 unused_since = None;
@@ -142,7 +141,7 @@ pub(crate) async fn complete_rotations(parts: Arc<Parts>, server: StoreServer) {
                 Ok(()) => continue,
                 Err(reason) => {
                     if interval == POLL_INTERVAL {
-                        tracing::warn!(why = reason, "cannot forget an old data key yet");
+                        tracing::warn!(why = reason, "cannot purge a retired data key yet");
                     }
                     interval = (2 * interval).min(POLL_INTERVAL_MAX);
                 }
@@ -155,8 +154,8 @@ pub(crate) async fn complete_rotations(parts: Arc<Parts>, server: StoreServer) {
     }
 }
 
-/// The changes that seal anew what is left in the mesh; `None`: nobody leads it, or this node is behind. What
-/// this node has by itself tells nothing: a Secret may be on its way here.
+/// The commands that reseal the remaining Secrets; `None` if there is no leader or this node lags.
+/// The read must be linearizable, because a Secret may not have been replicated here yet.
 async fn pending_reseals(parts: &Parts, server: &StoreServer) -> Option<Vec<Command>> {
     let deadline = LeaderDeadline::internal(&parts.options.limits);
     let image = server.linearizable_image(deadline).await.ok()?;
@@ -164,16 +163,16 @@ async fn pending_reseals(parts: &Parts, server: &StoreServer) -> Option<Vec<Comm
     Some(apart(move || keys.reseal_commands(&image)).await)
 }
 
-/// Forgets the keys that retired, unless this node needs one still; why. Where the ring is not of this size
-/// any more, it forgets nothing: the one that retired just now is in use.
+/// Purges the retired keys, or returns why this node still needs one. Does nothing if the ring is
+/// no longer at `version`, because a key that was just retired is still in use.
 async fn purge_retired(parts: &Arc<Parts>, version: usize) -> Result<(), String> {
     let parts = Arc::clone(parts);
     let purge = move || {
         let keys = &parts.data_keys;
         if keys.is_needed_at_start(&parts) {
             return Err(
-                "the config that is kept for the next start needs it, or cannot be read; it is written anew \
-                 with the next change of config"
+                "the last-known-good config still needs it or is unreadable; the next config \
+                 change rewrites that file"
                     .to_owned(),
             );
         }
@@ -198,7 +197,8 @@ async fn apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> 
     }
 }
 
-/// Only while this node can seal, as the leader does: a change that waits for a key holds up all others.
+/// Submits `commands` only while this node has a sealing key, that is, on the leader. A write that
+/// waits for a key would block all other config writes.
 async fn reseal(parts: &Parts, server: &StoreServer, commands: Vec<Command>) {
     let (mut sealed, limits) = (0, &parts.options.limits);
     for change in commands {
@@ -212,14 +212,17 @@ async fn reseal(parts: &Parts, server: &StoreServer, commands: Vec<Command>) {
             .await
         {
             Ok(_) => sealed += 1,
-            // The next look finds it again.
+            // The next poll retries it.
             Err(status) => {
-                tracing::warn!(fault = status.message(), "cannot seal a Secret anew yet")
+                tracing::warn!(
+                    fault = status.message(),
+                    "failed to reseal a Secret; retrying"
+                )
             }
         }
     }
     if sealed > 0 {
-        tracing::info!(sealed, "sealed Secrets under the new data key");
+        tracing::info!(sealed, "resealed Secrets under the new data key");
     }
 }
 
@@ -245,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_retired_key_opens_is_sealed_anew_and_only_once() {
+    fn a_secret_under_a_retired_key_is_resealed_once() {
         let dir = tempfile::tempdir().unwrap();
         let keys = DataKeys::load(dir.path(), KeyRing::development());
         keys.generate_first().unwrap();
@@ -269,7 +272,10 @@ mod tests {
         assert!(keys.reseal_commands(&before).is_empty());
 
         let id = keys.rotate().unwrap();
-        assert!(keys.state().sealing.is_none(), "nobody else has it yet");
+        assert!(
+            keys.state().sealing.is_none(),
+            "the new key is not replicated yet"
+        );
         keys.set_sealing(Some(&id));
         let [again] = &*keys.reseal_commands(&before) else {
             panic!("there is one Secret");
@@ -277,11 +283,11 @@ mod tests {
         let after = write(again.clone());
         assert!(value(&after).contains(&format!("sealed:{id}:")));
         assert!(keys.reseal_commands(&after).is_empty());
-        // Whoever was slower writes nothing: the Secret moved on.
+        // A repeated command writes nothing, because the Secret's revision has changed.
         let revision = after.revision();
         assert_eq!(write(again.clone()).revision(), revision);
 
-        // Where the old key is gone, what was exported before is still known for what it is.
+        // A Secret exported before the rotation can still be applied after the old key is purged.
         keys.update(|ring| {
             ring.purge_retired();
             Ok(())

@@ -1,8 +1,8 @@
-//! How the data keys get to every node: the leader tells all members, and hears what they have.
+//! Data key replication: the leader exchanges key rings with every member.
 //!
-//! Owns when a key may seal: once most voters have it on their disks, so that whatever outlives the
-//! loss of a minority can be opened. What rings know only grows, so nodes need not agree on one: two leaders
-//! that each made a key leave two, and both open.
+//! A key may seal only once a quorum of voters has it on disk, so Secrets stay readable after the
+//! loss of a minority. Rings only gain keys, so no consensus is needed: if two leaders each
+//! generate a key, both are kept and both decrypt.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use store_raft::{Leader, Member, RaftStatus, Role, Store};
 use super::DataKeys;
 use crate::runtime::parts::Parts;
 
-/// The status changes with every write; who leads and who is there is looked at so often at most.
+/// The Raft status changes with every write, so the topology is checked at most this often.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The pause before those are asked again that did not answer, and the longest one.
+/// The back-off before retrying members that did not respond.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
-/// What of the status decides whom to tell.
+/// The part of the Raft status that determines which nodes exchange keys.
 #[derive(PartialEq, Eq)]
 struct Topology {
     leader_term: Option<u64>,
@@ -43,8 +43,8 @@ impl Topology {
         }
     }
 
-    /// Whether most voters have something. Between two sets of voters, most of both is asked for: all
-    /// of both are most of each.
+    /// Whether `has` holds for a quorum. In a joint configuration this requires all voters, which
+    /// implies a majority of both sets.
     fn has_quorum(&self, has: impl Fn(&Member) -> bool) -> bool {
         let holding = self.voters.iter().filter(|voter| has(voter)).count();
         let enough = match self.joint {
@@ -55,7 +55,7 @@ impl Topology {
     }
 }
 
-/// Shares the data keys for as long as this node runs.
+/// Replicates the data keys. Never returns.
 pub(crate) async fn replicate(parts: Arc<Parts>) {
     let store = parts.opened().await;
     let keys = parts.data_keys.clone();
@@ -71,7 +71,7 @@ pub(crate) async fn replicate(parts: Arc<Parts>) {
         versions.borrow_and_update();
         let topology = Topology::of(&status.borrow_and_update());
         if term != topology.leader_term {
-            // Who told another leader may have lost its disk since.
+            // A member may have lost its disk since an earlier term.
             replicator.member_versions.clear();
             replicator.keys.set_sealing(None);
             term = topology.leader_term;
@@ -103,16 +103,17 @@ pub(crate) async fn replicate(parts: Arc<Parts>) {
 struct Replicator {
     keys: DataKeys,
     store: Store,
-    /// How much each member knew when it last answered this leader.
+    /// The ring version that each member last reported in this term.
     member_versions: BTreeMap<NodeId, usize>,
-    /// How much this node knew when a leader last heard of it: its file may be gone at the start, and a key may
-    /// be made here.
+    /// This node's ring version at its last exchange with a leader. A follower starts an exchange
+    /// when it differs: its file may have been lost, or a rotation may have started here.
     synced_version: Option<usize>,
 }
 
 impl Replicator {
-    /// Brings all members to the same keys, and makes one if there is none. Whether all have them. What
-    /// most voters have seals at once: one that is frozen holds nobody up.
+    /// Brings all members to the same ring, generating the first key if needed. Returns whether all
+    /// have it. Sealing is enabled as soon as a quorum has the key, so a hung member delays
+    /// nothing.
     async fn lead(&mut self, topology: &Topology) -> bool {
         let (keys, store, member_versions) = (&self.keys, &self.store, &mut self.member_versions);
         let me = store.id();
@@ -135,7 +136,7 @@ impl Replicator {
                 (member.id, theirs)
             });
             let mut exchanges: FuturesUnordered<_> = exchanges.collect();
-            // Until somebody has more: then all others are told.
+            // Start over when the ring changes, so that every member gets the new version.
             while keys.version() == version {
                 let has_quorum = topology.has_quorum(|member| has(member_versions, member));
                 if has_quorum && version == 0 {
@@ -147,7 +148,7 @@ impl Replicator {
                 keys.set_sealing(newest.as_deref().filter(|_| has_quorum));
                 let finished = tokio::select! {
                     finished = exchanges.next() => finished,
-                    // Who does not answer holds up no key that was made here, or came from another.
+                    // An unresponsive member must not delay a new key.
                     Ok(()) = versions.changed() => continue,
                 };
                 match finished {
@@ -158,46 +159,47 @@ impl Replicator {
         }
     }
 
-    /// Tells the leader what it may not know, and hears what it does. Whether that is done.
+    /// Exchanges keys with the leader if this node's ring has changed. Returns whether they are in
+    /// sync.
     async fn follow(&mut self, leader: Option<&Leader>) -> bool {
         if let Some(leader) = leader
             && self.synced_version != Some(self.keys.version())
         {
-            // It answers with what both know then.
+            // The leader responds with the merged ring.
             self.synced_version = exchange_keys(&self.store, &self.keys, &leader.peer_addr).await;
         }
         self.synced_version == Some(self.keys.version())
     }
 }
 
-/// Makes the first key. Whether that went well.
+/// Returns whether the key was generated and saved.
 async fn generate_first_key(keys: &DataKeys) -> bool {
     let keys = keys.clone();
     match tokio::task::spawn_blocking(move || keys.generate_first()).await {
         Ok(Ok(())) => true,
         Ok(Err(error)) => {
-            tracing::error!(fault = %error, "cannot keep a data key; no Secret can be stored");
+            tracing::error!(fault = %error, "failed to save the data key; Secrets cannot be stored");
             false
         }
-        // The runtime ends, and this with it.
+        // The runtime is shutting down.
         Err(_) => false,
     }
 }
 
-/// Tells a member all keys, and takes over what it has; how much that is.
+/// Sends this node's keys to a member and imports the member's. Returns the member's ring version.
 async fn exchange_keys(store: &Store, keys: &DataKeys, peer_addr: &str) -> Option<usize> {
     let response = store_server::share_keys(store, peer_addr, keys.export()).await;
     let response = response.inspect_err(|status| {
-        tracing::debug!(%status, peer_addr, "data keys were not shared");
+        tracing::debug!(%status, peer_addr, "failed to exchange data keys");
     });
     let (keys, response) = (keys.clone(), response.ok()?);
-    // The disk may be slow.
+    // Importing writes to the disk.
     let imported = tokio::task::spawn_blocking(move || keys.import(&response))
         .await
         .ok()?;
     imported
         .inspect_err(|reason| {
-            tracing::error!(why = reason, peer_addr, "cannot take data keys over")
+            tracing::error!(why = reason, peer_addr, "failed to import data keys")
         })
         .ok()
 }
@@ -212,7 +214,7 @@ mod tests {
 
     use super::*;
 
-    /// A node that takes itself for the leader of whatever seat it is given.
+    /// A replicator that acts as the leader of whatever topology it is given.
     async fn leader(dir: &Path) -> Replicator {
         let data = DataDir::open(dir).unwrap();
         Replicator {
@@ -247,7 +249,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_seals_while_most_voters_have_the_key_and_no_longer() {
+    async fn seals_only_while_a_quorum_has_the_key() {
         let dir = tempfile::tempdir().unwrap();
         let mut replicator = leader(dir.path()).await;
         let me = member(replicator.store.id(), "127.0.0.1:1");
@@ -257,7 +259,7 @@ mod tests {
                 .await
         );
         assert!(seals(&replicator.keys));
-        // Nobody listens there.
+        // These members are unreachable.
         let others = [2, 3].map(|id| member(NodeId(id), "127.0.0.1:1"));
         let grown = [&[me], &others[..]].concat();
         assert!(!replicator.lead(&topology(grown, Vec::new())).await);
@@ -265,11 +267,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_member_that_is_frozen_holds_no_seal_up() {
+    async fn a_hung_member_does_not_delay_sealing() {
         let dir = tempfile::tempdir().unwrap();
         let mut replicator = leader(dir.path()).await;
         let (keys, store) = (replicator.keys.clone(), replicator.store.clone());
-        // It takes connections, and says nothing.
+        // Accepts connections but never responds.
         let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = frozen.local_addr().unwrap().to_string();
         let me = member(replicator.store.id(), "127.0.0.1:1");
@@ -281,19 +283,19 @@ mod tests {
         };
         let both = async {
             sealing().await;
-            // Nor one that takes its place.
+            // The same holds for the key of a rotation.
             keys.rotate().unwrap();
             assert!(!seals(&keys));
             sealing().await;
         };
-        // Asked before the leader asks, so it is given up before the leader gives it up.
+        // This call starts before the leader's, so it also times out first.
         let call = store_server::share_keys(&store, &address, keys.export());
         tokio::select! {
             biased;
-            _ = call => panic!("it waited for an answer"),
-            _ = replicator.lead(&topology) => panic!("it waited for all"),
+            _ = call => panic!("sealing waited for the hung member"),
+            _ = replicator.lead(&topology) => panic!("sealing waited for all members"),
             () = both => {}
-            () = tokio::time::sleep(Duration::from_secs(30)) => panic!("the keys never seal"),
+            () = tokio::time::sleep(Duration::from_secs(30)) => panic!("sealing was never enabled"),
         }
     }
 }

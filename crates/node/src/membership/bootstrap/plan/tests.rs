@@ -1,4 +1,4 @@
-//! The rule of forming a mesh, on its own and in every interleaving of a few nodes.
+//! Tests of the bootstrap protocol: single decisions, and random interleavings of a few nodes.
 
 use super::*;
 use proptest::prelude::*;
@@ -36,7 +36,7 @@ fn set(ids: &[u64]) -> BootstrapSet {
 }
 
 #[test]
-fn a_lone_node_listens_then_founds() {
+fn a_single_node_listens_then_bootstraps() {
     let mut node = LocalNode {
         has_seeds: false,
         listened: false,
@@ -50,7 +50,7 @@ fn a_lone_node_listens_then_founds() {
 }
 
 #[test]
-fn founders_listen_first_however_many_they_are() {
+fn nodes_listen_before_promising() {
     let node = LocalNode {
         listened: false,
         ..local(1, 3)
@@ -67,14 +67,14 @@ fn founders_listen_first_however_many_they_are() {
     };
     let step = next_step(&listened, &others);
     assert_eq!(step, Step::Promise(set(&[1, 2, 3])));
-    // Nor does one keep a promise before that: it may be old.
+    // A restarted node also listens first, because its promise may be stale.
     let restarted = LocalNode {
         promise: Some(set(&[1, 2, 3])),
         ..node.clone()
     };
     let step = next_step(&restarted, &others);
     assert_eq!(step, Step::Wait(Waiting::Listening));
-    // A mesh that was heard of is joined at once.
+    // An existing mesh is joined immediately.
     let member = PeerNode {
         mesh: Some(MeshId(9)),
         ..peer(4, 3)
@@ -84,9 +84,9 @@ fn founders_listen_first_however_many_they_are() {
 }
 
 #[test]
-fn a_joiner_never_founds_alone() {
+fn a_joining_node_never_bootstraps_alone() {
     assert_eq!(next_step(&local(1, 1), &[]), Step::Wait(Waiting::ForMesh));
-    // Nor does one that was to found a mesh with others, in an earlier life.
+    // Nor does a node that promised a larger set in an earlier run.
     let before = LocalNode {
         has_seeds: false,
         promise: Some(set(&[1, 2])),
@@ -101,7 +101,7 @@ fn a_joiner_never_founds_alone() {
 }
 
 #[test]
-fn an_existing_mesh_is_joined_whatever_is_expected() {
+fn an_existing_mesh_is_joined_regardless_of_bootstrap_expect() {
     let mesh = MeshId(9);
     let member = PeerNode {
         mesh: Some(mesh),
@@ -126,7 +126,7 @@ fn an_existing_mesh_is_joined_whatever_is_expected() {
 }
 
 #[test]
-fn another_mesh_is_joined_once_the_promised_set_cannot_be_founded() {
+fn another_mesh_is_joined_once_the_promised_set_is_abandoned() {
     let promised = |id| LocalNode {
         promise: Some(set(&[1, 2])),
         ..local(id, 2)
@@ -135,15 +135,15 @@ fn another_mesh_is_joined_once_the_promised_set_cannot_be_founded() {
         mesh: Some(MeshId(9)),
         ..peer(id, 2)
     };
-    // Node 1 may be founding at this moment.
+    // Node 1 may be bootstrapping right now.
     let step = next_step(&promised(2), &[peer(1, 2), member(3)]);
     assert_eq!(step, Step::Wait(Waiting::PromisedElsewhere(MeshId(9))));
-    // It knows that it is not, and then the others know it, too.
+    // Node 1 knows that it is not. Once it has joined, node 2 follows.
     let step = next_step(&promised(1), &[peer(2, 2), member(3)]);
     assert!(matches!(step, Step::Join { .. }), "{step:?}");
     let step = next_step(&promised(2), &[member(1), member(3)]);
     assert!(matches!(step, Step::Join { .. }), "{step:?}");
-    // Its own set's mesh, which the others founded first, is not another one.
+    // The mesh of the promised set itself does not count as another mesh.
     let founded = PeerNode {
         mesh: Some(set(&[1, 2]).mesh_id()),
         ..peer(2, 2)
@@ -153,7 +153,7 @@ fn another_mesh_is_joined_once_the_promised_set_cannot_be_founded() {
 }
 
 #[test]
-fn a_lost_promise_is_exchanged_for_a_larger_one_only() {
+fn an_abandoned_promise_is_replaced_only_by_a_larger_one() {
     let promised = |id, ids: &[u64]| PeerNode {
         promise: Some(set(ids)),
         ..peer(id, 3)
@@ -162,7 +162,7 @@ fn a_lost_promise_is_exchanged_for_a_larger_one_only() {
         promise: Some(set(&[1, 2, 3])),
         ..local(1, 3)
     };
-    // The set of node 2 is open to node 1, and as small as the one that it gives up.
+    // Node 2's set includes node 1, but is no larger than the one that node 1 abandoned.
     let split = [promised(2, &[1, 2, 4]), promised(3, &[2, 3, 4])];
     let step = next_step(&node, &split);
     let missing = Waiting::ForNodes {
@@ -176,12 +176,12 @@ fn a_lost_promise_is_exchanged_for_a_larger_one_only() {
 }
 
 #[test]
-fn nobody_waits_for_who_may_promise_larger_sets_only() {
+fn does_not_wait_for_nodes_that_need_a_larger_set() {
     let promised = |id, ids: &[u64]| PeerNode {
         promise: Some(set(ids)),
         ..peer(id, 3)
     };
-    // Node 3 gave up a set of four.
+    // Node 3 has abandoned a set of four.
     let abandoned = promised(3, &[3, 5, 6, 7]);
     let others = [
         peer(2, 3),
@@ -194,7 +194,7 @@ fn nobody_waits_for_who_may_promise_larger_sets_only() {
 }
 
 #[test]
-fn unequal_expectations_are_named() {
+fn reports_a_bootstrap_expect_mismatch() {
     let step = next_step(&local(1, 3), &[peer(2, 5), peer(3, 3)]);
     let Step::Wait(waiting) = step else {
         panic!("{step:?}")
@@ -205,22 +205,22 @@ fn unequal_expectations_are_named() {
     );
 }
 
-/// What a node tells of itself: its mesh and its promise.
+/// What a node gossips: its mesh and its promise.
 type Announcement = (Option<MeshId>, Option<BootstrapSet>);
 
-/// Nodes as `form` would drive them.
+/// Simulates the loop in `bootstrap` for several nodes.
 struct World {
     nodes: Vec<LocalNode>,
-    /// All that each told so far; the last is what holds.
+    /// Each node's announcements so far; the last is current.
     announcements: Vec<Vec<Announcement>>,
     bootstrapped: Option<BootstrapSet>,
 }
 
-/// How old the news are that a node has of each of the others; `None`: it does not see that one.
+/// How stale a node's view of each peer is; `None` if the peer is not visible.
 type View = [Option<u8>; 8];
 
 impl World {
-    /// So many nodes that shall found a mesh of `expect`, and some that only join.
+    /// `servers` nodes with `--bootstrap-expect expect`, and `joiners` nodes that only join.
     fn new(expect: usize, servers: usize, joiners: usize) -> Self {
         let mut nodes: Vec<LocalNode> = (0..servers as u64).map(|id| local(id, expect)).collect();
         if expect == 1 {
@@ -240,7 +240,7 @@ impl World {
         self.announcements[at].last().unwrap().0
     }
 
-    /// The others as node `at` sees them.
+    /// The peers as node `at` sees them.
     fn others(&self, at: usize, view: View) -> Vec<PeerNode> {
         let other = |i: usize| {
             let (announcements, age) = (&self.announcements[i], usize::from(view[i]?));
@@ -256,7 +256,7 @@ impl World {
         (0..self.nodes.len()).filter_map(other).collect()
     }
 
-    /// Node `at` looks at the others and acts.
+    /// Node `at` takes one step.
     fn act(&mut self, at: usize, view: View) -> Result<(), TestCaseError> {
         if self.mesh(at).is_some() {
             return Ok(());
@@ -280,7 +280,7 @@ impl World {
                 (Some(set.mesh_id()), Some(set))
             }
             Step::Join { mesh, .. } => (Some(mesh), self.nodes[at].promise.clone()),
-            // The log reaches every founder at some time.
+            // The log eventually reaches every initial member.
             Step::Wait(Waiting::ForInitiator(_)) if self.bootstrapped.is_some() => {
                 let bootstrapped = self.bootstrapped.as_ref().unwrap();
                 prop_assert_eq!(self.nodes[at].promise.as_ref(), Some(bootstrapped));
@@ -294,14 +294,14 @@ impl World {
     }
 }
 
-/// How many nodes found a mesh, and how many start to: so many that two of them cannot found two.
+/// `--bootstrap-expect` and the number of nodes started with it, which is less than twice as large.
 fn bootstrap_sizes() -> impl Strategy<Value = (usize, usize)> {
     (1usize..=3).prop_flat_map(|expect| (Just(expect), expect..2 * expect))
 }
 
 proptest! {
-    /// Whatever each node sees, however old it is, and whenever it acts, at most one mesh is ever
-    /// founded; and once all see each other, everybody ends in that mesh.
+    /// With any stale views and any schedule, at most one mesh is bootstrapped. Once all nodes see
+    /// each other, all of them end up in it.
     #[test]
     fn every_interleaving_ends_in_one_mesh(
         (expect, founders) in bootstrap_sizes(),
@@ -313,12 +313,12 @@ proptest! {
         for (at, view) in schedule {
             world.act(at % count, view.map(|age| age.map(|age| age % 4)))?;
         }
-        // Each promises a few sets at most, and joins once.
+        // Each node promises at most a few sets, and joins once.
         for at in (0..count).cycle().take(4 * count * count) {
             world.act(at, [Some(0); 8])?;
         }
         let first = world.mesh(0);
-        prop_assert!(first.is_some(), "nobody founded: {:?}", world.nodes);
+        prop_assert!(first.is_some(), "no node bootstrapped: {:?}", world.nodes);
         prop_assert!((0..count).all(|at| world.mesh(at) == first), "{:?}", world.announcements);
     }
 }
